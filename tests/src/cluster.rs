@@ -22,8 +22,8 @@ pub fn others(replica: usize) -> Vec<usize> {
 /// How long a cluster may take to get somewhere on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// In which steps a replica looks whether there is a leader.
-const ELECTION: Duration = Duration::from_millis(200);
+/// Longer than a replica can be paused without noticing it.
+const STANDSTILL: Duration = Duration::from_millis(600);
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
@@ -283,25 +283,22 @@ impl Cluster {
         self.leader() % REPLICAS.len() + 1
     }
 
-    /// Lets a replica lead: whoever does is paused until it is this one's turn.
+    /// Lets a replica lead: whoever does is paused, while the third one does not stand for it.
     ///
     /// # Panics
     /// It never is.
     pub fn make_leader(&mut self, replica: usize) {
-        for attempt in 0..30 {
+        for _ in 0..30 {
             let leader = self.leader();
             if leader == replica {
                 return;
             }
-            if attempt > 0 {
-                // Of two that see that there is no leader, always the same one may be the first, as their timers keep
-                // their distance. One that has just started mostly is: its first question found the leader alive no more.
-                std::thread::sleep(ELECTION.mul_f64(rand::rng().random_range(0.0..2.0)));
-                self.kill9(replica);
-                self.restart(replica);
-                self.leader_of(&REPLICAS);
-            }
+            // Who has just stood still votes, and leaves it to others to lead.
+            let rival = self.server(REPLICAS.iter().sum::<usize>() - leader - replica);
+            rival.pause();
+            std::thread::sleep(STANDSTILL);
             self.server(leader).pause();
+            rival.resume();
             self.leader_of(&others(leader));
             self.server(leader).resume();
         }

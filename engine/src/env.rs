@@ -4,11 +4,13 @@
 //! [`map`], also writes through memory, growth and flushes, so that the simulated disk sees them all
 //! and a simulated power cut loses exactly what was not made durable.
 
+mod buffer;
 pub mod map;
 mod mapped;
 mod real;
 pub mod sim;
 
+pub use buffer::BlockBuffer;
 pub use real::{RealDisk, SystemClock};
 
 use map::{Appender, PrivateBytes};
@@ -149,119 +151,4 @@ impl Environment {
 /// Whether the error says that the disk, or the user's part of it, is full.
 pub fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
-}
-
-/// A growing buffer whose bytes start at a multiple of [`BLOCK`], as direct writes want it.
-pub struct BlockBuffer {
-    /// As many as were needed so far. What lies behind the length means nothing.
-    storage: Vec<Block>,
-    len: usize,
-}
-
-/// One block of memory at an address that direct IO takes.
-#[derive(Clone, Copy)]
-#[repr(C, align(4096))]
-pub(crate) struct Block([u8; BLOCK]);
-
-impl Default for BlockBuffer {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl BlockBuffer {
-    /// An empty one.
-    pub fn new() -> BlockBuffer {
-        BlockBuffer { storage: Vec::new(), len: 0 }
-    }
-
-    /// A buffer of so many zeros.
-    pub fn zeros(len: usize) -> BlockBuffer {
-        let mut buffer = BlockBuffer::new();
-        buffer.resize(len);
-        buffer
-    }
-
-    /// Empties it and keeps its memory, up to `keep` bytes of it.
-    pub fn clear(&mut self, keep: usize) {
-        self.len = 0;
-        if self.storage.capacity() * BLOCK > keep {
-            self.storage = Vec::new();
-        }
-    }
-
-    /// Makes room for so many bytes in all.
-    fn reserve(&mut self, len: usize) {
-        let blocks = len.div_ceil(BLOCK);
-        if blocks > self.storage.len() {
-            self.storage.resize(blocks, Block([0; BLOCK]));
-        }
-    }
-
-    /// Changes the length; new bytes are zero.
-    pub fn resize(&mut self, len: usize) {
-        self.reserve(len);
-        let old_len = std::mem::replace(&mut self.len, len);
-        if old_len < len {
-            self.as_mut_slice()[old_len..].fill(0);
-        }
-    }
-
-    /// Appends.
-    pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        let start = self.len;
-        self.reserve(start + bytes.len());
-        self.len = start + bytes.len();
-        self.as_mut_slice()[start..].copy_from_slice(bytes);
-    }
-
-    /// Appends zeros up to the next multiple of [`BLOCK`].
-    pub fn pad(&mut self) {
-        self.resize(self.len.next_multiple_of(BLOCK));
-    }
-
-    /// Its length in bytes.
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
-    /// Whether nothing is in it.
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
-    /// Its bytes.
-    pub fn as_slice(&self) -> &[u8] {
-        &map::bytes_of(&self.storage)[..self.len]
-    }
-
-    /// Its bytes, to change.
-    pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        &mut map::bytes_of_mut(&mut self.storage)[..self.len]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{BLOCK, BlockBuffer};
-
-    #[test]
-    fn a_block_buffer_is_aligned_and_pads_with_zeros() {
-        let mut buffer = BlockBuffer::new();
-        buffer.extend_from_slice(b"abc");
-        buffer.pad();
-        assert_eq!(buffer.len(), BLOCK);
-        assert_eq!(buffer.as_slice().as_ptr() as usize % BLOCK, 0);
-        assert_eq!(&buffer.as_slice()[..4], b"abc\0");
-        for keep in [BLOCK, 0] {
-            buffer.extend_from_slice(b"abc");
-            buffer.clear(keep);
-            buffer.resize(2);
-            assert_eq!(buffer.as_slice(), [0, 0]);
-        }
-        buffer.extend_from_slice(b"abc");
-        buffer.resize(3);
-        buffer.pad();
-        assert_eq!(&buffer.as_slice()[..5], b"\0\0a\0\0");
-    }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Bytes that are given back at a time: freeing gigabytes at once stalls everybody's syncs for tens of milliseconds.
-const REMOVE_STEP: u64 = 16 << 20;
+const REMOVE_STEP: u64 = 4 << 20;
 
 /// Removes a file; one that is no longer named anywhere else is shortened in steps before, if nobody has it mapped.
 ///

@@ -4,7 +4,7 @@
 //! append, append, ... -> one buffer -> flush: one durable write -> durable position
 //! ```
 //!
-//! Files have a fixed length, are preallocated, zeroed and used again; a position counts bytes over all of
+//! Files have a fixed length, are preallocated, read as zeros at first and are used again; a position counts bytes over all of
 //! them. Every flush is one *write* that starts at a block boundary and never touches a block of an earlier
 //! one. It starts only when all before it is durable, so at most the last write of a log can be torn; whatever
 //! is wrong before a later write is damage, and is reported, never cut off.

@@ -1,20 +1,14 @@
 //! A node: a replica among others, as a machine with a disk.
 //!
-//! ```text
-//! what happened -> handle ----> begin_cycle -------> write --------> end_cycle -> what to do
-//!                                | the order's gates  | one durable   | what waited for it leaves,
-//!                                | frames to the log  | log write     | decided batches are executed and answered
-//!                                | what may leave now |               |
-//! ```
-//!
 //! It holds the order's protocol, the log, the state, the batches of its own clients and the reads that wait. It has no
 //! network, no threads and no clock but its ticks: a runtime feeds it and does what comes out, in a server as in the
-//! simulator. What gathers between two cycles shares a log write; there is no timer in the way of a write.
+//! simulator. What gathers between two cycles (`node/cycle.rs`) shares a log write; there is no timer in the way of a write.
 
 mod availability;
 mod batches;
 mod burst;
 mod checkpoints;
+mod cycle;
 mod early;
 mod execution;
 mod handoff;
@@ -37,6 +31,7 @@ mod tests;
 mod transfer;
 mod unfit;
 
+pub(crate) use checkpoints::max_sync_len;
 pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
 pub use members::ChangeReply;
 pub use output::{Channel, Output, Passes, Question, TellReads, Touches, View};
@@ -271,52 +266,7 @@ impl Node {
         }
     }
 
-    // ---- cycles ----
-
-    /// Ends what has gathered: appends to the log, and gives out what may leave before the log is durable.
-    ///
-    /// # Errors
-    /// Faults of the disk: stop.
-    pub fn begin_cycle(&mut self) -> Result<(), Fault> {
-        self.is_stirred = false;
-        self.look_at_segments();
-        if let Some(read) = self.reads.close_group(self.now) {
-            self.protocol.handle(Event::ReadArrived { read });
-        }
-        self.propose_waiting()?;
-        self.perform_all()
-    }
-
-    /// One durable write of what was appended; it blocks. Whether there was anything.
-    ///
-    /// # Errors
-    /// Faults of the disk: stop.
-    pub fn write(&mut self) -> Result<bool, Fault> {
-        let Some(cycle) = self.log.write()? else { return Ok(false) };
-        self.protocol.handle(Event::Durable { cycle });
-        Ok(true)
-    }
-
-    /// Gives out what waited for the log, executes what is decided, answers.
-    ///
-    /// # Errors
-    /// Faults of the disk, and a state that is not that of the others: stop.
-    pub fn end_cycle(&mut self) -> Result<(), Fault> {
-        self.jump()?;
-        self.come_in()?;
-        self.install_arrived()?;
-        self.perform_all()?;
-        self.finish_handoff()?;
-        self.execute_ready()?;
-        self.protocol.executed(self.executed());
-        self.give()?;
-        self.plan_ahead();
-        self.execute_early()?;
-        self.execute_meanwhile()?;
-        self.pass_reads()?;
-        self.pull();
-        self.compare_digests()
-    }
+    // ---- what comes of it ----
 
     /// Whether another cycle should follow at once.
     pub fn has_work(&self) -> bool {

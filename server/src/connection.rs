@@ -365,7 +365,10 @@ impl Connection {
             (self.is_closing, self.is_refused) = (true, true);
             return Poll::Ready(Ok(()));
         }
-        self.input.reserve(room);
+        // Commands that are under way keep the buffer that they came in: to ask for all of that room would take a new one for each.
+        if room > READ_LEN || self.input.capacity() - self.input.len() < READ_LEN / 4 {
+            self.input.reserve(room);
+        }
         match tokio_util::io::poll_read_buf(Pin::new(&mut self.socket), context, &mut self.input) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Err(_)) => Poll::Ready(Err(End::Closed)),

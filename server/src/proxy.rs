@@ -47,8 +47,11 @@ const MAX_IN_FLIGHT_AMONG_OTHERS: usize = 4;
 const LOOK_FOR_SLOTS: Duration = Duration::from_millis(3);
 /// Commands in a batch, at most.
 const MAX_BATCH_COMMANDS: usize = 16_384;
-/// Bytes of commands in a batch after which no more are taken.
-const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Bytes of commands in a batch after which no more are taken. With several of them under way, one is sent while another one is
+/// written and a third executed.
+const MAX_BATCH_BYTES: usize = 256 << 10;
+/// Bytes under way up to which a full batch needs no slot: it gains nothing by waiting.
+const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
 
 /// Bytes of a batch's payload, at most, that the IO thread writes to the log itself.
 const MAX_OWN_WRITE: usize = 64 << 10;
@@ -188,6 +191,8 @@ pub enum Outcome {
 #[derive(Default)]
 struct State {
     pending: VecDeque<Pending>,
+    /// What their connections count for them.
+    pending_bytes: usize,
     reads: Reads,
     /// Bytes of all that was submitted and has no reply yet.
     bytes: usize,
@@ -197,6 +202,13 @@ struct State {
     encoder: BatchEncoder,
     /// When the first command came since batches went out last.
     turn: Option<Instant>,
+}
+
+impl State {
+    fn may_send_full_batch(&self) -> bool {
+        self.pending_bytes >= MAX_BATCH_BYTES
+            && self.in_flight.values().map(|batch| batch.bytes).sum::<usize>() < MAX_BYTES_IN_FLIGHT
+    }
 }
 
 /// The proxy of one IO thread.
@@ -249,7 +261,9 @@ impl Proxy {
         let pending = Pending { local, owner: Rc::clone(mailbox), place: mailbox.reserve(), bytes, since: *since };
         state.pending.push_back(pending);
         state.bytes += bytes;
-        if state.pending.len() == 1 {
+        let was_short = state.pending_bytes < MAX_BATCH_BYTES;
+        state.pending_bytes += bytes;
+        if state.pending.len() == 1 || was_short && state.pending_bytes >= MAX_BATCH_BYTES {
             // The flush runs after the connections that are ready now, so that their commands share a batch.
             self.has_pending.notify_one();
         }
@@ -277,7 +291,7 @@ impl Proxy {
         self.flush_reads();
         let mut state = self.state.borrow_mut();
         state.turn = None;
-        while state.in_flight.len() < self.slots() && !state.pending.is_empty() {
+        while !state.pending.is_empty() && (state.in_flight.len() < self.slots() || state.may_send_full_batch()) {
             let count = state.pending.len().min(MAX_BATCH_COMMANDS);
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);
@@ -294,6 +308,7 @@ impl Proxy {
                 commands.push(next.local);
                 owners.push((next.owner, next.place));
             }
+            state.pending_bytes -= bytes;
             let engine = self.replica.engine();
             let (content, payload) = state.encoder.encode(&commands, |key| engine.hash(key));
             let time_ms = engine.environment().clock.now_ms();

@@ -82,10 +82,10 @@ impl Engine {
         self.free_bytes().is_ok_and(|free| free >= live_bytes + self.room_reserve() / 2)
     }
 
-    /// Where the disk is nearly full, removes a file that waits to be used again; answers whether there was one.
+    /// Removes a file that waits to be used again, where the disk is nearly full or nobody is going to; answers whether there was one.
     pub(super) fn give_back_spare(&self) -> Result<bool, Fault> {
-        if self.check_room_for_log_file().is_ok() {
-            return Ok(false);
+        if self.check_room_for_log_file().is_ok() && !self.is_disk_full() {
+            return self.log_files.remove_surplus();
         }
         let spare = self.place.spares.lock().pop();
         match spare {

@@ -15,7 +15,7 @@
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
 use super::mapped::MappedFile;
-use super::{BLOCK, Block, DiskFile};
+use super::{BLOCK, DiskFile};
 use memmap2::{MmapMut, MmapRaw};
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -470,18 +470,6 @@ pub(super) fn write_back(file: &std::fs::File, offset: u64, len: u64) -> io::Res
     // SAFETY: a system call on a descriptor that `file` keeps open; it touches no memory of this process.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), range(offset)?, range(len)?, flags) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-/// The bytes of blocks.
-pub(super) fn bytes_of(blocks: &[Block]) -> &[u8] {
-    // SAFETY: a `Block` is `repr(C)` with one array of `BLOCK` bytes and no padding.
-    unsafe { std::slice::from_raw_parts(blocks.as_ptr().cast(), std::mem::size_of_val(blocks)) }
-}
-
-/// The bytes of blocks, to change.
-pub(super) fn bytes_of_mut(blocks: &mut [Block]) -> &mut [u8] {
-    // SAFETY: as above; every bit pattern is a valid byte array, and the borrow is exclusive.
-    unsafe { std::slice::from_raw_parts_mut(blocks.as_mut_ptr().cast(), std::mem::size_of_val(blocks)) }
 }
 
 #[cfg(test)]

@@ -4,13 +4,16 @@
 //! `spare-<n>.log` waits to be used (again). The next file is prepared in the background before the writer
 //! gets there; a file gets its header first and its name after, both durable.
 
-use super::outline::{self, Outline, OutlineWriter};
+mod spares;
+
+use super::outline::{Outline, OutlineWriter};
 use crate::env::{BLOCK, BlockBuffer, DiskFile, Environment, Open};
 use crate::error::Fault;
 use crate::page::{self, PAGE_LEN};
 use crate::position::LogPosition;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use spares::Demand;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +27,8 @@ const MAGIC: &[u8; 8] = b"SKINKLOG";
 const ZERO_STEP: usize = 256 << 10;
 /// Bytes at the start of a file that are zeroed also where the writer waits for it.
 const ZEROED_FIRST: u64 = 4 << 20;
+/// Bytes of a write from which on its zeros take the disk longer than they save it.
+const LONG_WRITE: u64 = 32 << 10;
 
 /// The number of this process among those that noted writes, before it is looked for.
 const UNKNOWN: u64 = u64::MAX;
@@ -46,7 +51,7 @@ pub(super) struct LogFileHeader {
 pub struct LogOptions {
     /// Length of a file, a multiple of the block length; bounds the longest frame.
     pub file_len: u64,
-    /// Files kept for use again.
+    /// Files kept for use again, also where the log has not needed so many lately.
     pub spares: usize,
 }
 
@@ -64,6 +69,8 @@ pub(super) struct LogFile {
     pub(super) epoch: u32,
     /// Whether it has its whole length. A power cut may have left it shorter.
     pub(super) is_whole: bool,
+    /// Of a file that this process has made new: the offset from which on it was never written.
+    pub(super) unwritten: Option<u64>,
 }
 
 /// The files of a log.
@@ -81,6 +88,8 @@ pub struct LogFiles {
     pub(super) is_awaited: AtomicBool,
     /// How often a write to the log has begun, or ended.
     pub(super) writes: AtomicU64,
+    /// Bytes of a write, on average of the last ones.
+    usual_write_len: AtomicU64,
     shared: Mutex<Shared>,
 }
 
@@ -90,6 +99,7 @@ struct Shared {
     /// The file that the writer has reached.
     newest: Option<LogPosition>,
     spare_number: u64,
+    demand: Demand,
 }
 
 impl LogFiles {
@@ -109,6 +119,7 @@ impl LogFiles {
             making: Mutex::default(),
             is_awaited: AtomicBool::new(false),
             writes: AtomicU64::new(0),
+            usual_write_len: AtomicU64::new(0),
             shared: Mutex::default(),
         }
     }
@@ -147,6 +158,17 @@ impl LogFiles {
     pub fn writes(&self) -> (u64, bool) {
         let changes = self.writes.load(Ordering::Relaxed);
         (changes, changes % 2 == 1)
+    }
+
+    /// The writer has written so many bytes at once.
+    pub(super) fn note_write_len(&self, len: usize) {
+        let usual = self.usual_write_len.load(Ordering::Relaxed);
+        self.usual_write_len.store((usual * 31 + len as u64) / 32, Ordering::Relaxed);
+    }
+
+    /// Whether it pays to write zeros where the log is going to be written.
+    pub(super) fn are_writes_short(&self) -> bool {
+        self.usual_write_len.load(Ordering::Relaxed) < LONG_WRITE
     }
 
     /// Longest body that a frame can have, with some room to spare in its file.
@@ -205,11 +227,6 @@ impl LogFiles {
         Ok(self.list()?.first().copied().unwrap_or(LogPosition::ZERO))
     }
 
-    fn spares(&self) -> std::io::Result<Vec<PathBuf>> {
-        let names = self.environment.disk.list(&self.folder)?;
-        Ok(names.iter().filter(|name| name.starts_with("spare-")).map(|name| self.folder.join(name)).collect())
-    }
-
     /// Makes the file at `first` ready, if it is not yet, nor in use. For a thread in the background.
     ///
     /// # Errors
@@ -239,7 +256,9 @@ impl LogFiles {
             Some(file) => file,
             None => self.make(first, false)?,
         };
-        self.shared.lock().newest = Some(first);
+        let mut shared = self.shared.lock();
+        shared.newest = Some(first);
+        shared.demand.note(self.environment.clock.elapsed());
         Ok(file)
     }
 
@@ -253,7 +272,7 @@ impl LogFiles {
         };
         let (file, is_whole) = attempt().map_err(Fault::io("opening", &path))?;
         self.shared.lock().newest = Some(first);
-        Ok(LogFile { file, path, first, epoch: header.epoch, is_whole })
+        Ok(LogFile { file, path, first, epoch: header.epoch, is_whole, unwritten: None })
     }
 
     /// Writes what is there once more. After a sync that failed, the system may have it in memory alone and take it for written: another
@@ -294,7 +313,7 @@ impl LogFiles {
             let is_whole = file.len().map_err(Fault::io("opening", &path))? >= self.options.file_len;
             // That process may have ended before its name was durable.
             disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))?;
-            return Ok(LogFile { file, path, first, epoch: header.epoch, is_whole });
+            return Ok(LogFile { file, path, first, epoch: header.epoch, is_whole, unwritten: None });
         }
         let attempt = || -> std::io::Result<LogFile> {
             let (spare, is_zeroed) = match self.spares()?.into_iter().next() {
@@ -317,32 +336,32 @@ impl LogFiles {
             if file.len()? < self.options.file_len {
                 file.allocate(self.options.file_len)?;
             }
-            if !is_zeroed {
-                self.zero(file.as_ref(), in_background)?;
-            }
+            let unwritten = if is_zeroed { None } else { Some(self.zero(file.as_ref(), in_background)?) };
             let epoch = (self.environment.random)() as u32;
             let header = LogFileHeader { first, file_len: self.options.file_len, epoch, directory: self.directory };
             let mut page = BlockBuffer::new();
             page.extend_from_slice(&page::encode_page(MAGIC, &header));
             file.write_all_at(page.as_slice(), 0)?;
             disk.rename(&spare, &path)?;
-            Ok(LogFile { file, path: path.clone(), first, epoch, is_whole: true })
+            Ok(LogFile { file, path: path.clone(), first, epoch, is_whole: true, unwritten })
         };
         let file = attempt().map_err(Fault::io("making the log file", &path))?;
         disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))?;
         Ok(file)
     }
 
-    /// Writes zeros to a new file, as a write to space that was never written costs twice as much: to all of it where there is
-    /// time, else to what is enough for the first moments.
-    pub(super) fn zero(&self, file: &dyn DiskFile, in_background: bool) -> std::io::Result<()> {
-        let zeros = BlockBuffer::zeros(ZERO_STEP.min(self.options.file_len as usize));
+    /// Writes zeros to a new file, as a short write to space that was never written costs twice as much: to all of it where there is
+    /// time, else to what is enough for the first moments, and no more as soon as the log's writes are long ones. What is left out
+    /// reads as zeros, too. Answers with how far it got.
+    pub(super) fn zero(&self, file: &dyn DiskFile, in_background: bool) -> std::io::Result<u64> {
+        let mut zeros = if in_background { BlockBuffer::of_huge_pages() } else { BlockBuffer::new() };
+        zeros.resize(ZERO_STEP.min(self.options.file_len as usize));
         let mut at = 0;
         loop {
             let has_time = in_background && !self.is_awaited.load(Ordering::Relaxed);
             let len = if has_time { self.options.file_len } else { self.options.file_len.min(ZEROED_FIRST) };
-            if at >= len {
-                return Ok(());
+            if at >= len || !self.are_writes_short() {
+                return Ok(at);
             }
             let step = (len - at).min(zeros.len() as u64);
             let started = Instant::now();
@@ -370,41 +389,6 @@ impl LogFiles {
         Ok(header)
     }
 
-    /// Drops the files that end at or below a position: some are kept for use again, the others go.
-    ///
-    /// # Errors
-    /// Faults of the disk.
-    pub fn drop_below(&self, position: LogPosition) -> Result<(), Fault> {
-        let disk = &self.environment.disk;
-        let mut spares = self.spares().map_err(Fault::io("listing", &self.folder))?.len();
-        self.remove_gone()?;
-        for first in self.list()? {
-            if first.plus(self.options.file_len) > position {
-                break;
-            }
-            let path = self.path_of(first);
-            if spares < self.options.spares {
-                let number = {
-                    let mut shared = self.shared.lock();
-                    shared.spare_number += 1;
-                    shared.spare_number
-                };
-                let spare = self.folder.join(format!("spare-{}-{number}.log", first.get()));
-                disk.rename(&path, &spare).map_err(Fault::io("renaming", &path))?;
-                spares += 1;
-            } else {
-                // It is shortened before it goes: under its own name, whoever reads it would take that for damage.
-                let gone = self.folder.join(format!("{GONE}{}.log", first.get()));
-                disk.rename(&path, &gone).map_err(Fault::io("renaming", &path))?;
-                crate::files::remove_gently(disk.as_ref(), &gone)?;
-            }
-        }
-        if let Some(folder) = &self.outline {
-            outline::drop_below(disk.as_ref(), folder, self.first_of(position));
-        }
-        Ok(())
-    }
-
     /// Whether the log can go on in another file without more room on the disk.
     pub fn has_next(&self) -> bool {
         let (newest, is_prepared) = {
@@ -424,36 +408,6 @@ impl LogFiles {
     pub fn has_old(&self) -> bool {
         let newest = self.shared.lock().newest;
         self.list().is_ok_and(|files| files.first().copied() < newest)
-    }
-
-    /// Removes one of the files that are kept for use again, but not the last one, so that the log can go on where nothing else
-    /// has room; answers whether there was one.
-    ///
-    /// # Errors
-    /// Faults of the disk.
-    pub fn remove_spare(&self) -> Result<bool, Fault> {
-        let disk = &self.environment.disk;
-        {
-            // The writer may be about to use one.
-            let _making = self.making.lock();
-            let kept = usize::from(self.shared.lock().prepared.is_none());
-            let spares = self.spares().map_err(Fault::io("listing", &self.folder))?;
-            let Some(spare) = spares.get(kept) else { return Ok(false) };
-            let name = spare.file_name().unwrap_or_default().to_string_lossy();
-            disk.rename(spare, &self.folder.join(format!("{GONE}{name}"))).map_err(Fault::io("renaming", spare))?;
-        }
-        self.remove_gone()?;
-        Ok(true)
-    }
-
-    /// Removes what a process was removing when it ended.
-    fn remove_gone(&self) -> Result<(), Fault> {
-        let disk = &self.environment.disk;
-        let names = disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))?;
-        for name in names.iter().filter(|name| name.starts_with(GONE)) {
-            crate::files::remove_gently(disk.as_ref(), &self.folder.join(name))?;
-        }
-        Ok(())
     }
 
     /// Bytes that the log's files take on the disk.

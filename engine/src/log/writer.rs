@@ -12,6 +12,11 @@ use std::sync::atomic::Ordering;
 
 /// Memory that the buffer keeps between writes, in bytes.
 const KEEP_BUFFER: usize = 4 << 20;
+/// Writes of several blocks after which the buffer gets huge pages. A start does not wait for them, and a log that has little to do
+/// never takes their memory.
+const BUSY_WRITES: u64 = 64;
+/// Zeros that go with a short write to where a file was never written, in bytes: fewer than one in a hundred of the shortest have them.
+const ZEROS_AHEAD: u64 = 512 << 10;
 
 /// Appends frames to a log. One per log.
 pub struct LogWriter {
@@ -21,6 +26,8 @@ pub struct LogWriter {
     /// Start of the write that is being gathered; a multiple of the block length.
     write_start: LogPosition,
     buffer: BlockBuffer,
+    /// How many writes had several blocks.
+    long_writes: u64,
     /// Where in the buffer the last frame starts.
     last_frame: usize,
     durable: LogPosition,
@@ -72,6 +79,7 @@ impl LogWriter {
             nonce,
             write_start: start,
             buffer: BlockBuffer::new(),
+            long_writes: 0,
             last_frame: 0,
             durable: start,
             poisoned: None,
@@ -212,6 +220,8 @@ impl LogWriter {
         if let Some(outline) = &mut self.outline {
             outline.note(self.file.first, self.write_start, self.buffer.as_slice());
         }
+        let len = self.buffer.len();
+        self.zero_ahead(offset);
         self.files.writes.fetch_add(1, Ordering::Relaxed);
         let written = self.file.file.write_all_at(self.buffer.as_slice(), offset);
         if let Err(error) = written {
@@ -220,10 +230,31 @@ impl LogWriter {
             return Err(Fault::Io { action: "writing", path: self.file.path.clone(), source: error });
         }
         self.files.writes.fetch_add(1, Ordering::Relaxed);
-        self.write_start = self.write_start.plus(self.buffer.len() as u64);
-        self.buffer.clear(KEEP_BUFFER);
+        self.write_start = self.write_start.plus(len as u64);
+        if head.kind != FrameKind::End {
+            self.files.note_write_len(len);
+        }
+        self.clear_buffer(len > BLOCK);
         self.durable = self.write_start;
         Ok(self.durable)
+    }
+
+    /// Makes up for zeros that a file did not get, as there was no time or writes were long then. It reads as zeros there anyway.
+    fn zero_ahead(&mut self, offset: u64) {
+        let end = offset + self.buffer.len() as u64;
+        if self.file.unwritten.is_some_and(|unwritten| unwritten < end) && self.files.are_writes_short() {
+            let unwritten = (end + ZEROS_AHEAD).min(self.files.options.file_len);
+            self.buffer.resize((unwritten - offset) as usize);
+            self.file.unwritten = Some(unwritten);
+        }
+    }
+
+    fn clear_buffer(&mut self, is_long: bool) {
+        self.long_writes += u64::from(is_long);
+        if is_long && self.long_writes == BUSY_WRITES {
+            self.buffer = BlockBuffer::of_huge_pages();
+        }
+        self.buffer.clear(KEEP_BUFFER);
     }
 
     /// Writes a seal, so that damage of what is before it can't be taken for a torn write.

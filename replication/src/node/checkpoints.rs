@@ -19,6 +19,7 @@ use crate::batch::LocalBatch;
 use crate::header::{BatchId, Content};
 use crate::paxos::{Event, ReplicaId};
 use crate::replica::CheckpointReply;
+use crate::transport::MAX_BODY_LEN;
 use bytes::Bytes;
 use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
@@ -27,10 +28,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Digests that are kept to be compared.
 const MAX_DIGESTS: usize = 16;
-/// Ordering frames that one log file must be able to hold, of a follower that lacks all of the kept log: an eighth of
-/// a file calls for a checkpoint, and with half of one the leader takes no more.
-const FRAMES_DUE: u64 = 8;
-const FRAMES_FULL: u64 = 2;
+/// Ordering frames, in eighths of what a sync can hold: so many since the last cut call for a checkpoint; with so many the leader takes
+/// no more; nor with so many since the last cut that is durable. One more eighth is for entries that are kept below that, and one for those
+/// that are under way.
+const FRAMES_DUE: u64 = 1;
+const FRAMES_FULL: u64 = 4;
+const FRAMES_UNSAVED: u64 = 6;
+
+/// Bytes of headers that a follower can be sent who lacks all of the kept log: they come as one message, and are one frame in a file of its
+/// log (rule 1).
+pub(crate) fn max_sync_len(log_file_len: u64) -> u64 {
+    log_file_len.min(MAX_BODY_LEN as u64)
+}
 
 /// What is known of checkpoints.
 pub(super) struct Checkpoints {
@@ -42,6 +51,8 @@ pub(super) struct Checkpoints {
     unreached: u64,
     /// Cuts that are being made durable.
     under_way: usize,
+    /// Bytes of the ordering frames that these are going to let go of.
+    cut_frame_bytes: u64,
     /// The last cut.
     last: Instance,
     log_position: LogPosition,
@@ -61,6 +72,7 @@ impl Checkpoints {
             wanted: Vec::new(),
             unreached: 0,
             under_way: 0,
+            cut_frame_bytes: 0,
             last,
             log_position,
             taken: 0,
@@ -144,7 +156,8 @@ impl Node {
         let state = &self.checkpoints;
         let log_bytes = self.log.end().since(state.log_position);
         let is_old = self.now.saturating_sub(state.taken) >= self.options.ticks(self.options.checkpoint_interval);
-        let is_long = log_bytes >= self.options.checkpoint_log_bytes || self.frames_reach(FRAMES_DUE);
+        let is_long =
+            log_bytes >= self.options.checkpoint_log_bytes || self.frames_reach(FRAMES_DUE, self.log.frame_bytes());
         let has_news = self.executed() > state.last;
         if self.has_long_log() && self.may_cut_alone() {
             // Nothing gets a place before there is another cut, and so no marker.
@@ -157,14 +170,17 @@ impl Node {
         self.propose_marker();
     }
 
-    fn frames_reach(&self, part: u64) -> bool {
+    fn frames_reach(&self, eighths: u64, bytes: u64) -> bool {
         // Alone, nobody has to be brought up to date with them.
-        !self.protocol.is_alone() && self.log.frame_bytes() >= self.engine.format().log_file_len / part
+        !self.protocol.is_alone() && bytes >= max_sync_len(self.engine.format().log_file_len) / 8 * eighths
     }
 
     /// Whether the kept log is so long that no more may come before there is a checkpoint.
     pub(super) fn has_long_log(&self) -> bool {
-        self.frames_reach(FRAMES_FULL) && self.executed() > self.checkpoints.last
+        let since_cut = self.log.frame_bytes();
+        let is_long = self.frames_reach(FRAMES_FULL, since_cut)
+            || self.frames_reach(FRAMES_UNSAVED, self.checkpoints.cut_frame_bytes + since_cut);
+        is_long && self.executed() > self.checkpoints.last
     }
 
     fn propose_marker(&mut self) {
@@ -268,6 +284,7 @@ impl Node {
         self.protocol.handle(Event::Cut { log_position });
         let state = &mut self.checkpoints;
         state.under_way += 1;
+        state.cut_frame_bytes += self.log.frame_bytes();
         (state.last, state.taken, state.log_position) = (instance, self.now, self.log.end());
         self.log.forget_frame_bytes();
         let progress = &self.execution.progress;
@@ -288,6 +305,9 @@ impl Node {
     /// A checkpoint was made durable, or not.
     pub fn checkpoint_done(&mut self, info: Option<&CheckpointInfo>) {
         self.checkpoints.under_way = self.checkpoints.under_way.saturating_sub(1);
+        if !self.checkpoints.is_under_way() {
+            self.checkpoints.cut_frame_bytes = 0;
+        }
         if let Some(info) = info {
             self.protocol.handle(Event::CheckpointTaken { instance: info.instance });
             self.log_dropped();

@@ -43,7 +43,7 @@ use open::Open;
 pub use options::HandoffOptions;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Ticks in which a donor must answer before it goes on without one.
 const ANSWER_TICKS: u64 = 20;
@@ -77,8 +77,10 @@ pub(super) struct Handoffs {
     fallback: Option<Fallback>,
     /// Who was asked last.
     last_asked: Option<ReplicaId>,
-    /// How far the own log went then.
-    log_end: Instance,
+    /// Of each peer, the shortest own log that it was told of in its session: an answer does not say to which question it belongs.
+    told_log_ends: BTreeMap<ReplicaId, Instance>,
+    /// How far the donor of the jump that is about to be made has looked at the own log, at least.
+    checked_log_end: Instance,
     /// How often one was asked for in place of a checkpoint, since the last jump.
     gaps: u32,
     /// Batches that wait for execution from which on another one is worth it: what is left after one is soon executed.
@@ -148,6 +150,11 @@ impl Handoffs {
     /// The same, and the order knows no session yet.
     pub(super) fn is_asking_first(&self) -> bool {
         matches!(self.receiving, Receiving::Asking { why: Why::Start, .. })
+    }
+
+    /// Whether a donor has a cut behind which the order is to go on.
+    pub(super) fn is_about_to_jump(&self) -> bool {
+        self.jump.is_some()
     }
 
     /// What was executed here when the hand-off began that is open.
@@ -282,6 +289,7 @@ impl Node {
     /// A peer is gone.
     pub(super) fn handoff_session_ended(&mut self, peer: ReplicaId) {
         self.handoffs.donor.let_go(peer);
+        self.handoffs.told_log_ends.remove(&peer);
         match &mut self.handoffs.receiving {
             Receiving::Asking { peer: asked, .. } if *asked == Some(peer) => {
                 self.handoffs.asked = None;
@@ -380,6 +388,7 @@ impl Node {
         };
         if let Some(jump) = jump.filter(|jump| jump.instance == instance && why != Why::Behind) {
             self.handoffs.jump = Some((from, *jump));
+            self.handoffs.checked_log_end = self.handoffs.told_log_ends.get(&from).copied().unwrap_or_default();
             self.is_stirred = true;
             return;
         }

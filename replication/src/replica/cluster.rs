@@ -1,7 +1,7 @@
 //! The thread of a replica: its sockets, its node, its ticks.
 //!
 //! ```text
-//! poll: sockets, jobs, time -> node -> begin_cycle -> send -> write -> end_cycle -> send, answer
+//! poll: sockets, jobs, time -> node -> begin_cycle -> send -> answer_decided -> answer -> write -> end_cycle -> send, answer
 //! ```
 //!
 //! One thread reads and writes the sockets of the other replicas, orders, logs and executes: on small machines each
@@ -19,7 +19,7 @@ use crate::formation::Founding;
 use crate::log_preparation::LogPreparation;
 use crate::node::{
     Channel as NodeChannel, DEFAULT_BURST, DEFAULT_EARLY_BYTES, DEFAULT_EARLY_LAG, HandoffOptions, Node, NodeOptions,
-    Output, Passes,
+    Output, Passes, max_sync_len,
 };
 use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
 use crate::status::Told;
@@ -56,8 +56,8 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
     let order = paxos::Options { ticks: TICKS, ..paxos::Options::default() };
     // Nobody else is a little behind.
     let kept_entries = if options.cluster.is_some() { order.kept_entries } else { 0 };
-    // A key is 4 bytes: a quarter of a file.
-    let kept_keys = (log_file_len / 16) as usize;
+    // A key is 4 bytes: an eighth of a sync.
+    let kept_keys = (max_sync_len(log_file_len) / 32) as usize;
     NodeOptions {
         order: paxos::Options { kept_entries, kept_keys, ..order },
         tick: TICK,
@@ -314,6 +314,10 @@ impl Runner {
     fn cycle(&mut self) -> Result<(), Fault> {
         self.node.begin_cycle()?;
         self.send();
+        if self.node.answer_decided()? {
+            self.publish_progress();
+            self.send();
+        }
         self.node.write()?;
         self.node.end_cycle()?;
         self.publish_progress();

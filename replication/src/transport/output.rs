@@ -3,7 +3,7 @@
 use super::frame;
 
 /// An empty buffer that is larger is given back.
-const KEPT_CAPACITY: usize = 256 << 10;
+const KEPT_CAPACITY: usize = 2 << 20;
 
 /// Frames that wait to be written.
 #[derive(Debug, Default)]

@@ -40,6 +40,7 @@ impl Proxy {
             }
         }
         self.commands.refuse(state.pending.len());
+        state.pending_bytes = 0;
         for pending in state.pending.drain(..) {
             state.bytes -= pending.bytes;
             pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone())));

@@ -1,7 +1,8 @@
 //! The runtime around a node, as the thread of a replica among others is one: it feeds the node, and does what comes out.
 //!
 //! ```text
-//! what gathered, tick -> node -> begin_cycle -> send -> (the time that a log write takes) -> write -> end_cycle -> send, answer
+//! what gathered, tick -> node -> begin_cycle -> send -> answer_decided -> answer
+//!     -> (the time that a log write takes) -> write -> end_cycle -> send, answer
 //! ```
 
 use crate::machine::{Machine, StartError};
@@ -88,10 +89,24 @@ impl World {
         let life = self.machines[at].life;
         self.perform(at)?;
         if self.machines[at].life == life {
+            self.answer_decided(at)?;
+        }
+        if self.machines[at].life == life {
             let duration = if has_write { self.write_duration(at) } else { 5 };
             self.plan_in(duration, Next::Written { at, life });
         }
         Ok(())
+    }
+
+    fn answer_decided(&mut self, at: usize) -> Result<(), String> {
+        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
+        if let Err(fault) = process.node.answer_decided() {
+            return self.failed(at, &fault);
+        }
+        if let Err(fault) = self.look_at_state(at)? {
+            return self.failed(at, &fault);
+        }
+        self.perform(at)
     }
 
     fn write_duration(&mut self, at: usize) -> u64 {

@@ -104,6 +104,23 @@ fn what_is_kept_to_be_used_again_goes_where_room_is_short() {
 }
 
 #[test]
+fn no_write_is_refused_for_the_sake_of_spare_files() {
+    let (engine, disk) = open(1);
+    for number in 0..4 {
+        let path = format!("/data/log/spare-{number}.log");
+        disk.open(Path::new(&path), Open::CreateNew).unwrap().allocate(1 << 20).unwrap();
+    }
+    // The room that is kept for the largest segment is more than that for a log file.
+    for number in 0..30 {
+        put(&engine, number + 1, &format!("k{number}"), vec![1; 100_000]);
+    }
+    fill(&disk, 6 << 20);
+    assert!(engine.check_room_for_log_file().is_ok() && engine.is_disk_full());
+    while engine.maintain(&|_| ()).unwrap() {}
+    assert!(!engine.is_disk_full());
+}
+
+#[test]
 fn deletes_make_room_on_a_disk_that_is_full() {
     const LEN: usize = 5_000;
     let (engine, disk) = open(16);

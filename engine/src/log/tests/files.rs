@@ -28,7 +28,6 @@ fn files_that_are_used_again_show_nothing_of_what_they_held() {
                 0 => {
                     from = random.random_range(from..log.writes.len());
                     log.files.drop_below(log.writes[from].start).unwrap();
-                    assert!(spares(&log) <= 2);
                     assert!(log.files.list().unwrap()[0].plus(FILE_LEN) > log.writes[from].start);
                     let start = log.files.start().unwrap();
                     assert!(start <= log.writes[from].start && start.plus(FILE_LEN) > log.writes[from].start);
@@ -112,6 +111,43 @@ fn a_writer_that_waits_for_a_file_does_not_wait_for_all_its_zeros() {
         std::fs::read(&path).unwrap().iter().position(|byte| *byte == 1)
     };
     assert_eq!((zeroed(true), zeroed(false)), (Some(4 << 20), None));
+}
+
+#[test]
+fn files_are_zeroed_for_short_writes_and_not_for_long_ones() {
+    let mut log = Log::create(1);
+    let file = log.disk.open("/new".as_ref(), Open::CreateNew).unwrap();
+    for (len, expected) in [(100, 0), (40_000, 1), (100, 0)] {
+        for _ in 0..200 {
+            log.write(&[(FrameKind::Payload, vec![7; len])]);
+            log.files.drop_below(log.writer.end()).unwrap();
+        }
+        let mut byte = [1];
+        file.write_all_at(&byte, 0).unwrap();
+        log.files.zero(file.as_ref(), true).unwrap();
+        file.read_exact_at(&mut byte, 0).unwrap();
+        assert_eq!(byte, [expected], "after writes of {len} bytes");
+    }
+}
+
+#[test]
+fn short_writes_bring_the_zeros_that_their_file_did_not_get() {
+    let mut log = Log::create(1);
+    for _ in 0..100 {
+        log.write(&[(FrameKind::Payload, vec![7; 40_000])]);
+    }
+    let start = log.files.first_of(log.writer.end());
+    let file = log.disk.open(&log.files.path_of(start), Open::ReadWrite).unwrap();
+    let mut last = [1];
+    file.write_all_at(&last, FILE_LEN - 1).unwrap();
+    (0..100).for_each(|_| log.files.note_write_len(BLOCK));
+    let end = log.writer.end();
+    log.write(&[(FrameKind::Payload, vec![8; 100])]);
+    file.read_exact_at(&mut last, FILE_LEN - 1).unwrap();
+    assert_eq!((last, file.len().unwrap(), log.writer.end()), ([0], FILE_LEN, end.plus(BLOCK as u64)));
+    log.write(&[(FrameKind::Payload, vec![9; 100])]);
+    log.disk.power_cut();
+    assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected_from(0));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 #[test]
 fn files_are_removed_under_another_name_and_what_is_left_of_them_at_the_next_time() {
-    let (environment, disk, _) = environment(1, 1 << 20);
+    let (environment, disk, clock) = environment(1, 1 << 20);
     let looking = watched(disk.clone(), |path: &Path, touch| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let is_log_file = name.starts_with(|first: char| first.is_ascii_hexdigit());
@@ -31,8 +31,35 @@ fn files_are_removed_under_another_name_and_what_is_left_of_them_at_the_next_tim
     drop(disk.open(&folder.join("gone-77.log"), Open::CreateNew).unwrap());
     let before = files.list().unwrap().len();
     assert!(before > 4);
+    clock.advance(60_000);
     files.drop_below(writer.end()).unwrap();
     let names = disk.list(folder).unwrap();
     assert!(names.iter().all(|name| !name.starts_with("gone-")), "{names:?}");
     assert_eq!(files.list().unwrap().len(), 1, "{names:?}");
+}
+
+#[test]
+fn files_are_kept_while_the_log_needs_as_many_and_go_one_by_one_after_that() {
+    let (environment, disk, clock) = environment(1, 1 << 20);
+    disk.create_folder(super::folder()).unwrap();
+    let files = super::files(&environment);
+    let mut writer = LogWriter::create(Arc::clone(&files)).unwrap();
+    let count = || disk.list(super::folder()).unwrap().len();
+    for _ in 0..20 {
+        while files.list().unwrap().len() < 10 {
+            writer.append(FrameKind::Payload, &[&[7; 20_000]]).unwrap();
+            writer.flush().unwrap();
+        }
+        files.drop_below(writer.end()).unwrap();
+        clock.advance(10_000);
+        assert!(!files.remove_surplus().unwrap());
+        assert_eq!(count(), 10, "none is removed, and none made beside spare ones");
+    }
+    clock.advance(60_000);
+    for left in (3..10).rev() {
+        assert!(files.remove_surplus().unwrap() && !files.remove_surplus().unwrap());
+        assert_eq!(count(), left);
+        clock.advance(1000);
+    }
+    assert!(!files.remove_surplus().unwrap(), "two are always kept");
 }

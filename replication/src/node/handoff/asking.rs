@@ -124,7 +124,7 @@ impl Node {
             self.handoffs.receiving = Receiving::Asking { peer: Some(peer), since: self.now, why };
         }
         let log_end = self.protocol.accepted();
-        self.handoffs.log_end = log_end;
+        self.handoffs.told_log_ends.entry(peer).and_modify(|told| *told = log_end.min(*told)).or_insert(log_end);
         self.hand(peer, Channel::Control, Handoff::Ask { executed, at_least, log_end });
     }
 

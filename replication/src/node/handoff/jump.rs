@@ -164,7 +164,7 @@ impl Node {
         let floor = self.handoffs.open().map_or(base, |open| open.floor);
         let is_late = instance > base && instance >= self.execution.plan.last_early().max(floor);
         // What was accepted since the donor was asked may be at too few others: it looked at what was there then.
-        let is_late = is_late && self.protocol.accepted() <= self.handoffs.log_end;
+        let is_late = is_late && self.protocol.accepted() <= self.handoffs.checked_log_end;
         let is_fit = |facts: &OrderingFacts| is_late && facts.configuration.id() == self.configuration().id();
         let facts = match jump.facts() {
             Ok(facts) if is_fit(&facts) => self.store_jump(&jump)?.map(|()| facts),

@@ -90,3 +90,29 @@ fn who_asks_for_a_checkpoint_is_told_where_no_majority_can_be_reached() {
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
+
+/// Who was away gets all headers that the leader has in one message, and writes them as one frame.
+#[test]
+fn headers_that_gather_behind_slow_checkpoints_fit_a_log_file() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    let leader = cluster.leader().unwrap();
+    cluster.node(leader).options.request_timeout *= 100;
+    let file_len = cluster.node(leader).engine.format().log_file_len as usize;
+    for _ in 0..3 {
+        cluster.slow_down();
+        for batch in 0..file_len / 1200 {
+            let keys = (0..200).map(|key| format!("{batch}/{key}").into_bytes().into()).collect();
+            let answer = cluster.execute(leader, Command::DeleteMany { keys });
+            cluster.run(2);
+            if answer.lock().is_none() {
+                break;
+            }
+        }
+        let node = cluster.node(leader);
+        let bytes = node.protocol.ids_after(node.engine.last_checkpoint()).len() * 200 * 4;
+        assert!(bytes <= file_len / 4 * 3, "{bytes} bytes of digests are behind the checkpoint");
+        cluster.speed_up();
+    }
+    cluster.put(leader, "after");
+}

@@ -306,7 +306,7 @@ impl Cluster {
     }
 
     /// Takes what came; whether there was anything.
-    fn receive(&mut self, own: ReplicaId) -> Result<bool, Fault> {
+    pub(super) fn receive(&mut self, own: ReplicaId) -> Result<bool, Fault> {
         let mut has_moved = false;
         for (from, wire) in
             self.wires.iter_mut().filter(|((_, to), _)| *to == own).map(|((from, _), wire)| (*from, wire))
@@ -320,7 +320,7 @@ impl Cluster {
         Ok(has_moved)
     }
 
-    fn cycle(&mut self, own: ReplicaId) -> bool {
+    pub(super) fn cycle(&mut self, own: ReplicaId) -> bool {
         let mut has_moved = match self.receive(own) {
             Ok(has_moved) => has_moved,
             Err(Fault::StartAgain(_)) => {
@@ -333,6 +333,8 @@ impl Cluster {
         };
         self.node(own.get()).begin_cycle().unwrap();
         self.take(own);
+        self.node(own.get()).answer_decided().unwrap();
+        has_moved |= self.take(own);
         has_moved |= self.node(own.get()).write().unwrap();
         let result = self.node(own.get()).end_cycle();
         if self.is_stopped_by(own, result) {
@@ -354,7 +356,7 @@ impl Cluster {
         true
     }
 
-    fn take(&mut self, own: ReplicaId) -> bool {
+    pub(super) fn take(&mut self, own: ReplicaId) -> bool {
         let outputs = self.node(own.get()).take_outputs();
         let has_moved = !outputs.is_empty();
         for output in outputs {

@@ -82,6 +82,7 @@ fn an_install_keeps_the_round_and_the_tail_and_raises_the_promise() {
     let round = cluster.promise(1);
     let promise = Ballot::new(9, replica(2));
     cluster.install(1, CheckpointFacts { instance: at(2), promise });
+    assert_eq!(cluster.protocol(1).manifest_promise(), promise, "also before the frame is durable");
     let frame = cluster.member(1).frames.last().unwrap().clone();
     assert_eq!((frame.base, frame.decided, frame.promise, frame.accepted_round), (at(2), at(2), promise, round));
     assert_eq!(cluster.protocol(1).accepted(), at(4), "3 and 4 were voted for");
@@ -254,4 +255,26 @@ fn frames_that_can_not_follow_are_damage() {
     assert_eq!(recovery.finish(Some(checkpoint), LogPosition::ZERO).unwrap_err(), uncovered);
     let other = OrderingFrame { configuration: 2, ..frame(0, None) };
     assert!(matches!(new().replay(other), Err(RecoveryError::Configuration { found: 2, expected: 1 })));
+}
+
+#[test]
+fn sessions_begin_anew_after_an_install() {
+    let restarts = |rules| {
+        let (mut cluster, checkpoint) = one_behind(Options { rules, ..options() });
+        cluster.install(2, checkpoint);
+        cluster.has_effect(2, |effect| matches!(effect, Effect::RestartSession { .. }))
+    };
+    assert!(restarts(Rules::default()) && !restarts(Rules::without(&[Rule::NewSessions])));
+}
+
+/// A promise may have brought its header, which is in the log only when the majority is there.
+#[test]
+fn who_prepares_keeps_a_payload_that_its_log_does_not_name() {
+    let is_kept = |rules| {
+        let mut cluster = Cluster::new(5, Options { rules, ..options() });
+        cluster.store(0, 1);
+        cluster.campaign(0);
+        cluster.protocol(0).needed().payload.is_some()
+    };
+    assert!(is_kept(Rules::default()) && !is_kept(Rules::without(&[Rule::PinWhilePreparing])));
 }

@@ -1,0 +1,93 @@
+//! A node's cycle. After each step the runtime does what has come out.
+//!
+//! ```text
+//! what happened -> begin_cycle --------> answer_decided -------> write --------> end_cycle
+//!                   | the order's gates   | what earlier writes   | one durable   | what waited for it leaves,
+//!                   | frames to the log   | hold is executed      | log write     | and is executed and answered;
+//!                   | what may leave now  | and answered          |               | cuts, jumps, what nobody waits for
+//! ```
+
+use super::Node;
+use crate::header::Content;
+use crate::paxos::{Delivered, DeliveredContent, Event};
+use skink_engine::error::Fault;
+
+impl Node {
+    /// Ends what has gathered: appends to the log, and gives out what may leave before the log is durable.
+    ///
+    /// # Errors
+    /// Faults of the disk: stop.
+    pub fn begin_cycle(&mut self) -> Result<(), Fault> {
+        self.is_stirred = false;
+        self.look_at_segments();
+        if let Some(read) = self.reads.close_group(self.now) {
+            self.protocol.handle(Event::ReadArrived { read });
+        }
+        self.propose_waiting()?;
+        self.perform_all()
+    }
+
+    /// Executes and answers what does not need this cycle's log write. Under load the news that a batch is decided comes together with
+    /// the next batches, and its clients would wait for the disk a second time. Only what is durable here is delivered (rule 7).
+    /// Whether there is anything to do for the runtime.
+    ///
+    /// # Errors
+    /// Faults of the disk: stop.
+    pub fn answer_decided(&mut self) -> Result<bool, Fault> {
+        if !self.log.has_work() || self.protocol.is_alone() || self.handoffs.is_about_to_jump() {
+            return Ok(false);
+        }
+        let delivered = &self.execution.delivered;
+        // A cut names a place in the log, and a promise: both are to be written first. Who has much to execute lets the others have its
+        // vote before.
+        let is_plain = delivered.len() <= self.burst() && delivered.iter().all(is_of_commands);
+        if self.handoffs.is_open() {
+            self.plan_ahead();
+            self.execute_early()?;
+            self.pass_reads()?;
+            self.pull();
+        } else if is_plain && self.is_in_order() {
+            if !delivered.is_empty() {
+                self.execute_ready()?;
+                self.plan_ahead();
+            }
+            self.pass_reads()?;
+        }
+        Ok(!self.outputs.is_empty())
+    }
+
+    /// One durable write of what was appended; it blocks. Whether there was anything.
+    ///
+    /// # Errors
+    /// Faults of the disk: stop.
+    pub fn write(&mut self) -> Result<bool, Fault> {
+        let Some(cycle) = self.log.write()? else { return Ok(false) };
+        self.protocol.handle(Event::Durable { cycle });
+        Ok(true)
+    }
+
+    /// Gives out what waited for the log, executes what is decided, answers.
+    ///
+    /// # Errors
+    /// Faults of the disk, and a state that is not that of the others: stop.
+    pub fn end_cycle(&mut self) -> Result<(), Fault> {
+        self.jump()?;
+        self.come_in()?;
+        self.install_arrived()?;
+        self.perform_all()?;
+        self.finish_handoff()?;
+        self.execute_ready()?;
+        self.protocol.executed(self.executed());
+        self.give()?;
+        self.plan_ahead();
+        self.execute_early()?;
+        self.execute_meanwhile()?;
+        self.pass_reads()?;
+        self.pull();
+        self.compare_digests()
+    }
+}
+
+fn is_of_commands(delivered: &Delivered) -> bool {
+    matches!(&delivered.content, DeliveredContent::Header { header, .. } if matches!(header.content, Content::Commands { .. }))
+}

@@ -1,0 +1,53 @@
+//! What is answered before a cycle's log write, and what after it.
+
+use super::cluster::{Cluster, id};
+
+/// A cluster at rest, and its leader.
+fn at_rest() -> (Cluster, u8) {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    cluster.run(150);
+    let leader = cluster.leader().unwrap();
+    (cluster, leader)
+}
+
+/// What the leader has is written there and at the followers, whose votes are on their way.
+fn vote(cluster: &mut Cluster, leader: u8) {
+    for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
+        cluster.cycle(id(number));
+    }
+}
+
+fn run_up_to_the_write(cluster: &mut Cluster, number: u8) {
+    cluster.receive(id(number)).unwrap();
+    cluster.node(number).begin_cycle().unwrap();
+    cluster.node(number).answer_decided().unwrap();
+    cluster.take(id(number));
+    assert!(cluster.node(number).log.has_work());
+}
+
+#[test]
+fn a_batch_that_is_decided_does_not_wait_for_the_write_of_the_next_one() {
+    let (mut cluster, leader) = at_rest();
+    let first = cluster.write(leader, "first");
+    vote(&mut cluster, leader);
+    assert!(first.lock().is_none());
+    let second = cluster.write(leader, "second");
+    run_up_to_the_write(&mut cluster, leader);
+    assert!(matches!(*first.lock(), Some(Ok(_))) && second.lock().is_none());
+    cluster.power_cut(leader);
+    cluster.heal();
+    cluster.is_there(leader, &["first".into()]);
+}
+
+#[test]
+fn a_cut_waits_for_the_write() {
+    let (mut cluster, leader) = at_rest();
+    let before = cluster.node(leader).executed();
+    cluster.node(leader).checkpoint(Box::new(|_| ()));
+    vote(&mut cluster, leader);
+    cluster.write(leader, "next");
+    run_up_to_the_write(&mut cluster, leader);
+    let node = cluster.node(leader);
+    assert_eq!((node.execution.delivered(), node.executed()), (before.next(), before));
+}

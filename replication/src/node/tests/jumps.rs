@@ -1,0 +1,37 @@
+//! A jump gives up the replica's own votes: the donor must have looked at all of them.
+
+use super::cluster::{Cluster, id};
+use super::handoff::{busy, write};
+use crate::node::handoff::message::Handoff;
+use crate::recovery::RecoveryMode;
+
+#[test]
+fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
+    for has_accepted_more in [false, true] {
+        let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+        cluster.put(1, "before");
+        cluster.run(30);
+        let leader = cluster.leader().unwrap();
+        let back = leader % 3 + 1;
+        // At its start it asks for a donor, in the session that goes on.
+        cluster.kill(back);
+        cluster.heal();
+        cluster.run(50);
+        let asked_with = cluster.node(back).protocol.accepted();
+        let donor = (1..=3).find(|number| *number != back).unwrap();
+        if has_accepted_more {
+            write(&mut cluster, &busy(5));
+            cluster.run(5);
+        }
+        cluster.write(leader, "missed");
+        for _ in 0..3 {
+            (1..=3).filter(|number| *number != back).for_each(|number| _ = cluster.cycle(id(number)));
+        }
+        let jump = cluster.node(donor).jump_for(id(back), asked_with).unwrap();
+        let (instance, node) = (jump.instance, cluster.node(back));
+        assert!(node.asks_donor_instead(id(donor)));
+        node.handoff_arrived(id(donor), Handoff::Pinned { instance, jump: Some(Box::new(jump)) }).unwrap();
+        node.jump().unwrap();
+        assert_eq!(node.handoffs.is_open(), !has_accepted_more);
+    }
+}

@@ -78,6 +78,8 @@ fn a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not() {
     }
     let refused = cluster.refused(asked, &["replace", "4"]);
     assert!(refused.contains("replica 4 is no member: add it with `skink replica add 4=HOST:PORT`"), "{refused}");
+    let load = Load::start(cluster.clients());
+    load.goes_on();
     cluster.kill9(lost);
     std::fs::remove_dir_all(cluster.server(lost).data()).unwrap();
     cluster.until("it is away", |cluster| cluster.state(asked, lost) == "unreachable");
@@ -87,7 +89,8 @@ fn a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not() {
         "{told}"
     );
     assert!(told.contains(&format!("\nreplica {lost} serves as ")), "{told}");
-    cluster.assert_there(lost, &keys);
+    load.goes_on();
+    [keys, load.stop()].concat().chunks(500).for_each(|keys| cluster.assert_there(lost, keys));
     assert_eq!(cluster.server(lost).wire().say("SET after it"), "+OK\\r\\n");
     cluster.assert_states_equal(&[1, 2, 3]);
     cluster.stop(&[1, 2, 3]);

@@ -61,8 +61,8 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 /// Rules whose lack shows within so many seeds. `docs/ordering.md` has all of them, and after how many each.
-const SOON: u64 = 40;
-const SHOWN: [Rule; 19] = [
+const SOON: u64 = 300;
+const SHOWN: [Rule; 22] = [
     Rule::OneFrame,
     Rule::KeepRound,
     Rule::KeepTail,
@@ -79,7 +79,10 @@ const SHOWN: [Rule; 19] = [
     Rule::EagerBound,
     Rule::DeliverDurable,
     Rule::ProposeOwn,
+    Rule::OutbidRequest,
+    Rule::DropStale,
     Rule::SilentWhenStalled,
+    Rule::Barrier,
     Rule::ConfirmLeadership,
     Rule::IndexFromStart,
 ];

@@ -31,6 +31,7 @@ fn what_one_replica_acknowledged_is_read_at_all() {
         }
     }
     assert_eq!(wires[1].say("FLUSHALL"), "+OK\\r\\n");
+    assert_eq!(wires[1].say("WAIT 1 10"), ":1\\r\\n", "one other replica has what is acknowledged");
     wires.iter_mut().for_each(|wire| assert_eq!(wire.say("DBSIZE"), ":0\\r\\n"));
     cluster.finish();
 }

@@ -4,7 +4,8 @@ use crate::history::{Action, Outcome};
 use crate::random::Random;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, CommandError, Expiry, ExpiryRule, Precondition, Put, PutMode, Reply, Transaction, Versioned,
+    Command, CommandError, Expiry, ExpiryRule, Precondition, Put, PutMode, Range, RangeQuery, Reply, Transaction,
+    Versioned,
 };
 use skink_engine::position::Revision;
 use skink_replication::batch::LocalCommand;
@@ -62,7 +63,7 @@ pub fn random_request(random: &mut Random, number: u64) -> Request {
     match random.below(100) {
         0..50 => on_value(random, number),
         50..56 => on_long_value(random, number),
-        56..86 => on_accounts(random),
+        56..86 => on_accounts(random, number),
         86 => on_everything(),
         _ => expiring(random, number),
     }
@@ -104,11 +105,13 @@ fn on_long_value(random: &mut Random, number: u64) -> Request {
     Request { tracked: Some((object.clone(), action)), commands: vec![ordered(put(&object, value))] }
 }
 
-fn on_accounts(random: &mut Random) -> Request {
+fn on_accounts(random: &mut Random, number: u64) -> Request {
     let object = "accounts".to_owned();
     if random.percent(40) {
-        let keys = (0..ACCOUNTS).map(account).collect();
-        let commands = vec![ordered(Command::ReadMany { keys })];
+        let commands = vec![ordered(match number % 4 {
+            0 => Command::ReadRange(RangeQuery::new(Range::prefix(b"account/"), 100)),
+            _ => Command::ReadMany { keys: (0..ACCOUNTS).map(account).collect() },
+        })];
         return Request { tracked: Some((object, Action::GetAll)), commands };
     }
     let from = random.below(ACCOUNTS as u64) as usize;
@@ -170,6 +173,11 @@ pub fn outcome_of(action: &Action, replies: &[Reply]) -> Result<Outcome, String>
         }
         (Action::GetAll, [Reply::Values(values)]) => {
             values.iter().map(balance).collect::<Option<Vec<i64>>>().map(Outcome::Integers)
+        }
+        (Action::GetAll, [Reply::Entries { entries, next: None }]) => {
+            let value = |key: Bytes| entries.iter().find(|entry| entry.key == key).map(|entry| entry.version.clone());
+            let balances = (0..ACCOUNTS).map(|number| balance(&value(account(number))));
+            balances.collect::<Option<Vec<i64>>>().map(Outcome::Integers)
         }
         _ => None,
     };

@@ -40,6 +40,9 @@ struct Arguments {
     /// Also measure Skink with all commands executed one after the other, and with two threads a replica that execute them.
     #[arg(long)]
     schedulers: bool,
+    /// Also measure three replicas of this binary of Skink, to see what a change brings.
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
     /// Leave out contenders, by name, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     without: Vec<String>,
@@ -146,6 +149,7 @@ impl Arguments {
             Contender::Etcd => self.no_etcd,
             Contender::RedisWait | Contender::RedisAlone => self.no_redis,
             Contender::SkinkSequential | Contender::SkinkThreads => !self.schedulers,
+            Contender::SkinkBaseline => self.baseline.is_none(),
             Contender::Skink | Contender::SkinkAlone => false,
         };
         by_flag || self.without.iter().any(|name| name == contender.name())
@@ -163,13 +167,14 @@ fn start(arguments: &Arguments, workload: &Workload) -> Result<Vec<Cluster>, Box
     let skink = arguments.binary.path()?;
     let mut clusters = Vec::new();
     for contender in CONTENDERS.into_iter().filter(|contender| !arguments.leaves_out(*contender)) {
-        if let Some(obstacle) = contender.obstacle(&skink) {
+        let skink = arguments.baseline.as_ref().filter(|_| contender == Contender::SkinkBaseline).unwrap_or(&skink);
+        if let Some(obstacle) = contender.obstacle(skink) {
             eprintln!("leaving out {}: {obstacle}", contender.name());
             continue;
         }
         eprintln!("loading {}", contender.name());
         let folder = arguments.common.temporary_folder(contender.name())?;
-        let cluster = Cluster::start(contender, &skink, folder)?;
+        let cluster = Cluster::start(contender, skink, folder)?;
         cluster.fill(workload)?;
         clusters.push(cluster);
     }

@@ -6,6 +6,7 @@
 //! | `skink` | 3 | all | a majority has it on disk |
 //! | `skink-sequential` | 3, which execute all commands one after the other | all | a majority has it on disk |
 //! | `skink-threads` | 3, with two threads each that execute commands | all | a majority has it on disk |
+//! | `skink-baseline` | 3, of another build | all | a majority has it on disk |
 //! | `skink-alone` | 1 | it | it is on disk |
 //! | `redis-wait` | 3 | the master | it is on the master's and on a replica's disk (`WAIT 1`) |
 //! | `redis-alone` | 1 | it | it is on disk |
@@ -30,6 +31,8 @@ pub enum Contender {
     SkinkSequential,
     /// The same with threads that execute commands, also where there are few processors.
     SkinkThreads,
+    /// Three replicas of another build of Skink.
+    SkinkBaseline,
     /// One.
     SkinkAlone,
     /// Redis with two replicas.
@@ -41,10 +44,11 @@ pub enum Contender {
 }
 
 /// All, in the order in which they are reported.
-pub const CONTENDERS: [Contender; 7] = [
+pub const CONTENDERS: [Contender; 8] = [
     Contender::Skink,
     Contender::SkinkSequential,
     Contender::SkinkThreads,
+    Contender::SkinkBaseline,
     Contender::SkinkAlone,
     Contender::RedisWait,
     Contender::RedisAlone,
@@ -67,6 +71,7 @@ impl Contender {
             Self::Skink => "skink",
             Self::SkinkSequential => "skink-sequential",
             Self::SkinkThreads => "skink-threads",
+            Self::SkinkBaseline => "skink-baseline",
             Self::SkinkAlone => "skink-alone",
             Self::RedisWait => "redis-wait",
             Self::RedisAlone => "redis-alone",
@@ -77,7 +82,12 @@ impl Contender {
     /// How many replicas it has.
     pub fn replicas(self) -> usize {
         match self {
-            Self::Skink | Self::SkinkSequential | Self::SkinkThreads | Self::RedisWait | Self::Etcd => 3,
+            Self::Skink
+            | Self::SkinkBaseline
+            | Self::SkinkSequential
+            | Self::SkinkThreads
+            | Self::RedisWait
+            | Self::Etcd => 3,
             Self::SkinkAlone | Self::RedisAlone => 1,
         }
     }
@@ -95,7 +105,7 @@ impl Contender {
     /// Why it can't take part here, if so.
     pub fn obstacle(self, skink: &Path) -> Option<String> {
         let program = match self {
-            Self::Skink | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
+            Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
             Self::RedisWait | Self::RedisAlone => Path::new(redis_server::PROGRAM),
             Self::Etcd if !cfg!(feature = "etcd") => return Some("this program was built without `etcd`".to_owned()),
             Self::Etcd => Path::new(etcd_server::PROGRAM),
@@ -111,7 +121,7 @@ impl Contender {
         };
         match self {
             Self::SkinkAlone => skink_command(),
-            Self::Skink | Self::SkinkSequential | Self::SkinkThreads => {
+            Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads => {
                 let place = |(index, port): (usize, &u16)| format!("{}=127.0.0.1:{port}", index + 1);
                 let cluster: Vec<String> = ports.peers.iter().enumerate().map(place).collect();
                 let number = (replica + 1).to_string();

@@ -43,6 +43,12 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     // The one that was told of the change knows that 5, which may have led, is gone; others may be a moment behind.
     let leader = cluster.leader(2);
     let others: Vec<usize> = (1..=3).filter(|replica| *replica != leader).collect();
+    // Both must have all of it on their disks, also what was handed over to one of them.
+    for other in &others {
+        cluster.until("a checkpoint is taken", |cluster| {
+            !cluster.server(*other).wire().say("CHECKPOINT").starts_with('-')
+        });
+    }
     // By its own hand.
     cluster.command(leader, &["remove", &leader.to_string()]);
     load.goes_on();

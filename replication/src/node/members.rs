@@ -32,6 +32,10 @@ const PATIENCE: u64 = 100;
 /// Ticks between two questions for a checkpoint.
 const ASK: u64 = 50;
 
+/// Ticks for which a removal is put off, and not refused, while too few are known to have the whole state. What peers say is a moment
+/// old, and what was handed over to one of them is on its disk a moment after it serves.
+const SETTLING: u64 = 3 * REPEAT;
+
 /// A change that somebody here waits for.
 struct Pending {
     change: MembershipChange,
@@ -43,6 +47,8 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Members {
     pending: Option<Pending>,
+    /// The first and the last tick at which this leader has put off a removal.
+    put_off: Option<(u64, u64)>,
     /// Peers that take part in a later configuration, and which.
     ahead: BTreeMap<ReplicaId, u32>,
     /// What was executed when it was looked at last, and when that was.
@@ -56,6 +62,13 @@ pub(super) struct Members {
 }
 
 impl Members {
+    /// Whether a removal that can't be made now is left to be handed in again.
+    fn puts_off(&mut self, now: u64) -> bool {
+        let first = self.put_off.filter(|(_, last)| now <= last + 2 * REPEAT).map_or(now, |(first, _)| first);
+        self.put_off = (now < first + SETTLING).then_some((first, now));
+        self.put_off.is_some()
+    }
+
     pub(super) fn earlier_payload(&self, id: &BatchId) -> Option<LogPosition> {
         self.earlier_payloads.get(id).copied()
     }
@@ -144,7 +157,10 @@ impl Node {
             true => self.is_up_to_date() && self.has_saved_all(),
             false => self.statuses.has_all(member, Instance::ZERO),
         };
-        change.check_state(&next, is_whole)?;
+        if let Err(error) = change.check_state(&next, is_whole) {
+            return if self.members.puts_off(self.now) { Ok(()) } else { Err(error) };
+        }
+        self.members.put_off = None;
         tracing::info!(?change, configuration = next.configuration, "the members change");
         self.is_stirred = true;
         self.protocol.try_reconfigure(&next).map_err(|_| ChangeError::UnderWay)

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use crate::paxos::{Configuration, MembershipChange};
-use crate::status::Condition;
+use crate::status::{Condition, ReplicaStatus};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use skink_engine::position::Instance;
@@ -293,4 +293,29 @@ fn a_replica_with_a_new_disk_waits_to_be_added_again() {
     let node = cluster.node(3);
     assert!(!node.discovered(id(1), &of(2, &[1, 2])) && !node.is_removed());
     assert!(node.discovered(id(1), &of(3, &[1, 2, 3])), "it may go over at once");
+}
+
+#[test]
+fn a_removal_waits_a_moment_for_those_who_stay_to_have_the_state_and_no_longer() {
+    for comes_to_serve in [true, false] {
+        let (mut cluster, _) = cluster(3);
+        cluster.run(100);
+        let leader = cluster.leader().unwrap();
+        let (stays, goes) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let node = cluster.node(leader);
+        let status = ReplicaStatus { condition: Condition::CatchingUp, ..node.statuses.of(id(stays)) };
+        let time_ms = node.engine.environment().clock.now_ms();
+        node.status_heard(id(stays), status, time_ms);
+        let answer = cluster.begin_change(leader, remove(goes));
+        cluster.until("it is answered", |cluster| {
+            if !comes_to_serve {
+                cluster.node(leader).status_heard(id(stays), status, time_ms);
+            }
+            answer.lock().is_some()
+        });
+        match answer.lock().take().unwrap() {
+            Ok(()) => assert!(comes_to_serve),
+            Err(why) => assert!(!comes_to_serve && why.contains("have the whole state"), "{why}"),
+        }
+    }
 }

@@ -29,6 +29,9 @@ use std::time::{Duration, Instant};
 
 /// Commands of a client that are under way together, as in the paper's batches.
 const PIPELINE: usize = 50;
+/// The peak is the best of so many stretches. One in which the system writes back what the fill has left has a sixth of it, and a load
+/// that went by that would make recovery look easy.
+const PEAK_STRETCHES: u32 = 3;
 /// Bound of everything that is waited for.
 const LIMIT: Duration = Duration::from_secs(180);
 /// An answer within this is as good as any.
@@ -89,7 +92,9 @@ pub fn measure(
         let load = Load { keys: Keys::Random(absence.pick), ..load };
         resilient(load.first_version(first_version))
     };
-    let peak = cluster.run(&load(cluster).duration(absence.stretch), workload)?.throughput();
+    let full = cluster.run(&load(cluster).duration(PEAK_STRETCHES * absence.stretch), workload)?;
+    let stretches = (0..PEAK_STRETCHES).map(|number| number * absence.stretch..(number + 1) * absence.stretch);
+    let peak = stretches.map(|stretch| full.timeline.throughput(stretch)).fold(0.0, f64::max);
     ask(others[0], &[b"CHECKPOINT"])?;
     let load = load(cluster).first_version(first_version + (1 << 38)).duration(3 * LIMIT);
     let load = if absence.share < 1.0 { load.rate(peak * absence.share) } else { Load { rate: Some(1e9), ..load } };

@@ -6,12 +6,28 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// compaction, connections to other replicas. A checkpoint opens segments' files once more.
 const OWN: u64 = 200;
 
-/// Lets the process have as many files open as it may, and answers how many of `wanted` connections it has room for.
-pub(crate) fn room_for_connections(wanted: usize, segments: usize) -> usize {
+/// Descriptors that the process' table has room for from its start.
+const TABLE: u64 = 4096;
+
+/// Makes room for the files that a server is going to open. Call it while the process has one thread: later, each time that Linux doubles
+/// the table, whoever opens a file waits until all processors have passed a quiescent state, for milliseconds.
+pub fn reserve_descriptors() {
+    let last = raise_limit().map_or(TABLE, |limit| limit.min(TABLE)).saturating_sub(1);
+    // The table keeps its size when the copy is closed. A failure costs only time.
+    let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last as i32);
+}
+
+/// How many files the process may have open from now on; `None` is no limit.
+fn raise_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     // It may have been lowered for a reason that forbids it; then it stays.
-    let open = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
+    if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current }
+}
+
+/// Lets the process have as many files open as it may, and answers how many of `wanted` connections it has room for.
+pub(crate) fn room_for_connections(wanted: usize, segments: usize) -> usize {
+    let open = raise_limit();
     let room = fitting(wanted, open, segments);
     if room < wanted {
         tracing::warn!(

@@ -20,6 +20,7 @@ pub mod statement;
 mod watched;
 
 pub use config::ServerConfig;
+pub use descriptors::reserve_descriptors;
 pub use encryption::{Certificate, CertificateError, cryptography};
 pub use passwords::PasswordError;
 pub use server::{RunningServer, StartError, Stopper, start};

@@ -56,6 +56,7 @@ pub enum ServeError {
 /// # Errors
 /// It does not start. That the settings are wrong, or that it stopped because of a fault, is an exit code, reported here.
 pub fn run(arguments: ServeArguments) -> Result<ExitCode, ServeError> {
+    skink_server::reserve_descriptors();
     let Checked { config, log, warnings } = match arguments.settings.checked(arguments.config.as_deref()) {
         Ok(checked) => checked,
         Err(error) => {

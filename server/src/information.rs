@@ -302,5 +302,8 @@ pub(crate) fn explain(server: &ServerContext, command: &Command, reads_stale: bo
         "read-only: not ordered; waits for this connection's earlier writes"
     };
     lines.push(course.to_string());
+    if !(reads_stale && command.is_read_only()) {
+        lines.extend(server.replica.recovery().and_then(|report| recovery::waits_for(&report, command)));
+    }
     lines
 }

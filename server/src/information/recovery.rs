@@ -1,8 +1,9 @@
 //! What the server tells of its start: `SHOW RECOVERY`, and the section Recovery of `INFO`.
 
 use super::Fields;
+use skink_engine::command::{Command, Footprint};
 use skink_replication::node::HandoffReport;
-use skink_replication::recovery::RecoveryReport;
+use skink_replication::recovery::{RecoveryReport, RecoveryState};
 use skink_replication::replica::Statistics;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,18 +67,35 @@ pub(super) fn info(report: &RecoveryReport) -> Fields {
     ]
 }
 
+/// For `EXPLAIN`: what a command waits for because the replica comes back; nothing where it is up to date.
+pub(super) fn waits_for(report: &RecoveryReport, command: &Command) -> Option<String> {
+    let is_of_keys = command.footprint(&mut |_, _| ()) == Footprint::Keys && report.mode.executes_ahead();
+    let what = match (report.state, report.handoff.filter(|handoff| !handoff.is_done)) {
+        (RecoveryState::UpToDate, _) => return None,
+        (RecoveryState::Connecting, _) => "a leader to say what was missed".to_string(),
+        (_, Some(HandoffReport { donor, segments: (here, all), .. })) if !is_of_keys => {
+            format!("the whole state from replica {donor}; {here} of {all} segments are here")
+        }
+        (_, Some(_)) if command.is_blind() => "nothing that was missed, as it writes over its keys".to_string(),
+        (_, Some(HandoffReport { donor, .. })) => format!("its keys from replica {donor}, unless they are here"),
+        (_, None) if is_of_keys => "the old commands on its keys, which are executed first".to_string(),
+        (_, None) => format!("all {} old batches that are left", report.left_batches),
+    };
+    Some(format!("this replica is catching up: waits for {what}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{HandoffReport, info, rows};
+    use super::{HandoffReport, info, rows, waits_for};
+    use skink_engine::command::{Command, Put, PutMode};
     use skink_engine::position::Instance;
     use skink_replication::paxos::ReplicaId;
     use skink_replication::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
     use skink_replication::replica::Statistics;
     use std::time::Duration;
 
-    #[test]
-    fn what_is_not_known_is_empty() {
-        let report = RecoveryReport {
+    fn report() -> RecoveryReport {
+        RecoveryReport {
             mode: RecoveryMode::Handoff,
             state: RecoveryState::CatchingUp,
             since_start: Duration::from_millis(120),
@@ -99,7 +117,29 @@ mod tests {
             }),
             handoff_rate: 5000,
             fallback: None,
-        };
+        }
+    }
+
+    #[test]
+    fn a_command_is_told_what_it_waits_for() {
+        let (read, put) = (Command::Read { key: "a".into() }, Command::Put(Put::new(PutMode::Upsert, "a", "1")));
+        let replay = RecoveryReport { handoff: None, ..report() };
+        for (report, command, expected) in [
+            (report(), &read, "its keys from replica 1"),
+            (report(), &put, "nothing that was missed"),
+            (report(), &Command::Flush, "3 of 256 segments"),
+            (replay.clone(), &put, "old commands on its keys"),
+            (RecoveryReport { mode: RecoveryMode::Classic, ..replay }, &read, "all 300 old batches"),
+        ] {
+            let told = waits_for(&report, command).unwrap();
+            assert!(told.contains(expected), "{told}");
+        }
+        assert_eq!(waits_for(&RecoveryReport { state: RecoveryState::UpToDate, ..report() }, &read), None);
+    }
+
+    #[test]
+    fn what_is_not_known_is_empty() {
+        let report = report();
         let rows = rows(&report, &Statistics::default());
         let value = |name| rows.iter().find(|(found, _)| *found == name).map(|(_, value)| value.as_str());
         assert_eq!((value("state"), value("mode")), (Some("catching up"), Some("handoff")));

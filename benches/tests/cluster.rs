@@ -40,7 +40,7 @@ fn go_through_everything(contender: Contender) {
     assert_eq!(cluster.pids().len(), 3);
     assert_complete(&cluster, &workload);
     let scenario = Scenario::updates(16);
-    let steady = steady::measure(&cluster, &scenario, 1, STRETCH, &workload, 1 << 40).unwrap();
+    let steady = steady::measure(&mut cluster, &scenario, 1, STRETCH, &workload, 1 << 40).unwrap();
     assert!(value(&steady, &format!("{}: throughput", updates_label(16))) > 0.0);
     let before = cluster.pids();
     let outage = outage::measure(&mut cluster, STRETCH, &workload, 2 << 40).unwrap();

@@ -132,11 +132,13 @@ impl Arguments {
         let clients = if self.plots.is_some() { CLIENTS_OF_PLOTS } else { CLIENTS };
         let steady = |label: &str, pipeline: usize, read_share: f64| Scenario {
             label: label.to_owned(),
-            clients: 64,
             pipeline,
             read_share,
+            ..Scenario::updates(64)
         };
         let mut steps: Vec<Step> = clients.iter().map(|clients| Step::Steady(Scenario::updates(*clients))).collect();
+        let label = format!("{} at a follower", updates_label(1));
+        steps.push(Step::Steady(Scenario { label, begins_at_follower: true, ..Scenario::updates(1) }));
         steps.push(Step::Steady(steady(READS, 1, 1.0)));
         steps.push(Step::Steady(steady(PIPELINED, 50, 0.0)));
         steps.extend([Step::Failover, Step::Outage, Step::Memory]);

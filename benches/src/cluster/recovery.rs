@@ -170,6 +170,9 @@ fn report(seen: Seen, others: &OthersFigures, peak: f64) -> Recovery {
     let prompt = meanwhile.iter().filter(|answer| answer.latency <= PROMPT).count() as f64;
     let own_normal = rate(&seen.normal, seen.up.end - seen.up.start);
     let own_meanwhile = rate(&meanwhile, up_to_date.saturating_sub(seen.first_write));
+    // With a hand-off these are the paper's new commands. Else they are those of own clients, and old ones that they need.
+    let early =
+        seen.answers.steps.last().map_or(0, |step| step.early_commands) as f64 / up_to_date.as_secs_f64().max(1e-3);
     let measurements = vec![
         Measurement::higher("peak of the load", "k/s", peak / 1e3),
         Measurement::higher("commands that it missed", "k", seen.missed as f64 / 1e3),
@@ -190,6 +193,11 @@ fn report(seen: Seen, others: &OthersFigures, peak: f64) -> Recovery {
         Measurement::higher("load at the others, meanwhile / before", "x", others.meanwhile / others.normal.max(1.0)),
         Measurement::lower("load at the others, before: p99", "ms", ms(others.normal_p99)),
         Measurement::lower("load at the others, meanwhile: p99", "ms", ms(others.p99)),
+        Measurement::higher(
+            "commands executed ahead, until up to date / all writes before",
+            "x",
+            early / (others.normal + own_normal / 2.0).max(1.0),
+        ),
     ];
     Recovery { measurements, steps: seen.answers.steps, answers: seen.answers.all }
 }

@@ -22,12 +22,14 @@ pub struct Scenario {
     pub pipeline: usize,
     /// 0 for updates, 1 for reads.
     pub read_share: f64,
+    /// Whether the first client goes to a follower where those take requests, and not to the leader. The others go round from there.
+    pub begins_at_follower: bool,
 }
 
 impl Scenario {
     /// Updates, one at a time.
     pub fn updates(clients: usize) -> Self {
-        Self { label: updates_label(clients), clients, pipeline: 1, read_share: 0.0 }
+        Self { label: updates_label(clients), clients, pipeline: 1, read_share: 0.0, begins_at_follower: false }
     }
 }
 
@@ -38,14 +40,17 @@ pub fn updates_label(clients: usize) -> String {
 
 /// Measures one stretch, after a pause in which the contender before ends what it does in the background.
 pub fn measure(
-    cluster: &Cluster,
+    cluster: &mut Cluster,
     scenario: &Scenario,
     load_threads: usize,
     stretch: Duration,
     workload: &Workload,
     first_version: u64,
 ) -> Result<Vec<Measurement>, ClusterError> {
-    let load = Load { threads: load_threads, ..cluster.updates() }
+    let mut addresses = cluster.addresses();
+    let first = (cluster.leader()? + usize::from(scenario.begins_at_follower)) % addresses.len();
+    addresses.rotate_left(first);
+    let load = Load { threads: load_threads, ..cluster.updates().over(addresses) }
         .connections(scenario.clients)
         .pipeline(scenario.pipeline)
         .read_share(scenario.read_share)

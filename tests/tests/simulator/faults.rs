@@ -105,7 +105,7 @@ impl World {
 
     /// Whether the disk may be lost: all others have everything then, and are sound.
     pub fn may_lose_disk(&self, at: usize) -> bool {
-        if self.machines.iter().any(|machine| machine.is_damaged) {
+        if self.machines.iter().any(|machine| machine.is_damaged) || self.has_just_lost_one_of_three() {
             return false;
         }
         let last = self.reference.last().get();
@@ -138,6 +138,7 @@ impl World {
         let plan = self.plan;
         let configuration = self.known_configuration(at).filter(|_| plan.spares > 0);
         self.machines[at].lose_disk(&plan, configuration);
+        self.last_loss = Some(self.now);
         self.note(|| format!("{at} has lost its disk"));
     }
 

@@ -31,10 +31,18 @@ impl World {
         }
         let Some(process) = &self.machines[at].process else { return };
         let change = match process.node.configuration().has_member(replica(whose)) {
+            true if self.has_just_lost_one_of_three() => return,
             true => MembershipChange::Remove { replica: replica(whose) },
             false => return self.add_member(at, whose),
         };
+        self.last_loss = Some(self.now);
         self.input(at, Input::Change(change));
+    }
+
+    /// Whether another loss would come before a leader can know of the last: of three, one removed and one without its disk leave no
+    /// majority for good.
+    pub fn has_just_lost_one_of_three(&self) -> bool {
+        self.members().len() == 3 && self.last_loss.is_some_and(|at| self.now < at + 200 * MS)
     }
 
     /// Asks a replica for another member.

@@ -84,6 +84,8 @@ pub struct World {
     pub has_faults: bool,
     /// Log frames that asked for a promise.
     pub unrest: u64,
+    /// When a disk was last replaced, or a removal asked for.
+    pub last_loss: Option<u64>,
     /// Disks that forgot what they had said to be durable.
     pub lies: u64,
     pub trace: Option<String>,
@@ -113,6 +115,7 @@ impl World {
             told,
             has_faults: true,
             unrest: 0,
+            last_loss: None,
             lies: 0,
             trace: None,
         };

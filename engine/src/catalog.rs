@@ -58,9 +58,13 @@ impl Catalog {
     /// # Errors
     /// Faults of the disk; the catalog is then as it was.
     pub fn put(&self, name: &str, value: &[u8]) -> Result<(), Fault> {
+        self.put_all([(name, value)])
+    }
+
+    fn put_all<'f>(&self, news: impl IntoIterator<Item = (&'f str, &'f [u8])>) -> Result<(), Fault> {
         let mut facts = self.facts.lock();
         let mut changed = facts.clone();
-        changed.insert(name.to_string(), value.to_vec());
+        changed.extend(news.into_iter().map(|(name, value)| (name.to_string(), value.to_vec())));
         files::write_atomically(self.environment.disk.as_ref(), &self.path, &page::encode(MAGIC, &changed))?;
         *facts = changed;
         Ok(())
@@ -75,8 +79,17 @@ impl Catalog {
     /// Faults of the disk, and damage.
     pub fn next_incarnation(&self, used: u64) -> Result<u64, Fault> {
         let next = self.incarnation_after(used)?;
-        self.put(INCARNATION, &next.to_le_bytes())?;
+        self.count(next, None)?;
         Ok(next)
+    }
+
+    /// Counts the start whose number [`Catalog::incarnation_after`] has told, and puts another fact in the same write; durable when it
+    /// returns.
+    ///
+    /// # Errors
+    /// Faults of the disk; the catalog is then as it was.
+    pub fn count(&self, incarnation: u64, fact: Option<(&str, &[u8])>) -> Result<(), Fault> {
+        self.put_all([(INCARNATION, &incarnation.to_le_bytes()[..])].into_iter().chain(fact))
     }
 
     /// The number that the next start has, which is not counted: for those who tell nobody of a batch that is not in their log.

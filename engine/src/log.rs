@@ -15,6 +15,7 @@ mod file;
 mod frame;
 mod outline;
 mod reader;
+mod tail;
 mod writer;
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ mod record;
 mod refresh;
 mod walk;
 
+pub(crate) use walk::Reading;
 #[cfg(test)]
 mod tests;
 

@@ -20,6 +20,7 @@ pub mod inspect;
 mod log_preparation;
 pub mod node;
 pub mod paxos;
+mod payload_reader;
 pub mod read_ahead;
 pub mod recovery;
 pub mod replica;

@@ -13,6 +13,7 @@ mod early;
 mod execution;
 mod handoff;
 mod inbox;
+mod learner;
 mod log;
 mod members;
 pub mod message;
@@ -30,6 +31,7 @@ mod status;
 mod tests;
 mod transfer;
 mod unfit;
+mod unread;
 
 pub(crate) use checkpoints::max_sync_len;
 pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
@@ -56,7 +58,7 @@ use payloads::Payloads;
 use reads::WaitingReads;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
-use skink_engine::position::{Instance, LogPosition};
+use skink_engine::position::Instance;
 use status::PeerStatuses;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -112,6 +114,8 @@ impl NodeOptions {
 /// An open session with a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PeerSession {
+    /// The tick at which it was opened.
+    since: u64,
     number: SessionNumber,
     /// What the peer's disk is known by.
     incarnation: u64,
@@ -128,6 +132,8 @@ pub struct Node {
     engine: Arc<Engine>,
     protocol: Protocol,
     log: NodeLog,
+    /// As long as only the tail of the log is read.
+    unread: Option<unread::Unread>,
     payloads: Payloads,
     batches: OwnBatches,
     inbox: Inbox,
@@ -162,6 +168,9 @@ impl Node {
     /// # Errors
     /// Faults of the disk: stop.
     pub fn tick(&mut self) -> Result<(), Fault> {
+        if self.tick_unread()? {
+            return Ok(());
+        }
         self.now += 1;
         // First, as it is tried again whether there is room.
         self.expire();
@@ -185,7 +194,7 @@ impl Node {
 
     /// A session with a peer is open at both ends.
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
-        self.sessions.insert(peer, PeerSession { number: session, incarnation, version });
+        self.sessions.insert(peer, PeerSession { since: self.now, number: session, incarnation, version });
         self.transfers.session_ended(peer);
         self.handoff_session_ended(peer);
         self.meet(peer, session, incarnation);
@@ -229,6 +238,7 @@ impl Node {
             }
         };
         self.is_stirred = true;
+        self.read_log_for(&message)?;
         match message {
             PeerMessage::Order(envelope) => {
                 self.heard_of(peer, envelope.configuration);
@@ -270,7 +280,7 @@ impl Node {
 
     /// Whether another cycle should follow at once.
     pub fn has_work(&self) -> bool {
-        self.is_stirred || self.log.has_work() || self.gives()
+        self.is_stirred || self.is_write_due() || self.gives()
     }
 
     /// What must be done now.
@@ -284,6 +294,7 @@ impl Node {
     }
 
     fn perform_all(&mut self) -> Result<(), Fault> {
+        assert!(!self.has_unread_log(), "R2: the order stands still while a part of its log is not read");
         loop {
             let effects = self.protocol.take_effects();
             if effects.is_empty() {
@@ -369,27 +380,6 @@ impl Node {
         self.send(peer, channel, &PeerMessage::Payload { id, bytes });
     }
 
-    fn send_payload_at(&mut self, peer: ReplicaId, id: BatchId, position: LogPosition) -> Result<(), Fault> {
-        let files = self.engine.log_files();
-        let bytes = match self.payload_in_memory(&id) {
-            Some(bytes) => bytes,
-            // The peer asks again.
-            None if !self.log.is_written(position) => return Ok(()),
-            None => match skink_engine::log::BodyReader::new(files).read(position) {
-                Ok(bytes) => bytes.into(),
-                // A checkpoint has just let go of it, in the background. The peer asks again, and gets that one.
-                Err(_) if position < files.start()? => return Ok(()),
-                Err(fault @ Fault::Corrupt { .. }) => {
-                    self.payload_damaged(id, None, &fault);
-                    return Ok(());
-                }
-                Err(fault) => return Err(fault),
-            },
-        };
-        self.send_payload(peer, id, bytes);
-        Ok(())
-    }
-
     /// Asks a peer for what is missing here, unless it is on its way.
     fn ask(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
         match request {
@@ -400,7 +390,7 @@ impl Node {
                 let since = self.payloads.want(id, self.now);
                 // What was decided long ago comes only if it is asked for.
                 let is_fresh = instance > self.protocol.decided();
-                if is_fresh && self.now.saturating_sub(since) < PAYLOAD_GRACE {
+                if is_fresh && self.may_be_on_its_way(&id) && self.now.saturating_sub(since) < PAYLOAD_GRACE {
                     return Ok(());
                 }
             }

@@ -18,6 +18,7 @@ mod entry;
 mod event;
 mod fetch;
 mod frame;
+mod learning;
 mod liveness;
 mod message;
 mod object;

@@ -12,6 +12,7 @@
 //! Batches that gather while the log writes go out together with the next write: under load writes are large,
 //! when idle a batch goes out at once; there is no timer.
 
+mod agreement;
 mod alone;
 mod clock;
 mod cluster;
@@ -36,6 +37,7 @@ use crate::batch::{LocalBatch, Refusal};
 use crate::crew::{OnEngine, Workers};
 use crate::log_preparation::LogPreparation;
 use crate::node::{Node, Passes, Question};
+use crate::payload_reader::PayloadReader;
 use crate::read_ahead::ReadAhead;
 use crate::recovery::{RecoveryMode, RecoveryReport};
 use crate::status::{ClusterStatus, Told};
@@ -248,13 +250,14 @@ impl Replica {
         let Joined { membership, engine, mut company } = joined;
         let started = Instant::now();
         if let Some(company) = &company {
-            transport.open_sessions(cluster::agreement(&company.founding), membership.incarnation);
+            transport.open_sessions(agreement::agreement(&company.founding), membership.incarnation);
             // Those who dial this replica hear that it is there.
             options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
         }
         let waker = transport.waker();
         let meeting = Meeting::begin(transport)?;
-        let (engine, opened) = Engine::open(environment.clone(), root, engine)?;
+        let tail = options.recovery.hands_over().then_some(cluster::TAIL_WRITES);
+        let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
         let engine = Arc::new(engine);
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());
@@ -264,6 +267,9 @@ impl Replica {
         let node_options = cluster::node_options(&options, engine.format().log_file_len);
         let mut node = Node::start(Arc::clone(&engine), opened, &membership, node_options)?;
         node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
+        let wakes = waker.clone();
+        // Else the next tick does.
+        node.set_payload_reader(PayloadReader::new(Arc::clone(engine.log_files()), move || drop(wakes.wake())));
         if let Some(crew) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_crew(crew);
         }

@@ -10,7 +10,7 @@ use crate::error::Fault;
 use crate::evaluate::Stored;
 use crate::key::{KeyHash, SegmentId};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Kind, Record, record_len};
+use crate::segment::{Content, Kind, Reading, Record, record_len};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -83,9 +83,9 @@ impl PinnedCut {
         let Some(file) = file else { return Ok(1 << 32) };
         let mut found = Vec::new();
         let covered = self.with(segment.index(), |installed| {
-            installed.scan(from, limit, &mut |record| {
+            installed.scan_between(from.into()..1 << 32, limit, Reading::Records, &mut |hash, record| {
                 if let Some(record) = file.version_at(*record, length)? {
-                    found.push((installed.hash(record.key), record.offset));
+                    found.push((hash, record.offset));
                 }
                 Ok(())
             })
@@ -181,7 +181,8 @@ impl Engine {
         Ok(keys)
     }
 
-    /// Visits the keys of a segment with digests in a range that were written up to an instance, expired ones too.
+    /// Visits the keys of a segment with digests in a range, expired ones too. Of those that were written or removed behind an instance it
+    /// tells the hash alone.
     ///
     /// # Errors
     /// Damage, or a failed disk.
@@ -190,21 +191,18 @@ impl Engine {
         segment: SegmentId,
         digests: Range<u64>,
         upto: Instance,
-        visit: &mut dyn FnMut(KeyHash, &[u8]),
+        visit: &mut dyn FnMut(KeyHash, Option<&[u8]>),
     ) -> Result<(), Fault> {
         let guard = self.lock_segment(segment.index())?;
-        let installed = guard.installed();
-        let mut from = digests.start;
-        while let Some(start) = u32::try_from(from).ok().filter(|_| from < digests.end) {
-            from = installed.scan(start, KEYS_AT_ONCE, &mut |record| {
-                let hash = installed.hash(record.key);
-                if is_live(record, upto) && digests.contains(&u64::from(hash.digest())) {
-                    visit(hash, record.key);
-                }
-                Ok(())
-            })?;
-        }
-        Ok(())
+        let found = &mut |hash, record: &Record<'_>| {
+            if record.head.revision.instance() > upto {
+                visit(hash, None);
+            } else if record.head.kind == Kind::Put {
+                visit(hash, Some(record.key));
+            }
+            Ok(())
+        };
+        guard.installed().scan_between(digests, usize::MAX, Reading::Heads, found).map(drop)
     }
 
     /// The last instance in which keys may have been removed without a trace in any segment: that of the checkpoint at which
@@ -227,6 +225,3 @@ impl Engine {
 fn is_live(record: &Record<'_>, upto: Instance) -> bool {
     record.head.kind == Kind::Put && record.head.revision.instance() <= upto
 }
-
-/// Keys that one look at an index finds.
-const KEYS_AT_ONCE: usize = 4096;

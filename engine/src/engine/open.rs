@@ -67,7 +67,7 @@ const ROOM_TO_START: u64 = 256 << 20;
 pub struct Opened {
     /// The checkpoint that the state stands at.
     pub manifest: Manifest,
-    /// The log from there on.
+    /// The log from there on, or its tail ([`Engine::open_at_tail`]).
     pub log: LogScan,
     /// Goes on where the log ends.
     pub writer: LogWriter,
@@ -82,6 +82,20 @@ impl Engine {
     /// # Errors
     /// The directory can't be used, is damaged, or the disk fails.
     pub fn open(environment: Environment, root: &Path, options: EngineOptions) -> Result<(Engine, Opened), Fault> {
+        Engine::open_at_tail(environment, root, options, None)
+    }
+
+    /// The same; with a number, only about so many of the log's last writes are read where they can be found. Who needs the rest
+    /// [extends](LogScan::extend_back) them to the manifest's position.
+    ///
+    /// # Errors
+    /// Those of [`Engine::open`].
+    pub fn open_at_tail(
+        environment: Environment,
+        root: &Path,
+        options: EngineOptions,
+        writes: Option<usize>,
+    ) -> Result<(Engine, Opened), Fault> {
         let (directory, format) = Directory::take(&environment, root)?;
         if format.is_some_and(|format| format.stage != Stage::BeingRestored) {
             names::check(&environment, &directory)?;
@@ -118,9 +132,10 @@ impl Engine {
             // A replay needs the room that it takes, and can't wait until something removes it in the background.
             directory.remove_put_aside(&environment)?;
         }
-        let log = {
-            let from = manifest.log_position;
-            crate::log::scan_with(&log_files, from, manifest.is_clean_stop, &log_files.outline_from(from))?
+        let from = manifest.log_position;
+        let log = match writes.and_then(|writes| LogScan::of_tail(&log_files, from, writes)) {
+            Some(tail) => tail,
+            None => crate::log::scan_with(&log_files, from, manifest.is_clean_stop, &log_files.outline_from(from))?,
         };
         if log.torn > 0 {
             tracing::warn!(
@@ -264,17 +279,23 @@ fn restore_replaced(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Gives a file a name, or one like it, in a folder that is removed in the background.
-fn put_aside(environment: &Environment, from: &Path, to: &Path) -> Result<(), Fault> {
-    let disk = environment.disk.as_ref();
-    let folder = to.parent().unwrap_or(Path::new("/"));
-    disk.create_folder(folder).map_err(Fault::io("creating", folder))?;
-    // One of an earlier start may not be removed yet: to write over it would be to remove it here.
-    let mut name = to.to_path_buf();
-    while disk.metadata(&name).is_ok() {
-        name.as_mut_os_string().push(format!(".{:x}", (environment.random)()));
+/// Gives files of a folder their names, or ones like them, in another that is removed in the background.
+fn put_aside(environment: &Environment, folder: &Path, names: &[String], aside: &Path) -> Result<(), Fault> {
+    if names.is_empty() {
+        return Ok(());
     }
-    disk.rename(from, &name).map_err(Fault::io("renaming", from))
+    let disk = environment.disk.as_ref();
+    disk.create_folder(aside).map_err(Fault::io("creating", aside))?;
+    // Those of an earlier start may not be removed yet: to write over one would be to remove it here.
+    let taken = disk.list(aside).map_err(Fault::io("listing", aside))?;
+    for name in names {
+        let (from, mut to) = (folder.join(name), name.clone());
+        while taken.binary_search(&to).is_ok() {
+            to = format!("{to}.{:x}", (environment.random)());
+        }
+        disk.rename(&from, &aside.join(to)).map_err(Fault::io("renaming", &from))?;
+    }
+    Ok(())
 }
 
 /// Brings the folder of segment files in line with the checkpoint: files of generations that it doesn't name are put
@@ -286,12 +307,9 @@ fn tidy_segments(place: &Place, manifest: &Manifest, aside: &Path) -> Result<(),
     let here = || manifest.files().filter(|(id, _)| !place.lent.has(*id));
     let mut missing: hashbrown::HashSet<String, std::hash::RandomState> =
         here().map(|(id, cut)| Place::segment_name(id, cut.generation)).collect();
-    for name in disk.list(folder).map_err(Fault::io("listing", folder))? {
-        if missing.remove(&name) {
-            continue;
-        }
-        put_aside(&place.environment, &folder.join(&name), &aside.join(&name))?;
-    }
+    let mut unnamed = disk.list(folder).map_err(Fault::io("listing", folder))?;
+    unnamed.retain(|name| !missing.remove(name));
+    put_aside(&place.environment, folder, &unnamed, aside)?;
     let Some(checkpoint) = place.checkpoint.lock().clone() else { return Ok(()) };
     let source = LocalCheckpoint { place, folder: checkpoint };
     for (id, cut) in here() {

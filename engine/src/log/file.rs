@@ -26,7 +26,7 @@ const MAGIC: &[u8; 8] = b"SKINKLOG";
 /// Unit in which files are zeroed.
 const ZERO_STEP: usize = 256 << 10;
 /// Bytes at the start of a file that are zeroed also where the writer waits for it.
-const ZEROED_FIRST: u64 = 4 << 20;
+const ZEROED_FIRST: u64 = 512 << 10;
 /// Bytes of a write from which on its zeros take the disk longer than they save it.
 const LONG_WRITE: u64 = 32 << 10;
 
@@ -142,6 +142,11 @@ impl LogFiles {
         let _ =
             self.next_outline.compare_exchange(UNKNOWN, outline.next_process(), Ordering::Relaxed, Ordering::Relaxed);
         outline
+    }
+
+    /// Where the last so many writes seem to begin, if any are noted.
+    pub(super) fn tail_start(&self, writes: usize) -> Option<LogPosition> {
+        super::outline::tail_start(self.environment.disk.as_ref(), self.outline.as_ref()?, writes)
     }
 
     pub(super) fn outline_writer(&self) -> Option<OutlineWriter> {

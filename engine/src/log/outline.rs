@@ -21,7 +21,7 @@ use super::frame::{FrameHead, FrameKind, HEAD_LEN};
 use crate::env::{Disk, DiskFile, Open};
 use crate::position::LogPosition;
 use bytes::{Buf, Bytes};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -64,13 +64,7 @@ impl Outline {
     /// Reads what is there of the writes that end behind a position. What can't be used is left out.
     pub(crate) fn read(disk: &dyn Disk, folder: &Path, from: LogPosition) -> Outline {
         let mut outline = Outline::default();
-        let mut names: Vec<(u64, u64, String)> = disk
-            .list(folder)
-            .unwrap_or_default()
-            .into_iter()
-            .filter_map(|name| parse_name(&name).map(|(first, process)| (process, first, name)))
-            .collect();
-        names.sort_unstable();
+        let names = names(disk, folder);
         for (number, (process, _, name)) in names.iter().enumerate() {
             outline.next_process = process + 1;
             // A process that went on with a later log file has written nothing behind its start in this one.
@@ -79,7 +73,7 @@ impl Outline {
                 outline.last = None;
                 continue;
             }
-            match NotedFile::read(disk, &folder.join(name), from) {
+            match NotedFile::read(disk, &folder.join(name), &mut |_, end| end <= from) {
                 Some(noted) => outline.take_file(noted, *process, disk.boot(), from),
                 None => outline.last = None,
             }
@@ -140,6 +134,29 @@ impl Outline {
     }
 }
 
+/// Where the last so many writes begin that the newest file notes. Nothing of it is checked: it is where to look.
+pub(super) fn tail_start(disk: &dyn Disk, folder: &Path, writes: usize) -> Option<LogPosition> {
+    let (_, _, name) = names(disk, folder).pop()?;
+    let mut starts = VecDeque::new();
+    NotedFile::read(disk, &folder.join(name), &mut |start, _| {
+        if starts.len() >= writes {
+            starts.pop_front();
+        }
+        starts.push_back(start);
+        true
+    })?;
+    starts.front().copied()
+}
+
+/// Process, first position and name of each file, oldest first.
+fn names(disk: &dyn Disk, folder: &Path) -> Vec<(u64, u64, String)> {
+    let names = disk.list(folder).unwrap_or_default().into_iter();
+    let mut names: Vec<_> =
+        names.filter_map(|name| parse_name(&name).map(|(first, process)| (process, first, name))).collect();
+    names.sort_unstable();
+    names
+}
+
 fn parse_name(name: &str) -> Option<(u64, u64)> {
     let (first, process) = name.strip_suffix(".out")?.split_once('-')?;
     Some((u64::from_str_radix(first, 16).ok()?, process.parse().ok()?))
@@ -155,9 +172,13 @@ struct NotedFile {
 }
 
 impl NotedFile {
-    /// Reads it. Most of a long log is of no use any more: writes that end at `from` or before are stepped over unseen,
+    /// Reads it. Most of a long log is of no use any more: the first writes are stepped over unseen as long as their start and end say so,
     /// but for the last one, which says how the log ends.
-    fn read(disk: &dyn Disk, path: &Path, from: LogPosition) -> Option<NotedFile> {
+    fn read(
+        disk: &dyn Disk,
+        path: &Path,
+        is_over: &mut dyn FnMut(LogPosition, LogPosition) -> bool,
+    ) -> Option<NotedFile> {
         let file = disk.open(path, Open::Read).ok()?;
         let len = file.len().ok().filter(|len| *len <= MAX_LEN)?;
         let mut window = vec![0; usize::try_from(len.min(WINDOW)).ok()?];
@@ -174,7 +195,7 @@ impl NotedFile {
             }
             let head = window.get((at - first) as usize..)?.first_chunk()?;
             let (start, end, whole) = decode_record_head(head)?;
-            if start >= end || end > from || at + whole as u64 >= len {
+            if start >= end || !is_over(start, end) || at + whole as u64 >= len {
                 break;
             }
             stepped_over = stepped_over.or(Some(start));
@@ -267,7 +288,7 @@ impl Record {
         if crc32fast::hash(&self.bytes[4..]) != crc {
             return None;
         }
-        let mut frames = Vec::new();
+        let mut frames = Vec::with_capacity(1);
         let mut at = RECORD_HEAD_LEN;
         while at < self.bytes.len() {
             let head = FrameHead::decode(self.bytes[at..].first_chunk::<HEAD_LEN>()?)?;

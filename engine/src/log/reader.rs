@@ -30,6 +30,8 @@ pub struct Frame {
 
 /// What a scan found.
 pub struct LogScan {
+    /// Where it began.
+    pub start: LogPosition,
     /// Payload and ordering frames from the start position on.
     pub frames: Vec<Frame>,
     /// Where the next write goes.
@@ -208,10 +210,21 @@ pub fn scan(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<LogS
 /// # Errors
 /// Those of [`scan`].
 pub fn scan_with(files: &LogFiles, from: LogPosition, was_clean: bool, outline: &Outline) -> Result<LogScan, Fault> {
+    scan_until(files, from, None, was_clean, outline)
+}
+
+/// The same, no further than to the start of a write that is known to be there.
+pub(super) fn scan_until(
+    files: &LogFiles,
+    start: LogPosition,
+    until: Option<LogPosition>,
+    was_clean: bool,
+    outline: &Outline,
+) -> Result<LogScan, Fault> {
     // The end of a file, as a cut may name it, is where the next one has its header.
-    let from = if files.first_of(from) == from { from.plus(BLOCK as u64) } else { from };
+    let from = if files.first_of(start) == start { start.plus(BLOCK as u64) } else { start };
     let mut scan =
-        LogScan { frames: Vec::new(), end: from, torn: 0, is_clean_end: false, unproven: None, last_file: None };
+        LogScan { start, frames: Vec::new(), end: from, torn: 0, is_clean_end: false, unproven: None, last_file: None };
     let mut position = from;
     let mut write = WriteMark { frames: 0, heads: Vec::new() };
     // The last complete write, whose bodies are checked if nothing comes after it.
@@ -223,6 +236,9 @@ pub fn scan_with(files: &LogFiles, from: LogPosition, was_clean: bool, outline: 
         None => return Err(missing(files, files.first_of(from))),
     };
     loop {
+        if Some(scan.end) == until {
+            return Ok(scan);
+        }
         let file_end = open.first.plus(files.options.file_len);
         let noted = outline.durable(position, open.header.epoch).filter(|_| write.heads.is_empty());
         if let Some(noted) = noted.filter(|noted| noted.end <= file_end) {

@@ -197,9 +197,9 @@ impl Image {
         Ok(low)
     }
 
-    /// Offsets of the keys from a digest on, about `limit` of them, and the digest (up to 2^32) before which
+    /// Offsets of the keys from a digest on and before `end`, about `limit` of them, and the digest (up to 2^32) before which
     /// all of them are there. Keys with other digests can be among them.
-    pub fn offsets_from_digest(&self, digest: u32, limit: usize) -> (Vec<u64>, u64) {
+    pub fn offsets_between(&self, digest: u32, end: u64, limit: usize) -> (Vec<u64>, u64) {
         let mut offsets = Vec::new();
         if self.home_buckets == 0 {
             return (offsets, 1 << 32);
@@ -213,7 +213,7 @@ impl Image {
         let mut number = self.home(digest);
         let (mut found, mut is_full) = take(number);
         number += 1;
-        while found < limit && number < self.home_buckets {
+        while found < limit && number < self.home_buckets && self.first_digest(number) < end {
             (found, is_full) = take(number);
             number += 1;
         }

@@ -1,14 +1,24 @@
 //! Walking a segment's keys: in key order for ranges, in digest order for scans.
 
 use super::installed::Installed;
-use super::record::Record;
+use super::record::{RECORD_HEAD_LEN, Record};
 use crate::command::Range;
 use crate::error::Fault;
+use crate::key::KeyHash;
 use std::cmp::Ordering;
-use std::ops::Bound;
+use std::ops::{self, Bound};
 
 /// Records that are asked for before they are read: what a core waits for at the same time.
 const ASKED_AHEAD: usize = 4;
+
+/// What is going to be read of the records of a scan.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Reading {
+    /// Heads and keys.
+    Heads,
+    /// Values, too.
+    Records,
+}
 
 impl Installed {
     /// Brings the delta in key order, which [`Installed::range_offsets`] needs.
@@ -78,24 +88,38 @@ impl Installed {
         limit: usize,
         visit: &mut dyn FnMut(&Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
-        let (offsets, covered) = self.image.offsets_from_digest(from, limit);
-        let wanted = u64::from(from)..covered;
-        let len = self.usual_len();
+        self.scan_between(from.into()..1 << 32, limit, Reading::Records, &mut |_, record| visit(record))
+    }
+
+    /// The same, of a range of digests, and with the keys' hashes.
+    pub(crate) fn scan_between(
+        &self,
+        digests: ops::Range<u64>,
+        limit: usize,
+        reading: Reading,
+        visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
+    ) -> Result<u64, Fault> {
+        let Ok(from) = u32::try_from(digests.start) else { return Ok(digests.start) };
+        let (mut offsets, covered) = self.image.offsets_between(from, digests.end, limit);
+        let wanted = digests.start..covered.min(digests.end);
+        offsets.extend(
+            self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
+        );
+        let len = match reading {
+            Reading::Heads => RECORD_HEAD_LEN as u64,
+            Reading::Records => self.usual_len(),
+        };
         for (number, offset) in offsets.iter().enumerate() {
             // They lie in the file in the order in which they were written.
             if let Some(later) = offsets.get(number + ASKED_AHEAD) {
                 self.file.ask(*later, len);
             }
             let record = self.record(*offset)?;
-            if wanted.contains(&u64::from(self.hash(record.key).digest())) {
-                visit(&record)?;
+            let hash = self.hash(record.key);
+            if wanted.contains(&hash.digest().into()) {
+                visit(hash, &record)?;
             }
         }
-        for (digest, offset) in self.delta.offsets() {
-            if wanted.contains(&u64::from(digest)) {
-                visit(&self.record(offset)?)?;
-            }
-        }
-        Ok(covered)
+        Ok(wanted.end)
     }
 }

@@ -270,7 +270,7 @@ impl Node {
 
     fn may_cut_alone(&self) -> bool {
         let is_here = self.execution.is_in_order() && self.executed() >= self.configuration().start();
-        is_here && !self.checkpoints.is_under_way()
+        is_here && !self.checkpoints.is_under_way() && !self.has_unread_log()
     }
 
     /// A cut of what is executed here, of this replica alone.

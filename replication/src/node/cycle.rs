@@ -19,7 +19,11 @@ impl Node {
     /// Faults of the disk: stop.
     pub fn begin_cycle(&mut self) -> Result<(), Fault> {
         self.is_stirred = false;
+        if self.has_unread_log() {
+            return Ok(());
+        }
         self.look_at_segments();
+        self.protocol.learn_ahead(self.is_learner());
         if let Some(read) = self.reads.close_group(self.now) {
             self.protocol.handle(Event::ReadArrived { read });
         }
@@ -28,20 +32,22 @@ impl Node {
     }
 
     /// Executes and answers what does not need this cycle's log write. Under load the news that a batch is decided comes together with
-    /// the next batches, and its clients would wait for the disk a second time. Only what is durable here is delivered (rule 7).
+    /// the next batches, and its clients would wait for the disk a second time.
     /// Whether there is anything to do for the runtime.
     ///
     /// # Errors
     /// Faults of the disk: stop.
     pub fn answer_decided(&mut self) -> Result<bool, Fault> {
-        if !self.log.has_work() || self.protocol.is_alone() || self.handoffs.is_about_to_jump() {
+        // Who only has a burst to work off executes in order first, or no marker would find its state in order.
+        let is_far_behind = self.is_learner() && self.is_behind() && !self.is_up_to_date();
+        if !(self.log.has_work() || is_far_behind) || self.protocol.is_alone() || self.handoffs.is_about_to_jump() {
             return Ok(false);
         }
         let delivered = &self.execution.delivered;
         // A cut names a place in the log, and a promise: both are to be written first. Who has much to execute lets the others have its
         // vote before.
         let is_plain = delivered.len() <= self.burst() && delivered.iter().all(is_of_commands);
-        if self.handoffs.is_open() {
+        if is_far_behind {
             self.plan_ahead();
             self.execute_early()?;
             self.pass_reads()?;
@@ -56,11 +62,14 @@ impl Node {
         Ok(!self.outputs.is_empty())
     }
 
-    /// One durable write of what was appended; it blocks. Whether there was anything.
+    /// One durable write of what was appended, unless nobody needs that yet; it blocks. Whether there was one.
     ///
     /// # Errors
     /// Faults of the disk: stop.
     pub fn write(&mut self) -> Result<bool, Fault> {
+        if !self.is_write_due() {
+            return Ok(false);
+        }
         let Some(cycle) = self.log.write()? else { return Ok(false) };
         self.protocol.handle(Event::Durable { cycle });
         Ok(true)
@@ -72,6 +81,10 @@ impl Node {
     /// Faults of the disk, and a state that is not that of the others: stop.
     pub fn end_cycle(&mut self) -> Result<(), Fault> {
         self.jump()?;
+        if self.has_unread_log() {
+            // While the donor's answer is on its way, the disk has time.
+            return if self.handoffs.is_asking() { self.log.begin() } else { Ok(()) };
+        }
         self.come_in()?;
         self.install_arrived()?;
         self.perform_all()?;
@@ -79,6 +92,7 @@ impl Node {
         self.execute_ready()?;
         self.protocol.executed(self.executed());
         self.give()?;
+        self.send_read_payloads()?;
         self.plan_ahead();
         self.execute_early()?;
         self.execute_meanwhile()?;

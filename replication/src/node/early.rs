@@ -291,7 +291,6 @@ impl Node {
         let mut seen: FxHashSet<Goal> = goals.iter().copied().collect();
         let mut commands: Vec<(Instance, usize)> = Vec::new();
         let mut keys: Vec<KeyHash> = Vec::new();
-        let mut overwritten: Vec<(KeyHash, Instance)> = Vec::new();
         let mut is_complete = true;
         while let Some((instance, digest)) = heap.pop() {
             if seen.len() > MAX_CLOSURE.max(2 * goals.len()) {
@@ -309,9 +308,8 @@ impl Node {
             for number in loaded.touching(digest).filter(|number| !part.is_done(*number)) {
                 commands.push((instance, number));
                 let Some(touches) = loaded.touches(number) else { return Ok(false) };
-                match loaded.is_blind(number) {
-                    true => overwritten.extend(touches.iter().map(|key| (*key, instance))),
-                    false => keys.extend_from_slice(touches),
+                if !loaded.is_blind(number) {
+                    keys.extend_from_slice(touches);
                 }
                 for other in touches.iter().map(|key| key.digest()) {
                     if seen.insert((instance, other)) {
@@ -330,7 +328,6 @@ impl Node {
         if !is_complete || missing > 0 {
             return Ok(false);
         }
-        self.overwrites(overwritten);
         commands.sort_unstable();
         commands.dedup();
         for (instance, number) in commands {
@@ -379,7 +376,9 @@ impl Node {
         }
         let Some(header) = planned.header().cloned() else { return Ok(false) };
         let payload = planned.payload;
-        if self.execution.early.loads_left == 0 || self.execution.early.is_full {
+        // Execution in order could not get there, and so there would be no checkpoint that gives the log its room.
+        let is_blocked = self.log.is_blocked() && instance > self.protocol.deliverable();
+        if self.execution.early.loads_left == 0 || self.execution.early.is_full || is_blocked {
             return Ok(false);
         }
         let own = self.batches.get(&header.id).map(|own| own.commands.clone());

@@ -185,15 +185,16 @@ impl Node {
     /// Executes what is decided and here, as far as one turn goes.
     pub(super) fn execute_ready(&mut self) -> Result<(), Fault> {
         let arrived = self.payloads.take_arrived();
-        self.read_ahead();
-        if self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking() {
+        let must_wait = self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking();
+        self.read_ahead(!must_wait);
+        if must_wait {
             return Ok(());
         }
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
         let has_many = self.execution.delivered.len() > self.early_lag();
         let mut burst = if has_many { Burst::behind(arrived) } else { Burst::default() };
-        let mut left = self.burst();
+        let (mut left, durable) = (self.burst(), self.protocol.deliverable());
         for _ in 0..MAX_PASSED {
             if left == 0 || burst.is_over() {
                 break;
@@ -213,6 +214,10 @@ impl Node {
             // What a replica that was added gets may come before the state that it goes on from.
             let Some(next) = self.execution.delivered.front().filter(|_| self.execution.goes_on()) else { break };
             let instance = next.instance;
+            // A cut has what is executed in order, and names its place in the log.
+            if instance > durable {
+                return Ok(());
+            }
             // It costs nothing more then.
             let (is_executed, mut bytes) = (self.execution.plan.is_executed(instance), 0);
             let goes_on = match next.content.clone() {

@@ -59,6 +59,8 @@ const STRANDED_TICKS: u64 = 400;
 const PATIENCE: u64 = 200;
 /// How often a donor is asked for in place of a whole checkpoint before that one comes.
 const MAX_GAPS: u32 = 2;
+/// Keys whose memory is asked for at once, before they are written.
+const FORESEEN: usize = 16;
 /// Past the last digest.
 const END: u64 = 1 << 32;
 
@@ -413,9 +415,6 @@ impl Node {
         };
         let mut open = Open::new(Some(donor), before.base, instance, segments, now);
         open.go_on_from(before);
-        open.overwritten = std::mem::take(&mut before.overwritten);
-        // The others are in the cut, as all keys are.
-        open.overwritten.retain(|_, by| *by > instance);
         open.wanted = before.asked.keys().copied().collect();
         open.asked = open.wanted.iter().map(|hash| (*hash, now)).collect();
         open

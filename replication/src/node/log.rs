@@ -6,7 +6,7 @@
 use crate::header::BatchId;
 use crate::paxos::{CycleNumber, Needed, OrderingFrame};
 use skink_engine::error::Fault;
-use skink_engine::log::{FrameKind, LogWriter};
+use skink_engine::log::{FrameKind, LogScan, LogWriter};
 use skink_engine::position::LogPosition;
 use std::collections::VecDeque;
 
@@ -29,6 +29,8 @@ pub(super) struct NodeLog {
     /// Bytes of ordering frames since the last marker.
     frame_bytes: u64,
     writes_done: u64,
+    /// A tick found something that is not written yet.
+    has_waited: bool,
     /// Ticks since the last write; `None` if a seal stands behind it.
     unsealed: Option<u64>,
 }
@@ -36,9 +38,14 @@ pub(super) struct NodeLog {
 /// Ticks without a write after which the log is sealed.
 const IDLE: u64 = 5;
 
+/// Bytes of the ordering frames that a scan found.
+fn frame_bytes(scan: &LogScan) -> u64 {
+    scan.frames.iter().map(|frame| frame.body.len() as u64).sum()
+}
+
 impl NodeLog {
     /// Goes on where a start found the end: what is before lies at `floor` or behind it.
-    pub(super) fn new(writer: LogWriter, floor: LogPosition, last: CycleNumber) -> NodeLog {
+    pub(super) fn new(writer: LogWriter, floor: LogPosition, scan: &LogScan, last: CycleNumber) -> NodeLog {
         NodeLog {
             writer,
             cycles: VecDeque::new(),
@@ -48,9 +55,25 @@ impl NodeLog {
             durable: last,
             refused_payload: false,
             blocked: VecDeque::new(),
-            frame_bytes: 0,
+            frame_bytes: frame_bytes(scan),
             writes_done: 0,
+            has_waited: false,
             unsealed: None,
+        }
+    }
+
+    /// This is what the log has from processes before, and the number of its last cycle.
+    pub(super) fn go_on_after(&mut self, scan: &LogScan, last: CycleNumber) {
+        assert!(self.writes.is_empty() && !self.is_blocked(), "nothing is appended before the log is read");
+        (self.appended, self.durable) = (last, last);
+        self.frame_bytes = frame_bytes(scan);
+    }
+
+    /// Makes the write with which every process begins, so that its first frame need not wait for that.
+    pub(super) fn begin(&mut self) -> Result<(), Fault> {
+        match self.writer.reserve(0) {
+            Err(fault) if fault.is_transient() => Ok(()),
+            result => result,
         }
     }
 
@@ -128,6 +151,16 @@ impl NodeLog {
         self.appended > self.durable
     }
 
+    /// Whether it has waited for a tick.
+    pub(super) fn has_waited(&self) -> bool {
+        self.has_waited
+    }
+
+    /// Its bytes.
+    pub(super) fn gathered(&self) -> usize {
+        self.writer.pending()
+    }
+
     /// Writes what has gathered. Answers with the cycle that is durable now, if that is another one.
     pub(super) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
         if !self.has_work() {
@@ -136,6 +169,7 @@ impl NodeLog {
         self.writer.flush()?;
         self.durable = self.appended;
         self.writes_done += 1;
+        self.has_waited = false;
         self.unsealed = Some(0);
         Ok(Some(self.durable))
     }
@@ -193,6 +227,7 @@ impl NodeLog {
     /// write.
     pub(super) fn tick(&mut self) -> Result<(), Fault> {
         self.append_blocked()?;
+        self.has_waited = self.has_work();
         self.unsealed = self.unsealed.map(|ticks| ticks + 1);
         if self.unsealed < Some(IDLE) || self.is_blocked() || self.has_work() {
             return Ok(());

@@ -284,7 +284,8 @@ impl Node {
     /// Another replica tells which members there are. Answers with whether to go over to them at once: this replica has no
     /// vote yet, so that it may. It must be durable that it is a member of them before it does.
     pub fn discovered(&mut self, peer: ReplicaId, configuration: &Configuration) -> bool {
-        if configuration.id() <= self.configuration().id() || self.is_removed() {
+        // Who finds no majority asks again.
+        if configuration.id() <= self.configuration().id() || self.is_removed() || self.has_unread_log() {
             return false;
         }
         if !configuration.has_member(self.own) {

@@ -126,11 +126,7 @@ impl PeerMessage {
         let head = |kind| vec![version.get(), kind];
         let none = Bytes::new();
         match self {
-            PeerMessage::Order(envelope) => {
-                let mut bytes = head(kind::ORDER);
-                bytes.extend_from_slice(&envelope.encode(version));
-                (bytes, none)
-            }
+            PeerMessage::Order(envelope) => (head(kind::ORDER), envelope.encode(version).into()),
             PeerMessage::Propose(headers) => {
                 let mut bytes = extend(head(kind::PROPOSE), &(headers.len() as u64));
                 for header in headers {
@@ -148,7 +144,13 @@ impl PeerMessage {
                 (extend(head(kind::TRANSFER_PART), &part), bytes.clone())
             }
             PeerMessage::Transfer(Transfer::End { instance }) => (extend(head(kind::TRANSFER_END), instance), none),
-            PeerMessage::Handoff(handoff) => (extend(head(kind::HANDOFF), handoff), none),
+            PeerMessage::Handoff(handoff) => {
+                let fields = extend(head(kind::HANDOFF), handoff);
+                match handoff.versions() {
+                    Some(versions) => (extend(fields, &versions.len()), versions.clone()),
+                    None => (fields, none),
+                }
+            }
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -188,7 +190,7 @@ impl PeerMessage {
                 PeerMessage::Transfer(Transfer::Part { instance, segment, offset, bytes })
             }
             kind::TRANSFER_END => PeerMessage::Transfer(Transfer::End { instance: whole(&rest)? }),
-            kind::HANDOFF => PeerMessage::Handoff(whole(&rest)?),
+            kind::HANDOFF => PeerMessage::Handoff(handoff(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;
@@ -216,6 +218,15 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError
         (value, rest) if rest.is_empty() => Ok(value),
         (_, rest) => Err(PeerMessageError(format!("{} bytes too many", rest.len()))),
     }
+}
+
+fn handoff(bytes: &Bytes) -> Result<Handoff, PeerMessageError> {
+    let (mut handoff, rest) = split::<Handoff>(bytes)?;
+    match handoff.versions_mut() {
+        Some(versions) => *versions = rest.slice_ref(whole(&rest)?),
+        None => whole::<()>(&rest)?,
+    }
+    Ok(handoff)
 }
 
 fn headers(bytes: &Bytes) -> Result<Vec<Arc<Header>>, PeerMessageError> {

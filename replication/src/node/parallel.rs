@@ -129,6 +129,7 @@ impl Node {
             let breadth = if self.execution.are_installed { crew.breadth() } else { 1 };
             let (most, most_bytes) = (breadth as u64 * MAX_BURST_COMMANDS, breadth * MAX_BURST_BYTES);
             let (mut commands, burst) = (0, self.burst() * breadth);
+            let durable = self.protocol.deliverable();
             crew.announce(self.expected_commands(burst).min(most as usize));
             while self.execution.parallel.in_flight.len() < burst && commands < most && bytes < most_bytes {
                 let number = self.execution.parallel.in_flight.len();
@@ -140,7 +141,7 @@ impl Node {
                 let Content::Commands { payload_len, .. } = header.content else { break };
                 let planned = self.execution.plan.get(instance);
                 let is_begun = planned.and_then(|it| it.part.as_ref()).is_some_and(|part| part.is_begun());
-                if is_begun || ahead.ids.verdict(&header.id) == Verdict::Skip {
+                if is_begun || instance > durable || ahead.ids.verdict(&header.id) == Verdict::Skip {
                     break;
                 }
                 let Some((local, asker)) = self.take_commands(instance, &header, payload, reader)? else { break };

@@ -63,6 +63,10 @@ impl Loaded {
         self.bytes
     }
 
+    pub(super) fn command(&self, number: usize) -> Option<&Command> {
+        self.commands.get(number).map(|local| &local.command)
+    }
+
     /// The commands that touch a key.
     pub(super) fn touching(&self, digest: u32) -> impl Iterator<Item = usize> {
         let touches = self.touches.iter().enumerate();

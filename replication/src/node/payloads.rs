@@ -6,17 +6,22 @@
 
 use super::Node;
 use crate::header::BatchId;
-use crate::paxos::Event;
+use crate::paxos::{Event, ReplicaId};
+use crate::payload_reader::{MAX_READ, PayloadReader, Wanted};
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::error::Fault;
-use skink_engine::position::Instance;
+use skink_engine::log::BodyReader;
+use skink_engine::position::{Instance, LogPosition};
 use std::collections::VecDeque;
 
 /// Bytes that are kept, at most.
 const MAX_BYTES: usize = 64 << 20;
 /// Payloads that are waited for, at most.
 const MAX_WANTED: usize = 4096;
+
+/// Ticks in which batches may be ordered that are older than a session.
+const NEW_SESSION: u64 = 5;
 
 /// Payloads in memory.
 #[derive(Default)]
@@ -31,6 +36,8 @@ pub(super) struct Payloads {
     wanted: FxHashMap<BatchId, u64>,
     /// Those that the log does not hold any more, as it was damaged.
     damaged: FxHashSet<BatchId>,
+    /// Reads those that others ask for; without one, the node does.
+    reader: Option<PayloadReader>,
 }
 
 impl Payloads {
@@ -95,6 +102,12 @@ impl Node {
         self.payloads.get(id).cloned().or_else(|| self.batches.get(id).map(|own| own.payload.clone()))
     }
 
+    /// Whether a new batch's payload was sent here, as far as one can tell: it is sent once, in the sessions that there are then.
+    pub(super) fn may_be_on_its_way(&self, id: &BatchId) -> bool {
+        let session = ReplicaId::new((id.proxy >> 16) as u8).and_then(|from| self.sessions.get(&from));
+        session.is_some_and(|session| self.now >= session.since + NEW_SESSION)
+    }
+
     pub(super) fn payload_arrived(&mut self, id: BatchId, bytes: Bytes) -> Result<(), Fault> {
         // A batch may have a second place in the log, which needs its payload, too.
         if self.execution.is_over(&id) && !self.payloads.is_wanted(&id) {
@@ -104,6 +117,50 @@ impl Node {
             self.store_payload(id)?;
         }
         self.is_stirred |= self.is_demanded(&id);
+        Ok(())
+    }
+
+    /// From now on, old payloads that others ask for are read by this.
+    pub(crate) fn set_payload_reader(&mut self, reader: PayloadReader) {
+        self.payloads.reader = Some(reader);
+    }
+
+    /// Sends a peer a payload that the log has. One that is not written yet is asked for again.
+    pub(super) fn send_payload_at(&mut self, peer: ReplicaId, id: BatchId, position: LogPosition) -> Result<(), Fault> {
+        let wanted = Wanted { peer, id, position };
+        if let Some(bytes) = self.payload_in_memory(&id) {
+            self.send_payload(peer, id, bytes);
+        } else if self.log.is_written(position)
+            && !self.payloads.reader.as_mut().is_some_and(|reader| reader.ask(wanted))
+        {
+            self.read_and_send(wanted)?;
+        }
+        Ok(())
+    }
+
+    /// Sends what was read for others meanwhile.
+    pub(super) fn send_read_payloads(&mut self) -> Result<(), Fault> {
+        for _ in 0..MAX_READ {
+            match self.payloads.reader.as_mut().and_then(PayloadReader::take) {
+                Some((Wanted { peer, id, .. }, Some(bytes))) => self.send_payload(peer, id, bytes),
+                Some((wanted, None)) => self.read_and_send(wanted)?,
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    fn read_and_send(&mut self, Wanted { peer, id, position }: Wanted) -> Result<(), Fault> {
+        let files = self.engine.log_files();
+        match BodyReader::new(files).read(position) {
+            Ok(bytes) => self.send_payload(peer, id, bytes.into()),
+            // A checkpoint has just let go of it, in the background. The peer asks again, and gets that one.
+            Err(_) if position < files.start()? => {}
+            // Another copy has taken its place since it was asked for.
+            Err(Fault::Corrupt { .. }) if self.protocol.payload(&id).is_some_and(|present| present != position) => {}
+            Err(fault @ Fault::Corrupt { .. }) => self.payload_damaged(id, None, &fault),
+            Err(fault) => return Err(fault),
+        }
         Ok(())
     }
 

@@ -39,22 +39,27 @@ impl Node {
         let id = self.batches.add(proxy, batch, reply, self.now)?;
         if let Some(own) = self.batches.get(&id) {
             let (header, payload) = (Arc::clone(&own.header), own.payload.clone());
-            let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
-            if needs_payload(&header) {
-                for peer in peers {
-                    self.send_payload(peer, id, payload.clone());
-                }
-            }
+            self.spread_payload(&header, &payload);
             self.propose(vec![header]);
         }
         self.is_stirred = true;
         Some(id)
     }
 
+    /// Sends an own batch's payload to all, once the start is counted whose number its id has (O3).
+    pub(super) fn spread_payload(&mut self, header: &Header, payload: &Bytes) {
+        if needs_payload(header) && !self.has_unread_log() {
+            let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
+            for peer in peers {
+                self.send_payload(peer, header.id, payload.clone());
+            }
+        }
+    }
+
     /// Hands headers to whoever leads; to nobody, if nobody is known to: they are proposed again.
     fn propose(&mut self, headers: Vec<Arc<Header>>) {
         // What is proposed before a donor has its cut might be in it: nobody here would know the reply.
-        if headers.is_empty() || self.handoffs.is_asking() {
+        if headers.is_empty() || self.handoffs.is_asking() || self.has_unread_log() {
             return;
         }
         match self.leader() {
@@ -66,6 +71,9 @@ impl Node {
 
     /// Proposes everything again that was not executed yet.
     pub(super) fn propose_all(&mut self) {
+        if self.has_unread_log() {
+            return;
+        }
         let all = self.batches.propose_all(self.now);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.own) {
             for (header, payload) in &all {

@@ -11,19 +11,21 @@ use super::reads::WaitingReads;
 use super::status::PeerStatuses;
 use super::transfer::Transfers;
 use super::unfit::Unfit;
+use super::unread::Unread;
 use super::{Node, NodeOptions, OwnBatches, older_copy};
 use crate::batch::BatchEncoder;
 use crate::paxos::{
-    Ballot, CheckpointFacts, Configuration, DurableState, OrderingFrame, Protocol, Recovery, ReplicaId, Start,
+    Ballot, CheckpointFacts, Configuration, CycleNumber, DurableState, OrderingFrame, Protocol, Recovery, ReplicaId,
+    Start,
 };
 use crate::progress::Progress;
 use serde::{Deserialize, Serialize};
 use skink_engine::catalog::Catalog;
 use skink_engine::engine::{Engine, Opened};
 use skink_engine::error::Fault;
-use skink_engine::log::{self, FrameKind};
+use skink_engine::log::{self, FrameKind, LogFiles, LogScan};
 use skink_engine::manifest::Manifest;
-use skink_engine::position::Instance;
+use skink_engine::position::{Instance, LogPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -104,6 +106,59 @@ impl OrderingFacts {
     }
 }
 
+/// What the order is made of at a start, beside the log's frames.
+pub(super) struct Origin {
+    own: ReplicaId,
+    start: Start,
+    configuration: Configuration,
+    checkpoint: CheckpointFacts,
+    incarnations: Vec<(ReplicaId, u64)>,
+    /// Where the log goes on after the checkpoint.
+    log_position: LogPosition,
+    options: NodeOptions,
+}
+
+impl Origin {
+    /// What the log has since the checkpoint, and its last cycle. What the scan lacks of that is read.
+    pub(super) fn recover(&self, files: &LogFiles, scan: &mut LogScan) -> Result<(DurableState, CycleNumber), Fault> {
+        scan.extend_back(files, self.log_position)?;
+        let (recovery, last) = self.replay(files, scan)?;
+        let state = recovery.finish(Some(self.checkpoint), files.start()?);
+        Ok((state.map_err(|error| log::damaged(files, self.log_position, error.to_string()))?, last))
+    }
+
+    /// The same of a tail, as if there was a checkpoint before it; `None` where the rest is short, or is needed in any case.
+    fn recover_tail(&self, files: &LogFiles, tail: &LogScan) -> Option<(DurableState, CycleNumber)> {
+        let has_others = self.configuration.members().len() > 1 && self.configuration.has_member(self.own);
+        let has_start = self.checkpoint.instance >= self.configuration.start();
+        if tail.start == self.log_position || !has_others || !has_start || !self.options.recovery.hands_over() {
+            return None;
+        }
+        let (recovery, last) = self.replay(files, tail).ok()?;
+        // For less, nobody hands over a state.
+        let far = self.checkpoint.instance.get() + self.options.handoff.lag as u64;
+        let instance = recovery.decided_start().filter(|start| start.get() >= far)?;
+        Some((recovery.finish(Some(CheckpointFacts { instance, ..self.checkpoint }), tail.start).ok()?, last))
+    }
+
+    fn replay(&self, files: &LogFiles, scan: &LogScan) -> Result<(Recovery, CycleNumber), Fault> {
+        let mut recovery = Recovery::new(self.configuration.clone(), self.options.order.rules);
+        let mut last = CycleNumber::default();
+        for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
+            let damaged = |what: String| log::damaged(files, frame.position, what);
+            let ordering = OrderingFrame::decode(&frame.body).map_err(|error| damaged(error.to_string()))?;
+            last = recovery.replay(ordering).map_err(|error| damaged(error.to_string()))?;
+        }
+        Ok((recovery, last))
+    }
+
+    pub(super) fn protocol(&self, state: DurableState) -> Protocol {
+        let mut protocol = Protocol::start(self.own, self.start, state, self.options.order);
+        protocol.learn_incarnations(&self.incarnations);
+        protocol
+    }
+}
+
 impl Node {
     /// Starts it. Nothing is executed or sent before the first cycle.
     ///
@@ -115,7 +170,7 @@ impl Node {
         membership: &Membership,
         options: NodeOptions,
     ) -> Result<Node, Fault> {
-        let Opened { manifest, log: scan, writer } = opened;
+        let Opened { manifest, log: mut scan, writer } = opened;
         if options.recovery.installs_first() {
             let began = engine.environment().clock.elapsed();
             engine.install_all()?;
@@ -139,42 +194,41 @@ impl Node {
         }
         let configuration =
             facts.as_ref().map_or_else(|| membership.configuration.clone(), |facts| facts.configuration.clone());
-        let files = Arc::clone(engine.log_files());
-        let mut recovery = Recovery::new(configuration, options.order.rules);
-        let mut last = None;
-        for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
-            let damaged = |what: String| log::damaged(&files, frame.position, what);
-            let ordering = OrderingFrame::decode(&frame.body).map_err(|error| damaged(error.to_string()))?;
-            last = Some(recovery.replay(ordering).map_err(|error| damaged(error.to_string()))?);
-        }
-        let checkpoint = match &facts {
-            Some(facts) => facts.at(progress.instance),
-            None => CheckpointFacts { instance: progress.instance, promise: Ballot::NONE },
-        };
-        let log_start = files.start()?;
-        let state: DurableState = recovery
-            .finish(Some(checkpoint), log_start)
-            .map_err(|error| log::damaged(&files, manifest.log_position, error.to_string()))?;
         // A disk that has its own barrier, or what came after, has forgotten nothing since.
-        let knows_own = known == Some(&(own, incarnation));
+        let is_known = membership.is_founder || known == Some(&(own, incarnation));
+        let origin = Origin {
+            own,
+            start: if is_known { Start::Known { incarnation } } else { Start::Lost { incarnation } },
+            configuration,
+            checkpoint: CheckpointFacts {
+                instance: progress.instance,
+                promise: facts.as_ref().map_or(Ballot::NONE, |it| it.promise),
+            },
+            incarnations: facts.as_ref().map(|facts| facts.incarnations.clone()).unwrap_or_default(),
+            log_position: manifest.log_position,
+            options: options.clone(),
+        };
+        // A backup's state needs a cut first. Without a count, the log has to say which starts there were.
+        let is_of_backup = facts.is_none() && progress.instance > Instance::ZERO;
+        let may_jump = is_known && jump.is_none() && !is_of_backup && catalog.last_incarnation()?.is_some();
+        // A start that has no room to be counted fails here, and says what to do.
+        let may_jump = may_jump && !engine.is_disk_full();
+        let of_tail = may_jump.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
+        let is_unread = of_tail.is_some();
+        let (state, last) = of_tail.map_or_else(|| origin.recover(engine.log_files(), &mut scan), Ok)?;
         // The window in the checkpoint does not have what the log has since.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
-        let start = match membership.is_founder || knows_own {
-            true => Start::Known { incarnation },
-            false => Start::Lost { incarnation },
-        };
-        let mut protocol = Protocol::start(own, start, state, options.order);
+        let protocol = origin.protocol(state);
         // The state of a backup: others can be given it with what the order keeps alone.
-        let is_restored = facts.is_none() && progress.instance > Instance::ZERO && !protocol.is_alone();
-        if let Some(facts) = facts {
-            protocol.learn_incarnations(&facts.incarnations);
-        }
+        let is_restored = is_of_backup && !protocol.is_alone();
         // One that lost its disk knows which ids of its batches are taken when it has the state up to its barrier. From then on its
         // starts are counted.
         let was_counted = catalog.last_incarnation()?.is_some_and(|last| last > incarnation) && !protocol.is_silent();
-        let incarnation_of_batches = match membership.is_founder || knows_own || was_counted {
+        let incarnation_of_batches = match is_known || was_counted {
             // Nobody has heard of a batch that is not in the log: a start needs no write, for which a busy disk takes long.
             true if protocol.is_alone() => Some(catalog.incarnation_after(used)?),
+            // It is counted in one write with the jump.
+            true if is_unread => Some(catalog.incarnation_after(used)?),
             true => Some(catalog.next_incarnation(used)?),
             false => None,
         };
@@ -184,7 +238,8 @@ impl Node {
             old: protocol.accepted(),
             incarnation,
             members: Members::default(),
-            log: NodeLog::new(writer, manifest.log_position, last.unwrap_or_default()),
+            log: NodeLog::new(writer, manifest.log_position, &scan, last),
+            unread: is_unread.then(|| Unread::new(origin, scan)),
             checkpoints: Checkpoints::new(manifest.instance, manifest.log_position),
             execution: Execution::new(progress),
             options,

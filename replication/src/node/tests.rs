@@ -12,6 +12,8 @@ mod handoff;
 mod helpers;
 mod hindered;
 mod jumps;
+mod learner;
 pub(in crate::node) mod logged;
 mod members;
 mod reads;
+mod unread;

@@ -25,6 +25,14 @@ pub struct Barrier {
 }
 
 impl Entry {
+    /// Bytes that it takes in a message or a frame.
+    pub(super) fn encoded_len(&self) -> usize {
+        match postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()) {
+            Ok(len) => len,
+            Err(error) => unreachable!("entries can be encoded: {error}"),
+        }
+    }
+
     /// The id of the payload that the entry needs.
     pub fn payload(&self) -> Option<BatchId> {
         match self {

@@ -43,6 +43,8 @@ pub struct Options {
     pub kept_entries: usize,
     /// Most keys of these. Who lacks them gets them at once, and writes them as one frame, which must fit a file of its log.
     pub kept_keys: usize,
+    /// Most bytes of entries in a sync, unless more are undecided (rule 1). Who keeps more is to take a checkpoint soon.
+    pub max_sync_bytes: usize,
     /// Most entries that are accepted and not decided (rule 10).
     pub max_undecided: usize,
     /// Most bytes of their payloads.
@@ -60,6 +62,7 @@ impl Default for Options {
             gate: Gate::default(),
             kept_entries: 1024,
             kept_keys: usize::MAX,
+            max_sync_bytes: usize::MAX,
             max_undecided: 1024,
             max_undecided_bytes: 64 << 20,
             max_held: 1 << 18,
@@ -110,6 +113,8 @@ pub struct Protocol {
     pub(super) installed_promise: Ballot,
     /// Up to here everything was delivered.
     pub(super) delivered: usize,
+    /// Whether that may be more than is durable here.
+    pub(super) learns_ahead: bool,
     /// Delivered headers whose payload isn't here.
     pub(super) incomplete: BTreeMap<Instance, BatchId>,
     /// Payloads up to here are not needed.
@@ -130,7 +135,8 @@ impl Protocol {
             Start::Known { incarnation } => (incarnation, false),
             Start::Lost { incarnation } => (incarnation, state.promise == Ballot::NONE),
         };
-        let log = LogHandle::new(LogState::new(state, options.rules), Arc::clone(&configuration));
+        let log =
+            LogHandle::new(LogState::new(state, options.rules), Arc::clone(&configuration), options.max_sync_bytes);
         let is_member = configuration.has_member(own);
         if is_member {
             log.lock().note_incarnation(own, incarnation);
@@ -155,6 +161,7 @@ impl Protocol {
             checkpoint,
             installed_promise: Ballot::NONE,
             delivered: checkpoint,
+            learns_ahead: false,
             incomplete: BTreeMap::new(),
             skipped: Instance::ZERO,
             effects: Vec::new(),
@@ -338,7 +345,7 @@ impl Protocol {
     fn deliver(&mut self) {
         let mut delivered = Vec::new();
         let state = self.log.lock();
-        while self.delivered < state.deliverable() {
+        while self.delivered < state.deliverable() || self.is_next_learned(&state) {
             let instance = self.configuration.instance(self.delivered + 1);
             let (content, cycle) = match (state.entry(self.delivered), state.stop_sign()) {
                 (Some((Entry::Header(header), cycle)), _) => {

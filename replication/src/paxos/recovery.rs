@@ -129,9 +129,22 @@ impl Recovery {
         (state.base, state.decided, state.last_cycle) = (base, decided, cycle);
         (state.promise, state.accepted_round) = (frame.promise, frame.accepted_round);
         state.stop_sign = frame.stop_sign;
-        state.incarnations = frame.incarnations.into_iter().collect();
+        if !state.incarnations.iter().map(|(replica, known)| (*replica, *known)).eq(frame.incarnations.iter().copied())
+        {
+            state.incarnations = frame.incarnations.into_iter().collect();
+        }
         state.payloads.extend(frame.payloads);
         Ok(cycle)
+    }
+
+    /// The instance before the first entry that was read, if there is one, all up to there is decided, and the members stay: a
+    /// checkpoint there would make these frames a whole log.
+    pub fn decided_start(&self) -> Option<Instance> {
+        let DurableState { base, decided, entries, stop_sign, configuration, .. } = &self.state;
+        let is_plain = self.ended.is_empty() && stop_sign.is_none() && !entries.is_empty();
+        self.start
+            .filter(|start| is_plain && (base..=decided).contains(&start))
+            .map(|start| configuration.instance(start))
     }
 
     /// The next configuration begins.

@@ -62,6 +62,8 @@ rules! {
     EagerBound,
     /// 7: what is delivered is durable.
     DeliverDurable,
+    /// 7: only a follower whose promise is durable learns ahead of its disk.
+    LearnAsFollower,
     /// 7: the durable length falls when a suffix is overwritten.
     DurableFalls,
     /// 8: one Promise per session and ballot.

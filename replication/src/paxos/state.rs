@@ -36,6 +36,14 @@ struct OpenCycle {
     payloads: Vec<(BatchId, LogPosition)>,
 }
 
+/// Where entries are that were cut off: a start finds them until the frame that says so is durable.
+#[derive(Debug)]
+struct Replaced {
+    by: CycleNumber,
+    cycle: CycleNumber,
+    payload: Option<LogPosition>,
+}
+
 /// What was found at a start, or nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableState {
@@ -91,6 +99,7 @@ pub(super) struct LogState {
     /// A start reads the log from here on. Payloads before are not found again: nothing more is accepted on their word.
     read_from: LogPosition,
     open: OpenCycle,
+    replaced: Vec<Replaced>,
     durability: Durability,
     /// The small state of the last frame, for tests that split frames.
     last_frame: OrderingFrame,
@@ -131,6 +140,7 @@ impl LogState {
             payloads: durable.payloads,
             read_from: LogPosition::ZERO,
             open: OpenCycle::default(),
+            replaced: Vec::new(),
             durability: Durability::new(facts),
         };
         for (entry, cycle) in durable.entries {
@@ -230,7 +240,7 @@ impl LogState {
     /// The earliest cycle whose frame must stay in the log: that of the first kept entry from here on, or the last one.
     pub(super) fn needed_cycle(&self, from: usize) -> CycleNumber {
         let first = self.kept.get(from.saturating_sub(self.base)).map(|kept| kept.cycle);
-        first.unwrap_or(self.durability.durable().cycle).min(self.durability.durable().cycle)
+        self.replaced.iter().map(|replaced| replaced.cycle).chain(first).fold(self.durability.durable().cycle, Ord::min)
     }
 
     /// The earliest payload that must stay in the log, of entries from here on; of all if everything is pinned.
@@ -239,7 +249,10 @@ impl LogState {
             return self.payloads.values().min().copied();
         }
         let named = self.entries_from(from).filter_map(Entry::payload);
-        named.filter_map(|id| self.payload(&id)).min()
+        named
+            .filter_map(|id| self.payload(&id))
+            .chain(self.replaced.iter().filter_map(|replaced| replaced.payload))
+            .min()
     }
 
     // ---- changing ----
@@ -270,6 +283,10 @@ impl LogState {
         assert!((self.base..=self.entries_len()).contains(&len), "the log is cut where it is kept");
         if len < self.len() && self.rules.hold(Rule::DurableFalls) {
             self.durability.cut(len);
+        }
+        if len < self.entries_len() {
+            let (cycle, payload) = (self.needed_cycle(len), self.needed_payload(len, false));
+            self.replaced.push(Replaced { by: self.durability.last_closed().next(), cycle, payload });
         }
         self.kept.truncate(len - self.base);
         self.open.is_dirty = true;
@@ -442,5 +459,33 @@ impl LogState {
 
     pub(super) fn advance_durable(&mut self, cycle: CycleNumber) {
         self.durability.advance(cycle);
+        self.replaced.retain(|replaced| replaced.by > cycle);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BatchId, Configuration, DurableState, Entry, LogPosition, LogState, ReplicaId, Rules};
+    use crate::header::{Content, Digests, Header};
+    use skink_engine::position::Instance;
+
+    #[test]
+    fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
+        let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
+        let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
+        let accept = |state: &mut LogState, sequence| {
+            let (id, position) = (BatchId { proxy: 1, incarnation: 1, sequence }, LogPosition::new(sequence));
+            let content = Content::Commands { payload_len: 1, payload_crc: 0, digests: Digests::Everything };
+            state.add_payload(id, position);
+            state.append(vec![Entry::Header(Header { id, time_ms: 0, content }.into())]);
+            (state.close_cycle().unwrap().0, Some(position))
+        };
+        let (first, second) = (accept(&mut state, 1), accept(&mut state, 2));
+        state.advance_durable(second.0);
+        state.cut(0);
+        let other = accept(&mut state, 3);
+        assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), first);
+        state.advance_durable(other.0);
+        assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), other);
     }
 }

@@ -15,11 +15,12 @@ use std::sync::Arc;
 pub(super) struct LogHandle {
     state: Arc<Mutex<LogState>>,
     configuration: Arc<Configuration>,
+    max_sync_bytes: usize,
 }
 
 impl LogHandle {
-    pub(super) fn new(state: LogState, configuration: Arc<Configuration>) -> LogHandle {
-        LogHandle { state: Arc::new(Mutex::new(state)), configuration }
+    pub(super) fn new(state: LogState, configuration: Arc<Configuration>, max_sync_bytes: usize) -> LogHandle {
+        LogHandle { state: Arc::new(Mutex::new(state)), configuration, max_sync_bytes }
     }
 
     /// The state. Never held while the object is called, which locks it itself.
@@ -35,6 +36,20 @@ fn accepted(slots: Vec<Slot>) -> Vec<Entry> {
         Slot::Gap(len) => panic!("a gap up to {len} is no entry"),
     };
     slots.into_iter().map(entry).collect()
+}
+
+/// Where a sync begins that is to have the entries from a position on, and only so many bytes of them. For the decided ones that it leaves
+/// out its receiver asks for a checkpoint, as for those that are not kept.
+fn sync_start(state: &LogState, from: usize, max_bytes: usize) -> usize {
+    let mut bytes = 0;
+    let is_too_much = |at: &usize| {
+        bytes += state.entry(*at).map_or(0, |(entry, _)| entry.encoded_len());
+        bytes > max_bytes
+    };
+    (from..state.entries_len())
+        .rev()
+        .find(is_too_much)
+        .map_or(from, |last| (last + 1).min(state.deliverable()).max(from))
 }
 
 fn unused<T>(what: &str) -> StorageResult<T> {
@@ -134,8 +149,9 @@ impl Storage<Slot> for LogHandle {
 
     fn get_suffix(&self, from: usize) -> StorageResult<Vec<Slot>> {
         let state = self.lock();
-        let gap = (from < state.base()).then_some(Slot::Gap(state.base()));
-        Ok(gap.into_iter().chain(state.entries_from(from).cloned().map(Slot::Entry)).collect())
+        let start = sync_start(&state, from.max(state.base()), self.max_sync_bytes);
+        let gap = (from < start).then_some(Slot::Gap(start));
+        Ok(gap.into_iter().chain(state.entries_from(start).cloned().map(Slot::Entry)).collect())
     }
 
     fn get_promise(&self) -> StorageResult<Option<ObjectBallot>> {

@@ -14,8 +14,6 @@ use super::watch::Watch;
 use super::{Job, ReplicaOptions, Shared};
 use crate::background::{BackgroundJob, Handle};
 use crate::batch::Refusal;
-use crate::executor::COMMANDS_VERSION;
-use crate::formation::Founding;
 use crate::log_preparation::LogPreparation;
 use crate::node::{
     Channel as NodeChannel, DEFAULT_BURST, DEFAULT_EARLY_BYTES, DEFAULT_EARLY_LAG, HandoffOptions, Node, NodeOptions,
@@ -23,10 +21,9 @@ use crate::node::{
 };
 use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
 use crate::status::Told;
-use crate::transport::{Agreement, Channel, Sent, Transport, TransportEvent};
+use crate::transport::{Channel, Sent, Transport, TransportEvent};
 use crate::wire::WireVersion;
 use skink_engine::error::Fault;
-use skink_engine::key::HASH_VERSION;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,6 +32,8 @@ use std::time::{Duration, Instant};
 
 /// Time between two ticks.
 pub(super) const TICK: Duration = Duration::from_millis(10);
+/// Writes of the log that a start reads before it asks for a donor: more than are undecided at a time.
+pub(super) const TAIL_WRITES: usize = 64;
 /// Ticks that are made at once where there is nobody else, and nothing to do.
 const IDLE_TICKS: u32 = 10;
 /// Who does nothing for so long is given up by the others: they have a new leader by then, or nearly.
@@ -58,8 +57,10 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
     let kept_entries = if options.cluster.is_some() { order.kept_entries } else { 0 };
     // A key is 4 bytes: an eighth of a sync.
     let kept_keys = (max_sync_len(log_file_len) / 32) as usize;
+    // The last eighth is for what comes in the same cycle.
+    let max_sync_bytes = (max_sync_len(log_file_len) / 8 * 7) as usize;
     NodeOptions {
-        order: paxos::Options { kept_entries, kept_keys, ..order },
+        order: paxos::Options { kept_entries, kept_keys, max_sync_bytes, ..order },
         tick: TICK,
         checkpoint_log_bytes: options.checkpoint_log_bytes,
         checkpoint_interval: options.checkpoint_interval,
@@ -70,24 +71,6 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         early_bytes: DEFAULT_EARLY_BYTES,
         handoff: HandoffOptions::default(),
     }
-}
-
-/// What both ends of a session must have in common: all that makes states differ. The versions of messages are no part of it.
-pub(super) fn agreement(founding: &Founding) -> Agreement {
-    // One by one, so that what is added to a founding some day is no reason to refuse those who don't know it.
-    let Founding { cluster, seed, segments, max_value_len, disks } = founding;
-    let alike = (cluster, seed, segments, max_value_len, disks, HASH_VERSION, COMMANDS_VERSION);
-    let bytes = match postcard::to_stdvec(&alike) {
-        Ok(bytes) => bytes,
-        Err(error) => unreachable!("plain data can be encoded: {error}"),
-    };
-    // Two clusters that began with one backup have one number.
-    let founded = disks.iter().fold(0_u64, |sum, (_, disk)| sum.wrapping_add(*disk)) as u32;
-    let description = format!(
-        "cluster {cluster:016x} (founded as {founded:08x}), {segments} segments, values up to {max_value_len} bytes, key hash {HASH_VERSION}, \
-         commands {COMMANDS_VERSION}"
-    );
-    Agreement::new(&bytes, &description)
 }
 
 /// The thread's state.
@@ -164,8 +147,13 @@ impl Runner {
 
     fn serve(&mut self) -> Result<(), Fault> {
         while !self.is_done() {
+            let was_unread = self.node.has_unread_log();
             self.gather()?;
             self.turn()?;
+            if was_unread {
+                // To read a long log is no standstill.
+                self.next_tick = self.next_tick.max(Instant::now());
+            }
         }
         self.leave_last_checkpoint();
         Ok(())
@@ -471,23 +459,5 @@ impl Runner {
             self.shared.statistics.is_ready.store(is_ready, Ordering::Relaxed);
             *self.shared.cluster_status.lock() = Told::now(self.node.status());
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::agreement;
-    use crate::formation::Founding;
-    use crate::paxos::ReplicaId;
-    use crate::transport::Agreement;
-
-    #[test]
-    fn replicas_agree_on_what_makes_states_differ_and_on_no_version_of_messages() {
-        let disks = vec![(ReplicaId::FIRST, 300)];
-        let founding = Founding { cluster: 7, seed: 8, segments: 300, max_value_len: 1 << 20, disks };
-        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 1];
-        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, commands 1";
-        // A release that hashes anything else is refused by those before it.
-        assert_eq!(agreement(&founding), Agreement::new(&bytes, text));
     }
 }

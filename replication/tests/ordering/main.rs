@@ -62,7 +62,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// Rules whose lack shows within so many seeds. `docs/ordering.md` has all of them, and after how many each.
 const SOON: u64 = 300;
-const SHOWN: [Rule; 22] = [
+const SHOWN: [Rule; 23] = [
     Rule::OneFrame,
     Rule::KeepRound,
     Rule::KeepTail,
@@ -78,6 +78,7 @@ const SHOWN: [Rule; 22] = [
     Rule::DurableBeforeSend,
     Rule::EagerBound,
     Rule::DeliverDurable,
+    Rule::LearnAsFollower,
     Rule::ProposeOwn,
     Rule::OutbidRequest,
     Rule::DropStale,

@@ -65,8 +65,11 @@ impl Replica {
             false => Start::Known { incarnation: self.incarnation },
         };
         let checkpoint = self.disk.checkpoint;
+        let mut protocol = Protocol::start(replica(self.index), start, state, options);
+        // Whatever its role: a node does so only while it catches up.
+        protocol.learn_ahead(self.life % 2 == 1);
         self.running = Some(Running {
-            protocol: Protocol::start(replica(self.index), start, state, options),
+            protocol,
             executed: checkpoint.map_or(Instance::ZERO, |it| it.instance),
             digest: checkpoint.map_or(0, |it| it.digest),
             delivered: VecDeque::new(),
@@ -162,6 +165,9 @@ impl Replica {
     pub fn cut(&mut self) -> Option<Checkpoint> {
         let newest = self.disk.checkpoint.map_or(Instance::ZERO, |it| it.instance);
         let running = self.running.as_mut().filter(|running| running.executed > newest && !running.takes_checkpoint)?;
+        if running.executed > running.protocol.deliverable() {
+            return None;
+        }
         running.takes_checkpoint = true;
         let promise = running.protocol.manifest_promise();
         Some(Checkpoint { instance: running.executed, digest: running.digest, promise })
@@ -193,7 +199,7 @@ impl Replica {
     /// A donor's checkpoint takes the place of the state, if it is further.
     pub fn install(&mut self, checkpoint: Checkpoint) -> Vec<Effect> {
         let Some(running) = &mut self.running else { return Vec::new() };
-        if checkpoint.instance <= running.executed {
+        if checkpoint.instance <= running.executed || running.protocol.is_silent() {
             return Vec::new();
         }
         self.disk.checkpoint = Some(checkpoint);

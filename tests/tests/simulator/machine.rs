@@ -122,7 +122,8 @@ impl Machine {
 
     /// Starts a process from what is on the disk.
     pub fn start(&mut self, plan: &Plan) -> Result<(), StartError> {
-        let (engine, opened) = Engine::open(self.environment(plan), root(), plan.engine_options())?;
+        let tail = [None, Some(2), Some(4), Some(8)][((plan.seed + self.life) % 4) as usize];
+        let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
         let engine = Arc::new(engine);
         let before = (self.log.promise, self.log.end());
         let facts = OrderingFacts::decode(&opened.manifest.ordering).ok().flatten();
@@ -201,7 +202,11 @@ impl Machine {
 /// What is noted of a log is what is in it.
 fn check_outline(log: &LogScan, noted: &LogScan) -> Result<(), String> {
     let ordering = |scan: &LogScan| -> Vec<_> {
-        scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).cloned().collect()
+        scan.frames
+            .iter()
+            .filter(|frame| frame.kind == FrameKind::Ordering && frame.position >= noted.start)
+            .cloned()
+            .collect()
     };
     if ordering(log) == ordering(noted) && log.end == noted.end {
         return Ok(());

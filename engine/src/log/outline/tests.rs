@@ -3,7 +3,7 @@
 use super::{LogPosition, Outline, encode_head, encode_record};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{BLOCK, Disk, Environment, Open};
-use crate::log::{FrameKind, LogFiles, LogOptions, LogWriter, scan, scan_with};
+use crate::log::{FrameKind, LogFiles, LogOptions, LogScan, LogWriter, scan, scan_with};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
@@ -165,4 +165,48 @@ fn outlines_go_with_the_log_that_they_are_of() {
     files.drop_below(LogPosition::new(130 << 10)).unwrap();
     assert_eq!(outlines(&disk).len(), before - 2);
     assert!(Outline::read(&disk, Path::new("/nowhere"), first()).writes.is_empty());
+}
+
+#[test]
+fn a_tail_and_what_is_before_it_are_the_log() {
+    let ordering = |scan: &LogScan| -> Vec<_> {
+        scan.frames.iter().filter(|it| it.kind == FrameKind::Ordering).cloned().collect()
+    };
+    for (writes, cuts_power) in (8..50).flat_map(|writes| [(writes, false), (writes, true)]) {
+        let (environment, disk, mut writer) = begin();
+        (0..writes).for_each(|number| write(&mut writer, number));
+        if cuts_power {
+            disk.power_cut();
+        }
+        let files = files(&environment);
+        let whole = scan(&files, first(), false).unwrap();
+        let Some(mut tail) = LogScan::of_tail(&files, first(), 3) else {
+            assert!(cuts_power, "{writes} writes");
+            continue;
+        };
+        assert!(tail.end == whole.end && (cuts_power || ordering(&tail).len() <= 3));
+        tail.extend_back(&files, first()).unwrap();
+        assert_eq!(ordering(&tail), ordering(&whole), "{writes} writes");
+    }
+}
+
+#[test]
+fn a_file_that_is_missing_before_the_tail_is_missed_when_it_is_needed() {
+    let (environment, disk, mut writer) = begin();
+    (0..40).for_each(|number| write(&mut writer, number));
+    disk.remove_file(Path::new("/log/0000000000010000.log")).unwrap();
+    let files = files(&environment);
+    let fault = LogScan::of_tail(&files, first(), 3).unwrap().extend_back(&files, first()).unwrap_err();
+    assert!(fault.to_string().contains("0000000000010000.log is missing"), "{fault}");
+}
+
+#[test]
+fn an_outline_that_names_a_place_behind_the_log_gives_no_tail() {
+    let (environment, disk, mut writer) = begin();
+    (0..3).for_each(|number| write(&mut writer, number));
+    let (start, mut record) = (writer.end().plus(2 * BLOCK as u64), Vec::new());
+    encode_record(start, start.plus(BLOCK as u64), &[], &mut record);
+    let file = disk.open(Path::new("/outline/0000000000000000-9.out"), Open::CreateNew).unwrap();
+    file.write_all_at(&[&encode_head(0)[..], &record].concat(), 0).unwrap();
+    assert!(LogScan::of_tail(&files(&environment), first(), 3).is_none());
 }

@@ -110,7 +110,7 @@ fn a_writer_that_waits_for_a_file_does_not_wait_for_all_its_zeros() {
         files.zero(file.as_ref(), true).unwrap();
         std::fs::read(&path).unwrap().iter().position(|byte| *byte == 1)
     };
-    assert_eq!((zeroed(true), zeroed(false)), (Some(4 << 20), None));
+    assert_eq!((zeroed(true), zeroed(false)), (Some(512 << 10), None));
 }
 
 #[test]

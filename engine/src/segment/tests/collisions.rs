@@ -41,7 +41,7 @@ fn check(digests: &[u32]) {
     for limit in [1, 5, 1000] {
         let (mut from, mut found) = (0_u64, Vec::new());
         while let Ok(digest) = u32::try_from(from) {
-            let (offsets, covered) = image.offsets_from_digest(digest, limit);
+            let (offsets, covered) = image.offsets_between(digest, 1 << 32, limit);
             let is_wanted = |offset: &u64| (from..covered).contains(&u64::from(entries[*offset as usize / 8 - 1].0));
             found.extend(offsets.into_iter().filter(is_wanted));
             assert!(covered > from);

@@ -21,12 +21,12 @@ impl Node {
         self.execution.ahead = Some(ahead);
     }
 
-    /// Asks for payloads that are in the log alone, in the order in which they are executed.
-    pub(super) fn read_ahead(&mut self) {
+    /// Asks for payloads that are in the log alone, in the order in which they are executed. Where nothing is executed in order for now, the
+    /// disk is left to those who wait for it.
+    pub(super) fn read_ahead(&mut self, is_executing: bool) {
         let (next, waiting) = (self.executed().next(), self.execution.delivered.len());
         let Some(mut ahead) = self.execution.ahead.take() else { return };
-        // While a state is handed over, nothing is executed in order.
-        let is_of_use = waiting >= FEW && self.execution.floor.is_none();
+        let is_of_use = waiting >= FEW && is_executing;
         if !is_of_use || ahead.is_busy() && ahead.last() < next {
             ahead.end();
         } else if ahead.has_room() && self.execution.goes_on() && (ahead.is_busy() || waiting >= MANY) {

@@ -243,7 +243,8 @@ impl Node {
         let mean = given.cut.mean_version_len(id).max(1);
         let limit = (part_bytes / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
         let (instance, floor) = (given.cut.instance(), given.floor);
-        let (mut kept, mut left_out, mut versions) = (Vec::new(), Vec::new(), VersionsWriter::default());
+        let (mut kept, mut left_out, mut versions) =
+            (Vec::new(), Vec::new(), VersionsWriter::with_capacity((part_bytes + mean) as usize));
         let (mut to, mut seen) = (u64::from(from), 0);
         if floor < instance && given.cut.untraced(id).is_ok_and(|untraced| untraced > floor) {
             // What is not here may have been there.
@@ -251,8 +252,8 @@ impl Node {
             self.hand(peer, Channel::Control, Handoff::Range { instance, part });
             return Ok(());
         }
-        // Of what the other one has, only hashes are given: a part has more keys then.
-        while let Some(start) = u32::try_from(to).ok().filter(|_| versions.len() < self.options.handoff.part) {
+        // Of what the other one has, only hashes are given: a part has more keys then. For the last of its room, more would be looked at than given.
+        while let Some(start) = u32::try_from(to).ok().filter(|_| 2 * versions.len() < self.options.handoff.part) {
             let bounds = (limit, self.options.handoff.part - versions.len());
             let is_unneeded = |revision: Revision| !(base.next()..=floor).contains(&revision.instance());
             let read = given.cut.versions(id, start, bounds, &is_unneeded, &mut |hash, revision, found| match found {

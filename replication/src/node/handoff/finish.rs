@@ -13,7 +13,7 @@ impl Node {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
         let (floor, ticks) = (open.floor, now.saturating_sub(open.opened));
-        let is_covered = self.execution.covered() >= floor;
+        let is_covered = self.execution.covered().min(self.protocol.deliverable()) >= floor;
         if !self.handoffs.open().is_some_and(|open| open.is_whole()) || !is_covered {
             return Ok(());
         }

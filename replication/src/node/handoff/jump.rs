@@ -14,7 +14,7 @@
 use super::super::Node;
 use super::super::start::OrderingFacts;
 use super::message::Handoff;
-use super::{Channel, Fallback, Open, Receiving};
+use super::{Channel, Fallback, Open, Receiving, Why};
 use crate::identity::IdWindow;
 use crate::paxos::{Delivered, DeliveredContent, Envelope, Event, ReplicaId, SessionNumber};
 use crate::progress::Progress;
@@ -60,8 +60,12 @@ impl Jump {
 
     /// Says durably that this jump is made.
     pub(in crate::node) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
+        catalog.put(FACT, &self.encode())
+    }
+
+    fn encode(&self) -> Vec<u8> {
         match postcard::to_extend(self, vec![VERSION]) {
-            Ok(bytes) => catalog.put(FACT, &bytes),
+            Ok(bytes) => bytes,
             Err(error) => unreachable!("plain data can be encoded: {error}"),
         }
     }
@@ -102,7 +106,7 @@ impl Node {
     pub(in crate::node) fn meet(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64) {
         self.look_for_donor_at(peer);
         self.ask_help_of(peer);
-        if self.handoffs.is_asking_first() {
+        if self.handoffs.is_asking_first() || self.has_unread_log() {
             self.handoffs.held.0.insert(peer, Held { session, incarnation, envelopes: Vec::new() });
         } else {
             self.protocol.handle(Event::Connected { peer, session, incarnation });
@@ -113,8 +117,25 @@ impl Node {
     pub(in crate::node) fn order_received(&mut self, peer: ReplicaId, envelope: Envelope) {
         match self.handoffs.held.0.get_mut(&peer) {
             Some(held) => held.envelopes.push(envelope),
-            None => self.protocol.handle(Event::Received { peer, envelope }),
+            None => {
+                let was_silent = self.protocol.is_silent();
+                self.protocol.handle(Event::Received { peer, envelope });
+                if was_silent && self.wants_donor() {
+                    self.ask_donor_first(peer);
+                }
+            }
         }
+    }
+
+    /// A replica with an empty disk was just let in. Its order has neither said nor heard anything in its sessions, so they can still be
+    /// held back as at a start: else the leader would send all headers that it has, for a jump to throw them away.
+    fn ask_donor_first(&mut self, leader: ReplicaId) {
+        for (peer, open) in self.sessions.clone() {
+            let (session, incarnation) = (open.number, open.incarnation);
+            self.protocol.handle(Event::Disconnected { peer, session });
+            self.handoffs.held.0.insert(peer, Held { session, incarnation, envelopes: Vec::new() });
+        }
+        self.ask_donor(leader, Why::Start);
     }
 
     /// A session is over.
@@ -126,7 +147,10 @@ impl Node {
     }
 
     /// The order is shown what was held back.
-    pub(super) fn meet_held(&mut self) {
+    pub(in crate::node) fn meet_held(&mut self) {
+        if self.has_unread_log() {
+            return;
+        }
         for (peer, held) in std::mem::take(&mut self.handoffs.held.0) {
             let Held { session, incarnation, envelopes } = held;
             self.protocol.handle(Event::Connected { peer, session, incarnation });
@@ -153,6 +177,10 @@ impl Node {
 
     /// Jumps to the cut that a donor holds, as soon as nothing is in the way.
     pub(in crate::node) fn jump(&mut self) -> Result<(), Fault> {
+        // Entries that stay need their payloads, which may be before the tail.
+        if self.handoffs.jump.as_ref().is_some_and(|(_, jump)| jump.instance < self.protocol.accepted()) {
+            self.read_whole_log()?;
+        }
         let is_in_the_way =
             self.log.has_work() || self.execution.is_within_a_batch() || self.checkpoints.is_under_way();
         if is_in_the_way || self.handoffs.jump.is_none() {
@@ -179,6 +207,7 @@ impl Node {
             }
         };
         tracing::info!(%donor, %instance, %base, "what was missed is left out: another replica hands over its state");
+        self.leave_log_unread();
         self.protocol.handle(Event::CheckpointInstalled { checkpoint: facts.at(instance) });
         self.protocol.learn_incarnations(&facts.incarnations);
         self.execution.install(jump.progress());
@@ -213,7 +242,11 @@ impl Node {
     /// for it, says so.
     fn store_jump(&self, jump: &Jump) -> Result<Result<(), String>, Fault> {
         let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog())?;
-        match jump.store(&catalog) {
+        let stored = match self.has_unread_log() {
+            true => self.count_with(&catalog, Some((FACT, &jump.encode()))),
+            false => jump.store(&catalog),
+        };
+        match stored {
             Err(fault) if fault.is_transient() => Ok(Err(fault.to_string())),
             result => result.map(Ok),
         }

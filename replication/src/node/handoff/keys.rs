@@ -11,7 +11,6 @@ use crate::batch::LocalCommand;
 use crate::node::Touches;
 use crate::node::part::touches_of;
 use skink_engine::key::KeyHash;
-use skink_engine::position::Instance;
 
 impl Node {
     /// Whether a key is here as of the cut that is handed over, or newer; if not, it is asked for.
@@ -52,13 +51,6 @@ impl Node {
     fn foresee(&mut self, keys: &[KeyHash]) {
         for key in keys {
             let _ = self.is_handed_over(*key);
-        }
-    }
-
-    /// Keys are about to be written over by these instances, whether they are here or not.
-    pub(in crate::node) fn overwrites(&mut self, keys: Vec<(KeyHash, Instance)>) {
-        if let Some(open) = self.handoffs.open() {
-            open.overwritten.extend(keys);
         }
     }
 }

@@ -10,7 +10,7 @@
 
 use super::super::execution::Execution;
 use super::super::part::Loaded;
-use super::Node;
+use super::{FORESEEN, Node};
 use rustc_hash::FxHashSet;
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
@@ -20,15 +20,13 @@ use std::sync::Arc;
 
 /// What is executed in one turn is about so much at most: what this replica's own clients ask for goes first, and waits for no more
 /// than that.
-const MAX_COMMANDS: u64 = 64;
-const MAX_BYTES: usize = 128 << 10;
+const MAX_COMMANDS: u64 = 128;
+const MAX_BYTES: usize = 256 << 10;
 
 /// The commands of a batch, as far as they can be executed.
 #[derive(Default)]
 struct Ripe {
     commands: Vec<usize>,
-    /// Keys that some of them only write over.
-    overwritten: Vec<(KeyHash, Instance)>,
     /// Keys of which nothing is left in it afterwards.
     settled: Vec<u32>,
 }
@@ -71,11 +69,16 @@ impl Node {
             return Ok(None);
         }
         let Some((ripe, size)) = self.ripe(instance) else { return Ok(None) };
-        self.overwrites(ripe.overwritten);
         let count = ripe.commands.len() as u64;
-        for number in ripe.commands {
-            if !self.execute_one(instance, number)? {
-                return Ok(None);
+        for numbers in ripe.commands.chunks(FORESEEN) {
+            let part = self.execution.plan.get(instance).and_then(|planned| planned.part.as_ref());
+            if let Some(loaded) = part.and_then(|part| part.loaded.as_ref()) {
+                self.engine.foresee(numbers.iter().filter_map(|number| loaded.command(*number)));
+            }
+            for number in numbers {
+                if !self.execute_one(instance, *number)? {
+                    return Ok(None);
+                }
             }
         }
         let Execution { plan, early, .. } = &mut self.execution;
@@ -113,9 +116,6 @@ impl Node {
             ripe.settled.extend(keys.iter().map(|key| key.digest()));
             if !is_done {
                 ripe.commands.push(number);
-                if is_blind {
-                    ripe.overwritten.extend(keys.iter().map(|key| (*key, instance)));
-                }
             }
         }
         ripe.settled.retain(|digest| !left.contains(digest));

@@ -58,6 +58,7 @@ pub enum Handoff {
         /// The hashes that were asked for.
         hashes: Vec<u64>,
         /// The versions that there are.
+        #[serde(skip)]
         versions: Versions,
     },
     /// Asks for what has changed of the keys of a segment.
@@ -97,6 +98,26 @@ pub enum Handoff {
     },
 }
 
+impl Handoff {
+    /// The bytes of its versions, if it is of a kind that has some. They follow all else, behind their length.
+    pub(in crate::node) fn versions(&self) -> Option<&Bytes> {
+        match self {
+            Handoff::Keys { versions, .. } | Handoff::Range { part: Part { versions, .. }, .. } => Some(&versions.0),
+            _ => None,
+        }
+    }
+
+    /// Where they go.
+    pub(in crate::node) fn versions_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            Handoff::Keys { versions, .. } | Handoff::Range { part: Part { versions, .. }, .. } => {
+                Some(&mut versions.0)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// A part of a segment, up to a digest that is higher than where it begins; else the sender can't give anything of the segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
@@ -111,11 +132,12 @@ pub struct Part {
     /// Hashes of keys that were written behind the cut that is handed over: the donor has to be asked for them.
     pub(super) left_out: Vec<u64>,
     /// Versions that are newer than the base.
+    #[serde(skip)]
     pub(super) versions: Versions,
 }
 
 /// Versions, encoded.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Versions(Bytes);
 
 /// Gathers versions.
@@ -123,6 +145,10 @@ pub struct Versions(Bytes);
 pub(super) struct VersionsWriter(Vec<u8>);
 
 impl VersionsWriter {
+    pub(super) fn with_capacity(bytes: usize) -> VersionsWriter {
+        VersionsWriter(Vec::with_capacity(bytes))
+    }
+
     pub(super) fn add(&mut self, version: &Version<'_>) {
         let (key_len, value_len) = (version.key.len() as u16, version.value.len() as u32);
         self.0.extend_from_slice(&key_len.to_le_bytes());

@@ -49,8 +49,6 @@ pub(super) struct Open {
     pub(super) pulled: FxHashSet<KeyHash>,
     /// Keys of segments that are here, which a helper could not give as they were in the donor's cut.
     pub(super) left_out: FxHashSet<KeyHash>,
-    /// Hashes of keys that were written over before they came, and by which instance.
-    pub(super) overwritten: FxHashMap<KeyHash, Instance>,
     /// The first batch behind the cut of which nothing was tried to be executed.
     pub(super) next: Instance,
     /// Keys that are on their way, and since when.
@@ -82,7 +80,6 @@ impl Open {
             on_the_way: BTreeMap::new(),
             pulled: FxHashSet::default(),
             left_out: FxHashSet::default(),
-            overwritten: FxHashMap::default(),
             next: floor.next(),
             asked: FxHashMap::default(),
             wanted: Vec::new(),
@@ -124,7 +121,7 @@ impl Open {
         self.left_out.is_empty() && self.segments.iter().all(|next| *next >= END)
     }
 
-    /// Time that this tick has for what nobody waits for: nearly all of it where nobody asks for anything, else more the longer
+    /// Time that this tick has for what nobody waits for: all of it where nobody asks for anything, else more the longer
     /// it goes on, as this replica is of no use to the others before it is whole.
     pub(super) fn time_for_parts(&self, now: u64, taking: Duration) -> Duration {
         if now.saturating_sub(self.served) >= QUIET_TICKS {

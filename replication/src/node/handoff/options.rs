@@ -23,8 +23,8 @@ impl Default for HandoffOptions {
         HandoffOptions {
             lag: 1024,
             part: 128 << 10,
-            per_tick: 1 << 20,
-            taking: Duration::from_millis(3),
+            per_tick: 2 << 20,
+            taking: Duration::from_millis(5),
             cut_after: 100,
         }
     }

@@ -2,7 +2,7 @@
 
 use super::message::{Handoff, Part, Versions};
 use super::open::OnTheWay;
-use super::{Channel, END, Node};
+use super::{Channel, END, FORESEEN, Node};
 use crate::paxos::ReplicaId;
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -15,16 +15,14 @@ use smallvec::SmallVec;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Segments of which something is on its way at a time, from each replica that gives.
-const WINDOW: usize = 4;
+/// Segments of which something is on its way at a time, from each replica that gives: own clients may wait for all of them.
+const WINDOW: usize = 2;
 /// Ticks before the first answer in which only that is asked for which somebody waits for.
 const FIRST_TICKS: u64 = 5;
 /// Ticks for which parts that took long are made up for, at most.
 const MAX_TICKS_SPENT: u32 = 50;
 /// Keys that one message asks for.
 const MAX_KEYS: usize = 64;
-/// Versions of whose keys the memory is asked for at once.
-const FORESEEN: usize = 16;
 
 impl Node {
     /// Asks for what somebody waits for, and for some of the rest.
@@ -225,17 +223,23 @@ impl Node {
             *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
         }
         let Some(open) = self.handoffs.open() else { return Ok(()) };
-        let mut gone = Vec::new();
-        let mut doubtful: FxHashSet<KeyHash> = FxHashSet::default();
-        self.engine.keys_between(segment, digests.clone(), floor, &mut |hash, key| match known.get_mut(&hash) {
+        let (mut gone, mut older) = (Vec::new(), Vec::new());
+        let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
+        self.engine.keys_between(segment, digests.clone(), floor, &mut |hash, key| match key {
             // The donor is asked for all keys of this hash.
             _ if left_out.contains(&hash) => {}
-            // One that was written over is not visited: this is another one of its hash.
-            _ if open.overwritten.contains_key(&hash) && !open.pulled.contains(&hash) => drop(doubtful.insert(hash)),
-            Some(left) if *left > 0 => *left -= 1,
-            Some(_) => drop(doubtful.insert(hash)),
-            None => gone.push(Bytes::copy_from_slice(key)),
+            None => drop(newer.insert(hash)),
+            Some(key) => {
+                older.push(hash);
+                match known.get_mut(&hash) {
+                    Some(left) if *left > 0 => *left -= 1,
+                    Some(_) => drop(doubtful.insert(hash)),
+                    None => gone.push(Bytes::copy_from_slice(key)),
+                }
+            }
         })?;
+        // Whether a key that was written over is among those that were counted there, nobody knows.
+        doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !open.pulled.contains(hash)));
         // More keys of a hash here than there: only names tell which. They are asked for, and this part again.
         if !doubtful.is_empty() {
             for hash in doubtful {

@@ -116,3 +116,13 @@ fn headers_that_gather_behind_slow_checkpoints_fit_a_log_file() {
     }
     cluster.put(leader, "after");
 }
+
+#[test]
+fn headers_of_the_process_before_count_towards_the_next_checkpoint() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|number| cluster.put(1, &number.to_string()));
+    let before = cluster.node(1).log.frame_bytes();
+    cluster.kill(1);
+    cluster.start(1);
+    assert!(before > 0 && cluster.node(1).log.frame_bytes() >= before);
+}

@@ -151,7 +151,8 @@ impl Cluster {
     pub(super) fn start(&mut self, number: u8) {
         let options = NodeOptions { recovery: self.recovery, ..options() };
         let machine = self.machines.get_mut(&id(number)).unwrap();
-        let (engine, opened) = Engine::open(machine.environment.clone(), Path::new("/data"), ENGINE).unwrap();
+        let (engine, opened) =
+            Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), ENGINE, Some(4)).unwrap();
         machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());
     }
 

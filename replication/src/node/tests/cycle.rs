@@ -51,3 +51,17 @@ fn a_cut_waits_for_the_write() {
     let node = cluster.node(leader);
     assert_eq!((node.execution.delivered(), node.executed()), (before.next(), before));
 }
+
+#[test]
+fn a_payload_that_is_older_than_the_session_is_asked_for_at_once() {
+    let (mut cluster, leader) = at_rest();
+    let (back, gone) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(back);
+    let answer = cluster.write(leader, "waits");
+    cluster.heal();
+    cluster.kill(gone);
+    for number in [leader, back].repeat(10) {
+        cluster.cycle(id(number));
+    }
+    assert!(matches!(*answer.lock(), Some(Ok(_))), "without a tick");
+}

@@ -35,3 +35,17 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
         assert_eq!(node.handoffs.is_open(), !has_accepted_more);
     }
 }
+
+#[test]
+fn who_comes_with_an_empty_disk_jumps_before_it_is_sent_any_headers() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.put(1, "before");
+    cluster.kill(3);
+    write(&mut cluster, &busy(300));
+    cluster.run(30);
+    cluster.start_empty(3, 1);
+    cluster.until("it takes requests", |cluster| cluster.node(3).refusal().is_none());
+    let bytes = cluster.node(3).log.frame_bytes();
+    assert!(bytes < 1000, "{bytes} bytes of headers were written");
+    cluster.check_equal(&[1, 2, 3]);
+}

@@ -62,6 +62,23 @@ fn few_entries_of_many_keys_are_kept_below_a_checkpoint() {
 }
 
 #[test]
+fn a_sync_that_would_be_too_long_is_answered_by_a_checkpoint() {
+    let mut cluster = Cluster::new(3, Options { max_sync_bytes: 300_000, ..Options::default() });
+    cluster.lead(0, &ALL);
+    (0..4).for_each(|number| cluster.write(0, LARGE + number, &[0, 1]));
+    cluster.connect(0, 2);
+    cluster.settle(&ALL);
+    let request = Request::Checkpoint { at_least: at(3) };
+    assert!(cluster.has_effect(2, |effect| *effect == Effect::Ask { peer: replica(0), request }), "one fits");
+    let checkpoint = cluster.checkpoint(0);
+    cluster.install(2, checkpoint);
+    cluster.connect(0, 2);
+    cluster.settle(&ALL);
+    cluster.write(0, 5, &ALL);
+    assert_eq!(cluster.delivered(2), [5]);
+}
+
+#[test]
 fn without_the_wait_a_gap_reaches_the_log() {
     let run = |rule| {
         catch_unwind(AssertUnwindSafe(|| one_behind(Options { rules: Rules::without(&[rule]), ..options() }))).is_err()

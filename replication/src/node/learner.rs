@@ -1,0 +1,47 @@
+//! A replica that catches up is a learner first and an acceptor second (`docs/decisions/0030-a-learner-first.md`).
+//!
+//! ```text
+//! entries come --> the others decide them --> executed ahead here, answered
+//!       '--> gather for a tick --> one log write --> this replica's vote leaves (O1, O2); executed in order
+//! ```
+//!
+//! Where the others are a majority without it, nobody waits for its vote, and its thread has better things to do than to wait for the
+//! disk in each cycle. What a leader says to be decided is on the disks of a majority, so its clients need not wait for that either.
+
+use super::Node;
+
+/// Bytes that gather for one write, at most.
+const MAX_GATHERED: usize = 2 << 20;
+
+impl Node {
+    /// Whether it has so much to make up for that what is decided now is not executed in order for a while.
+    pub(super) fn is_learner(&self) -> bool {
+        let is_far = self.handoffs.is_open()
+            || self.protocol.decided().get().saturating_sub(self.executed().get()) > self.options.early_lag as u64;
+        is_far && !self.lacks_room()
+    }
+
+    /// Whether the log is to be written in this cycle.
+    pub(super) fn is_write_due(&self) -> bool {
+        self.log.has_work() && !self.may_put_off_write()
+    }
+
+    /// Until the next tick at most: that is what it costs the others' clients where one of that majority fails.
+    fn may_put_off_write(&self) -> bool {
+        let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
+        self.is_learner()
+            && !self.log.has_waited()
+            && self.log.gathered() < MAX_GATHERED
+            && !needs_written_log
+            && self.protocol.owes_only_votes()
+            && self.are_others_a_majority()
+            // Another one may count on who says that it serves.
+            && !self.is_up_to_date()
+    }
+
+    fn are_others_a_majority(&self) -> bool {
+        let configuration = self.configuration();
+        let serving = configuration.members().iter().filter(|it| **it != self.own && self.statuses.serves_now(**it));
+        serving.count() >= configuration.majority()
+    }
+}

@@ -1,0 +1,74 @@
+//! Starts that read only the tail of a long log.
+
+use super::cluster::{Cluster, id};
+use super::handoff::{busy, write};
+use crate::node::message::PeerMessage;
+use crate::recovery::RecoveryMode;
+use crate::wire::WireVersion;
+
+/// A cluster whose logs are long since the last checkpoint, and the keys that it has.
+fn with_long_logs() -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.put(1, "before");
+    cluster.check_equal(&[1, 2, 3]);
+    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
+    let keys = busy(200);
+    keys.chunks(10).for_each(|keys| write(&mut cluster, keys));
+    (cluster, keys)
+}
+
+/// The same, of which replica 3 was away and has just started.
+fn with_one_back() -> (Cluster, Vec<String>) {
+    let (mut cluster, keys) = with_long_logs();
+    cluster.kill(3);
+    cluster.put(1, "missed");
+    cluster.run(30);
+    cluster.heal();
+    assert!(cluster.node(3).has_unread_log());
+    (cluster, keys)
+}
+
+#[test]
+fn after_a_jump_the_rest_of_the_log_is_never_read() {
+    let (mut cluster, keys) = with_one_back();
+    cluster.put(3, "new");
+    let (here, there) = (cluster.node(3).log.frame_bytes(), cluster.node(1).log.frame_bytes());
+    assert!(cluster.node(3).handoff().is_some() && here < there / 2, "{here} of {there} bytes of frames were seen");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.is_there(3, &keys);
+}
+
+#[test]
+fn where_all_start_at_once_all_read_their_logs() {
+    let (mut cluster, keys) = with_long_logs();
+    (1..=3).for_each(|number| cluster.kill(number));
+    cluster.heal();
+    assert!((1..=3).all(|number| cluster.node(number).has_unread_log()));
+    cluster.put(2, "new");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.is_there(3, &keys);
+}
+
+#[test]
+fn who_meets_nobody_reads_its_log_and_executes_it() {
+    let (mut cluster, keys) = with_one_back();
+    cluster.cut_off(3);
+    cluster.run(50);
+    cluster.has(3, &keys[..150]);
+}
+
+#[test]
+fn no_batch_leaves_before_the_start_is_counted() {
+    let (mut cluster, _) = with_one_back();
+    let first = cluster.node(3).batches.incarnation();
+    cluster.write(3, "lost");
+    cluster.cycle(id(3));
+    for bytes in [cluster.on_its_way(3, 1), cluster.on_its_way(3, 2)].concat() {
+        let message = PeerMessage::decode(&bytes, WireVersion::new(bytes[0])).unwrap();
+        assert!(!matches!(message, PeerMessage::Payload { .. } | PeerMessage::Propose(_)), "O3: {message:?}");
+    }
+    cluster.put(3, "new");
+    let node = cluster.node(3);
+    let catalog = skink_engine::catalog::Catalog::open(node.engine.environment(), &node.engine.directory().catalog());
+    assert_eq!(catalog.unwrap().last_incarnation().unwrap(), first);
+}

@@ -166,7 +166,8 @@ impl Node {
     }
 
     fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {
-        if self.transfers.is_receiving() {
+        // O4: who is silent has asked for nothing, unless with its old disk. A start would take the checkpoint's promise for a vote.
+        if self.transfers.is_receiving() || self.protocol.is_silent() {
             return Ok(());
         }
         let decoded = Manifest::decode(manifest).and_then(|manifest| {

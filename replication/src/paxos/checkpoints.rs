@@ -97,6 +97,7 @@ impl Protocol {
 
     /// Rule 3. The manifest is durable; the frame of this cycle says the same, and nothing leaves before it is.
     pub(super) fn checkpoint_installed(&mut self, checkpoint: CheckpointFacts) {
+        assert!(!self.is_silent(), "O4: who has lost its disk gets its first promise from a leader, after a barrier");
         let CheckpointFacts { instance, promise } = checkpoint;
         let Some(len) = self.configuration.len_at(instance).filter(|len| *len > self.checkpoint) else { return };
         let rules = self.options.rules;

@@ -95,7 +95,7 @@ pub enum Event {
         /// The last instance in it.
         instance: Instance,
     },
-    /// A donor's checkpoint is durable here and takes the place of what was executed.
+    /// A donor's checkpoint is durable here and takes the place of what was executed. Never at a replica that is silent (rule 14).
     CheckpointInstalled {
         /// Its manifest.
         checkpoint: CheckpointFacts,

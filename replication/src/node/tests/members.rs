@@ -319,3 +319,22 @@ fn a_removal_waits_a_moment_for_those_who_stay_to_have_the_state_and_no_longer()
         }
     }
 }
+
+/// A donor may answer in a new session what the replica had asked for with its old disk. The promise in that checkpoint would pass for
+/// one that a leader has given after a barrier.
+#[test]
+fn a_checkpoint_gives_no_vote_to_who_has_lost_its_disk() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(2);
+    cluster.start_empty(3, 1);
+    cluster.run(1);
+    cluster.node(1).begin_donation(id(3)).unwrap();
+    cluster.run(10);
+    cluster.kill(3);
+    cluster.start(3);
+    assert!(cluster.node(3).protocol.is_silent(), "O4");
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+}

@@ -414,6 +414,9 @@ impl Node {
                 return self.send_payload_at(peer, id, position);
             }
         }
+        if let Request::Checkpoint { at_least } = request {
+            self.cut_for_peer(at_least);
+        }
         self.protocol.handle(Event::Asked { peer, request });
         Ok(())
     }

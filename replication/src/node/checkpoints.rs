@@ -268,6 +268,14 @@ impl Node {
         }
     }
 
+    /// A peer needs a later checkpoint than there is, as a sync was too long for it. A marker may need that peer's vote.
+    pub(super) fn cut_for_peer(&mut self, at_least: Instance) {
+        let is_of_use = self.engine.last_checkpoint() < at_least && at_least <= self.executed();
+        if is_of_use && self.may_cut_alone() && !self.engine.is_disk_full() {
+            self.cut_alone();
+        }
+    }
+
     fn may_cut_alone(&self) -> bool {
         let is_here = self.execution.is_in_order() && self.executed() >= self.configuration().start();
         is_here && !self.checkpoints.is_under_way() && !self.has_unread_log()

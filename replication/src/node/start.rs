@@ -218,6 +218,8 @@ impl Node {
         let (state, last) = of_tail.map_or_else(|| origin.recover(engine.log_files(), &mut scan), Ok)?;
         // The window in the checkpoint does not have what the log has since.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
+        // Nor has either what a disk that was lost had under way: the new one's number is above all of that.
+        let used = if membership.is_founder { used } else { used.max(incarnation) };
         let protocol = origin.protocol(state);
         // The state of a backup: others can be given it with what the order keeps alone.
         let is_restored = is_of_backup && !protocol.is_alone();

@@ -170,6 +170,10 @@ impl Node {
         if self.transfers.is_receiving() || self.protocol.is_silent() {
             return Ok(());
         }
+        // Nor has who still holds its sessions back, which would stay so.
+        if self.handoffs.is_asking_first() {
+            return Ok(());
+        }
         let decoded = Manifest::decode(manifest).and_then(|manifest| {
             let facts = OrderingFacts::decode(&manifest.ordering)?;
             Ok((manifest, facts.ok_or("it has nothing of the order")?))

@@ -1,7 +1,8 @@
 //! Checkpoints that take long, and those of several replicas.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, id};
 use crate::batch::Refusal;
+use crate::paxos::Request;
 use parking_lot::Mutex;
 use skink_engine::command::Command;
 use std::sync::Arc;
@@ -125,4 +126,15 @@ fn headers_of_the_process_before_count_towards_the_next_checkpoint() {
     cluster.kill(1);
     cluster.start(1);
     assert!(before > 0 && cluster.node(1).log.frame_bytes() >= before);
+}
+
+#[test]
+fn who_is_asked_for_a_later_checkpoint_than_it_has_takes_one() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    let at_least = cluster.node(1).executed();
+    assert!(cluster.node(1).engine.last_checkpoint() < at_least);
+    cluster.node(1).asked(id(2), Request::Checkpoint { at_least }).unwrap();
+    cluster.take(id(1));
+    assert_eq!(cluster.node(1).engine.last_checkpoint(), at_least);
 }

@@ -1,8 +1,9 @@
 //! A jump gives up the replica's own votes: the donor must have looked at all of them.
 
 use super::cluster::{Cluster, id};
-use super::handoff::{busy, write};
+use super::handoff::{busy, missed, write};
 use crate::node::handoff::message::Handoff;
+use crate::node::message::Transfer;
 use crate::recovery::RecoveryMode;
 
 #[test]
@@ -47,5 +48,14 @@ fn who_comes_with_an_empty_disk_jumps_before_it_is_sent_any_headers() {
     cluster.until("it takes requests", |cluster| cluster.node(3).refusal().is_none());
     let bytes = cluster.node(3).log.frame_bytes();
     assert!(bytes < 1000, "{bytes} bytes of headers were written");
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn a_checkpoint_that_the_process_before_asked_for_is_not_taken_while_sessions_are_held_back() {
+    let mut cluster = missed(&busy(300));
+    let manifest = cluster.node(1).engine.newest_checkpoint().unwrap().manifest().encode().into();
+    cluster.node(3).transfer_arrived(id(1), Transfer::Begin { manifest }).unwrap();
+    assert!(!cluster.node(3).transfers.is_receiving());
     cluster.check_equal(&[1, 2, 3]);
 }

@@ -338,3 +338,18 @@ fn a_checkpoint_gives_no_vote_to_who_has_lost_its_disk() {
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
+
+/// As after a crash between getting the state and counting the start.
+#[test]
+fn a_new_disk_without_a_count_gives_no_ids_that_the_old_one_may_have_given() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(3, "before");
+    cluster.start_empty(3, 1);
+    cluster.check_equal(&[1, 2, 3]);
+    let engine = &cluster.node(3).engine;
+    engine.environment().disk.remove_file(&engine.directory().catalog().join("facts")).unwrap();
+    cluster.kill(3);
+    cluster.start(3);
+    let node = cluster.node(3);
+    assert!(node.batches.incarnation() > Some(node.incarnation), "O3");
+}

@@ -119,7 +119,10 @@ impl World {
         let Some(process) = &self.machines[at].process else { return Ok(Ok(())) };
         let executed = process.node.executed();
         let log = &self.machines[at].log;
-        let decided = log.decided.max(executed).max(process.node.last_early());
+        // A learner executes ahead of its disk, which may still have what an earlier leader proposed there: it is looked at when it is written.
+        let written = log.entries.keys().next_back().copied().unwrap_or_default();
+        let early = if log.accepted_round >= log.promise { process.node.last_early().min(written) } else { executed };
+        let decided = log.decided.max(executed).max(early);
         let mut reader = BodyReader::new(process.engine.log_files());
         let mut instance = self.machines[at].verified;
         while instance < decided {

@@ -155,10 +155,10 @@ fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {
     if rest.is_empty() { Ok(commands) } else { Err(PayloadError(format!("{} bytes follow its commands", rest.len()))) }
 }
 
-/// Why a batch has no replies; but for [`Refusal::NoMajority`] and [`Refusal::Late`], nothing of it has happened or will.
+/// Why a batch has no replies. Nothing of it has happened or will, unless the text says so.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refusal {
-    /// No room on the disk.
+    /// No room on the disk. What had been taken in before may be executed when there is some.
     #[error("{0}")]
     DiskFull(String),
     /// No majority of the replicas could be reached in time. What was handed in may be executed later, or never.

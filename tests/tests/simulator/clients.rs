@@ -389,7 +389,9 @@ impl World {
 fn may_have_happened(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::Late(_) => true,
-        Refusal::NoMajority(text) => text.contains("may still be executed") || text.contains("may have been executed"),
+        Refusal::NoMajority(text) | Refusal::DiskFull(text) => {
+            text.contains("may still be executed") || text.contains("may have been executed")
+        }
         _ => false,
     }
 }

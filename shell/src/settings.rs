@@ -78,6 +78,7 @@ pub struct Settings {
     pub pin_workers: Option<bool>,
     /// What a replica that comes back does before it answers [default: handoff]
     #[arg(long, value_name = "MODE")]
+    #[serde(default, deserialize_with = "file::recovery")]
     pub recovery: Option<Recovery>,
     /// Threads that talk to clients [default: half of the cores]
     #[arg(long, value_name = "N")]

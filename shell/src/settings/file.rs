@@ -11,7 +11,8 @@
 //! A name that is not known is an error, with its line and what was likely meant: a setting that is misspelt must not
 //! go unnoticed.
 
-use super::Settings;
+use super::{Recovery, Settings};
+use serde::de::{Deserialize, Deserializer, Error as _};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -74,6 +75,20 @@ pub fn read(path: &Path) -> Result<Settings, FileError> {
     };
     let text = std::str::from_utf8(&bytes).map_err(|error| wrong(Some(error.valid_up_to()), "it is not UTF-8"))?;
     toml::from_str(text).map_err(|error| wrong(error.span().map(|span| span.start), error.message()))
+}
+
+/// `recovery.mode = "speedy"` as `SHOW CONFIG` has it, or `recovery = "speedy"` as the flag has.
+pub(super) fn recovery<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Recovery>, D::Error> {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Section {
+        mode: Option<Recovery>,
+    }
+    let mode = match toml::Value::deserialize(deserializer)? {
+        section @ toml::Value::Table(_) => Section::deserialize(section).map(|section| section.mode),
+        name => Recovery::deserialize(name).map(Some),
+    };
+    mode.map_err(|error| D::Error::custom(error.message()))
 }
 
 /// The number of the line in which this byte is.
@@ -142,6 +157,15 @@ request_timeout_ms = 250
 1 = "a:7380"
 "2" = "b:7380"
 "#;
+
+    #[test]
+    fn the_way_of_recovery_has_both_of_its_names() {
+        let speedy = read_text("recovery = 'speedy'").unwrap();
+        assert!(speedy.recovery.is_some());
+        assert_eq!(read_text("recovery.mode = 'speedy'"), Ok(speedy));
+        assert!(read_text("[recovery]\nmood = 'speedy'").unwrap_err().contains("did you mean `mode`"));
+        assert!(read_text("recovery.mode = 'fast'").unwrap_err().contains("`on-demand`"));
+    }
 
     fn read_text(text: impl AsRef<[u8]>) -> Result<Settings, String> {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -181,6 +181,15 @@ impl Engine {
         self.segments.iter().map(|segment| segment.cut().totals.live_records).sum()
     }
 
+    /// Those of them that are in installed segments.
+    pub fn installed_key_count(&self) -> u64 {
+        self.segments
+            .iter()
+            .filter(|segment| segment.is_installed())
+            .map(|segment| segment.cut().totals.live_records)
+            .sum()
+    }
+
     /// Number of keys that have an expiry.
     pub fn expiring_count(&self) -> u64 {
         self.segments.iter().map(|segment| segment.cut().totals.expiring_records).sum()

@@ -98,6 +98,10 @@ pub struct Announcement {
     pub configuration: Option<Configuration>,
     /// What was restored there, before it is.
     pub restored: Option<Restored>,
+    /// Length of the files of its log in bytes, once it is part of a cluster.
+    pub log_file_len: Option<u64>,
+    /// What it knows the disks of members by, and of those that were some.
+    pub incarnations: Vec<(ReplicaId, u64)>,
 }
 
 impl Announcement {
@@ -114,6 +118,21 @@ pub struct Found {
     pub founding: Founding,
     /// The members in force.
     pub configuration: Configuration,
+    /// Length of the others' log files in bytes, unless this replica is the first.
+    pub log_file_len: Option<u64>,
+    /// What this replica's last disk was known by, as far as who told of the cluster knows.
+    pub last_incarnation: u64,
+}
+
+impl Found {
+    /// What a new disk is known by (O4): the time, which is above the numbers of all disks before unless a clock is or was wrong. Then it
+    /// is so far above the last known one, by chance, that two disks don't get the same, nor one that a start was counted with.
+    pub fn next_incarnation(&self, now_ms: u64, random: u32) -> u64 {
+        match now_ms > self.last_incarnation {
+            true => now_ms,
+            false => self.last_incarnation.saturating_add((1 << 32) + u64::from(random)),
+        }
+    }
 }
 
 macro_rules! coded {
@@ -151,7 +170,7 @@ macro_rules! coded {
 
 // What was added since version 1 stands at the end, one part with each version, so that a zero behind the bytes of the one before says
 // that it is not there.
-coded!(Label: "a label", 2, Announcement: "an announcement", 3);
+coded!(Label: "a label", 2, Announcement: "an announcement", 5);
 
 /// What a new cluster is founded as, if this replica founds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,7 +220,15 @@ impl Formation {
     /// What to tell others.
     pub fn announcement(&self) -> Announcement {
         let (members, restored) = (self.members.clone(), self.restored);
-        Announcement { members, disk: self.disk, founding: None, configuration: None, restored }
+        Announcement {
+            members,
+            disk: self.disk,
+            founding: None,
+            configuration: None,
+            restored,
+            log_file_len: None,
+            incarnations: Vec::new(),
+        }
     }
 
     /// Another member told about itself. Answers with the cluster that this replica is part of from now on, if that is
@@ -221,7 +248,10 @@ impl Formation {
                      one, correct --replica and --cluster"
                 ));
             };
-            return Ok(Some(Found { founding: founding.clone(), configuration }));
+            let known = announcement.incarnations.iter().find(|(replica, _)| *replica == own);
+            let last_incarnation = known.map_or(FOUNDERS_INCARNATION, |(_, incarnation)| *incarnation);
+            let log_file_len = announcement.log_file_len;
+            return Ok(Some(Found { founding: founding.clone(), configuration, log_file_len, last_incarnation }));
         }
         if announcement.members != self.members {
             let list = |members: &[ReplicaId]| {
@@ -271,7 +301,7 @@ impl Formation {
         let founding = Founding { cluster, seed, segments, max_value_len, disks };
         let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
         let configuration = Configuration::new(1, self.members.clone(), start)?;
-        Some(Found { founding, configuration })
+        Some(Found { founding, configuration, log_file_len: None, last_incarnation: FOUNDERS_INCARNATION })
     }
 }
 
@@ -349,6 +379,18 @@ mod tests {
     }
 
     #[test]
+    fn a_new_disk_is_above_the_last_one_whatever_the_clock_says() {
+        let other = formation(2, 22, &[1, 2]);
+        let found = formation(1, 11, &[1, 2]).heard(replica(2), &other.announcement()).unwrap().unwrap();
+        let incarnations = vec![(replica(1), 5000), (replica(2), 9000)];
+        let announcement = Announcement { incarnations, ..formed(&found.founding, &other) };
+        let found = formation(1, 99, &[1, 2]).heard(replica(2), &announcement).unwrap().unwrap();
+        assert_eq!(found.next_incarnation(6000, 7), 6000);
+        assert!(found.next_incarnation(10, 0) > 5000 && found.next_incarnation(5000, 0) > 5000);
+        assert_ne!(found.next_incarnation(10, 7), found.next_incarnation(10, 8));
+    }
+
+    #[test]
     fn who_was_started_for_another_cluster_is_told_so() {
         let mut first = formation(1, 11, &[1, 2, 3]);
         let other = formation(2, 22, &[1, 2]);
@@ -360,7 +402,7 @@ mod tests {
     fn who_is_to_be_added_waits_until_it_is() {
         let mut founder = formation(1, 11, &[1, 2]);
         let other = formation(2, 22, &[1, 2]);
-        let Found { founding, configuration } = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
+        let Found { founding, configuration, .. } = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
         let mut added = formation(3, 33, &[1, 2, 3]);
         let error = added.heard(replica(2), &formed(&founding, &other)).unwrap_err();
         assert!(error.contains("skink replica add 3=HOST:PORT"), "{error}");
@@ -369,7 +411,7 @@ mod tests {
         let next = Configuration::after(&next, Instance::new(7).unwrap()).unwrap();
         let announcement = Announcement { configuration: Some(next.clone()), ..formed(&founding, &other) };
         let found = added.heard(replica(2), &announcement).unwrap().unwrap();
-        assert_eq!(found, Found { founding, configuration: next });
+        assert_eq!((&found.founding, &found.configuration), (&founding, &next));
         // One that was there at the founding may have been removed.
         let change = MembershipChange::Remove { replica: replica(1) };
         let next = change.stop_sign(&found.configuration).unwrap();
@@ -387,11 +429,13 @@ mod tests {
             assert!(Announcement::decode(&bytes[..len]).is_err(), "cut to {len}");
         }
         assert!(Label::decode(&[9]).unwrap_err().contains("version 9"));
-        assert_eq!(bytes, [3, 2, 1, 2, 11, 0, 0, 0]);
+        assert_eq!(bytes, [5, 2, 1, 2, 11, 0, 0, 0, 0, 0]);
+        assert_eq!(Announcement::decode(&[3, 2, 1, 2, 11, 0, 0, 0]).as_ref(), Ok(&announcement), "version 3");
         assert_eq!(Announcement::decode(&[1, 2, 1, 2, 11, 0]).as_ref(), Ok(&announcement), "version 1");
         assert_eq!(Announcement::decode(&[2, 2, 1, 2, 11, 0, 0]).as_ref(), Ok(&announcement), "version 2");
         let restored = Some(restored(300));
-        let bytes = [3, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8];
+        let announcement = Announcement { log_file_len: Some(9), incarnations: vec![(replica(2), 6)], ..announcement };
+        let bytes = [5, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8, 1, 9, 1, 2, 6];
         assert_eq!(Announcement { restored, ..announcement.clone() }.encode(), bytes);
         assert_eq!(Announcement::decode(&bytes), Ok(Announcement { restored, ..announcement }));
     }

@@ -8,6 +8,8 @@ mod availability;
 mod batches;
 mod burst;
 mod checkpoints;
+mod clocks;
+mod courtesy;
 mod cycle;
 mod early;
 mod execution;
@@ -24,6 +26,7 @@ mod part;
 mod payloads;
 mod plan;
 mod proposals;
+mod questions;
 mod reads;
 mod start;
 mod status;
@@ -38,10 +41,12 @@ pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
 pub use members::ChangeReply;
 pub use output::{Channel, Output, Passes, Question, TellReads, Touches, View};
 pub use start::{Membership, OrderingFacts};
+pub(crate) use status::SMALL_BACKLOG;
+pub use transfer::TransferReport;
 
 use crate::batch::{BatchEncoder, LocalBatch};
 use crate::header::BatchId;
-use crate::paxos::{self, Ballot, Effect, Event, Leadership, Protocol, ReadId, ReplicaId, Request, SessionNumber};
+use crate::paxos::{self, Ballot, Effect, Event, Leadership, Protocol, ReadId, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
 use crate::replica::BatchReply;
 use crate::wire::WireVersion;
@@ -74,8 +79,6 @@ pub const DEFAULT_BURST: usize = 64;
 pub const DEFAULT_EARLY_LAG: usize = 4 * DEFAULT_BURST;
 /// Bytes of commands of which a part is executed that a server keeps in memory.
 pub const DEFAULT_EARLY_BYTES: usize = 32 << 20;
-/// Ticks for a payload to come by itself before it is asked for.
-const PAYLOAD_GRACE: u64 = 3;
 /// Ticks after which a batch is proposed again that is not answered.
 const REPEAT: u64 = 30;
 
@@ -135,6 +138,7 @@ pub struct Node {
     /// As long as only the tail of the log is read.
     unread: Option<unread::Unread>,
     payloads: Payloads,
+    old_questions: questions::OldQuestions,
     batches: OwnBatches,
     inbox: Inbox,
     reads: WaitingReads,
@@ -143,6 +147,10 @@ pub struct Node {
     transfers: Transfers,
     handoffs: Handoffs,
     statuses: PeerStatuses,
+    clocks: clocks::Clocks,
+    courtesy: courtesy::Courtesy,
+    /// How long it took to install all segments, where that came first.
+    installation: Option<Duration>,
     members: Members,
     encoder: BatchEncoder,
     sessions: BTreeMap<ReplicaId, PeerSession>,
@@ -185,6 +193,7 @@ impl Node {
         }
         self.tick_status();
         self.tick_checkpoints();
+        self.courtesy.tick(self.batches.tick_latency(), self.options.handoff.per_tick);
         self.tick_transfers();
         self.tick_handoffs();
         self.tick_members();
@@ -249,6 +258,7 @@ impl Node {
             PeerMessage::Propose(headers) => self.proposed(headers),
             PeerMessage::Payload { id, bytes } => self.payload_arrived(id, bytes)?,
             PeerMessage::Ask(request) => self.asked(peer, request)?,
+            PeerMessage::AskOld { id, instance } => self.asked_for_old(peer, id, instance),
             PeerMessage::Status(status, time_ms) => self.status_heard(peer, status, time_ms),
             PeerMessage::Digest(digest) => self.digest_heard(peer, digest),
             PeerMessage::Transfer(transfer) => self.transfer_arrived(peer, transfer)?,
@@ -313,7 +323,10 @@ impl Node {
 
     fn perform(&mut self, effect: Effect) -> Result<(), Fault> {
         match effect {
-            Effect::Append { cycle, frame } => self.log.append_frame(cycle, &frame)?,
+            Effect::Append { cycle, frame } => {
+                let is_deferred = self.would_delay_first_answer(&frame);
+                self.log.append_frame(cycle, frame, is_deferred)?;
+            }
             // What is of a session that is over goes with it.
             Effect::Send { peer, envelope } if self.is_in(peer, envelope.session) => {
                 self.send(peer, Channel::Control, &PeerMessage::Order(envelope));
@@ -378,47 +391,6 @@ impl Node {
     fn send_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
         let channel = if bytes.len() <= SMALL_PAYLOAD { Channel::Control } else { Channel::Payload };
         self.send(peer, channel, &PeerMessage::Payload { id, bytes });
-    }
-
-    /// Asks a peer for what is missing here, unless it is on its way.
-    fn ask(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
-        match request {
-            Request::Payload { id, instance } => {
-                if self.store_payload(id)? {
-                    return Ok(());
-                }
-                let since = self.payloads.want(id, self.now);
-                // What was decided long ago comes only if it is asked for.
-                let is_fresh = instance > self.protocol.decided();
-                if is_fresh && self.may_be_on_its_way(&id) && self.now.saturating_sub(since) < PAYLOAD_GRACE {
-                    return Ok(());
-                }
-            }
-            Request::Checkpoint { .. } if self.transfers.is_receiving() || self.asks_donor_instead(peer) => {
-                return Ok(());
-            }
-            Request::Checkpoint { .. } => {}
-        }
-        self.send(peer, Channel::Control, &PeerMessage::Ask(request));
-        Ok(())
-    }
-
-    /// A peer asks for what it lacks.
-    fn asked(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
-        if let Request::Payload { id, .. } = request {
-            if let Some(bytes) = self.payload_in_memory(&id) {
-                self.send_payload(peer, id, bytes);
-                return Ok(());
-            }
-            if let (None, Some(position)) = (self.protocol.payload(&id), self.members.earlier_payload(&id)) {
-                return self.send_payload_at(peer, id, position);
-            }
-        }
-        if let Request::Checkpoint { at_least } = request {
-            self.cut_for_peer(at_least);
-        }
-        self.protocol.handle(Event::Asked { peer, request });
-        Ok(())
     }
 
     // ---- who leads ----

@@ -69,6 +69,11 @@ impl PayloadReader {
         self.ends.is_some()
     }
 
+    /// How many were asked for and not taken.
+    pub(crate) fn under_way(&self) -> usize {
+        self.under_way.len()
+    }
+
     /// The next one that was read; it does not wait.
     pub(crate) fn take(&mut self) -> Option<Read> {
         let (wanted, bytes) = self.ends.as_ref()?.1.try_recv().ok()?;

@@ -1,6 +1,6 @@
 //! How a replica comes back: what happens before it answers its clients.
 
-use crate::node::{Fallback, HandoffReport};
+use crate::node::{Fallback, HandoffReport, TransferReport};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -15,6 +15,7 @@ pub enum RecoveryMode {
     /// All segments are installed first; what somebody waits for is executed ahead of other old commands.
     Speedy,
     /// Segments are installed when something needs them; what somebody waits for is executed ahead of other old commands.
+    /// Where the own checkpoint is of no use, they come from a donor, as in a hand-off.
     OnDemand,
     /// No old command is executed: what they wrote comes from another replica, first what somebody waits for. Where little
     /// was missed, or nobody can give anything, as on demand.
@@ -68,13 +69,14 @@ impl FromStr for RecoveryMode {
 }
 
 /// How far a replica that came back has got.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RecoveryState {
     /// It does not know yet what it has missed.
+    #[default]
     Connecting,
     /// It executes what it has missed, and answers.
     CatchingUp,
-    /// It has executed all that it had missed when it came back.
+    /// It has executed all that it had missed when it came back, and nearly all that came since.
     UpToDate,
 }
 
@@ -88,8 +90,8 @@ impl fmt::Display for RecoveryState {
     }
 }
 
-/// How the last start went, or goes on. Times count from the start of the process.
-#[derive(Debug, Clone)]
+/// How the last recovery went, or goes on. Times count from the start of the process, or from when a replica that ran found itself far behind.
+#[derive(Debug, Clone, Default)]
 pub struct RecoveryReport {
     /// What is done before the first answer.
     pub mode: RecoveryMode,
@@ -99,7 +101,7 @@ pub struct RecoveryReport {
     pub since_start: Duration,
     /// Batches between its checkpoint and what was decided when it came back.
     pub old_batches: u64,
-    /// Those that are not executed.
+    /// Those that are not executed; while a state is handed over, their share of the segments that are not here.
     pub left_batches: u64,
     /// Batches executed in a second, lately.
     pub batches_per_second: u64,
@@ -107,13 +109,19 @@ pub struct RecoveryReport {
     pub time_left: Option<Duration>,
     /// When the first request was answered.
     pub first_answer: Option<Duration>,
+    /// How long it took to install all segments before anything else, where that was done.
+    pub installation: Option<Duration>,
     /// When all old batches were executed.
+    pub last_old: Option<Duration>,
+    /// When also those were that came meanwhile.
     pub up_to_date: Option<Duration>,
     /// What another replica handed over, if one did.
     pub handoff: Option<HandoffReport>,
     /// Bytes of it in a second, lately.
     pub handoff_rate: u64,
-    /// Why none did, where one was asked.
+    /// The whole checkpoint that came instead, if one did.
+    pub transfer: Option<TransferReport>,
+    /// Why nobody handed over anything, where one was asked.
     pub fallback: Option<Fallback>,
 }
 

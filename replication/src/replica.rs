@@ -81,6 +81,8 @@ pub struct Statistics {
     pub parked_batches: AtomicU64,
     /// Commands that were executed before older ones.
     pub early_commands: AtomicU64,
+    /// Commands that were decided since it came back, and are executed.
+    pub new_commands: AtomicU64,
     /// Milliseconds that a request waited at most, since the start, while this replica had old commands to execute.
     pub longest_wait_ms: AtomicU64,
     /// Whether requests are taken and answered here, up to date or not.
@@ -250,7 +252,8 @@ impl Replica {
         let Joined { membership, engine, mut company } = joined;
         let started = Instant::now();
         if let Some(company) = &company {
-            transport.open_sessions(agreement::agreement(&company.founding), membership.incarnation);
+            transport
+                .open_sessions(agreement::agreement(&company.founding, engine.log_file_len), membership.incarnation);
             // Those who dial this replica hear that it is there.
             options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
         }

@@ -215,6 +215,12 @@ impl Transport {
         session.is_some_and(|session| session.stream(channel).is_within_long_message())
     }
 
+    /// Whether something came on a connection since this was last asked, and ended in the middle of a message.
+    pub fn take_is_busy(&mut self, peer: ReplicaId, channel: Channel) -> bool {
+        let session = self.peers.get_mut(&peer).and_then(Peer::session_mut);
+        session.is_some_and(|session| session.stream_mut(channel).take_is_busy())
+    }
+
     /// Ends a session, if it is open; the next one begins soon.
     pub fn restart_session(&mut self, peer: ReplicaId, session: SessionNumber) {
         if let Some(peer) = self.peers.get_mut(&peer).filter(|peer| peer.is_in(session)) {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 const ON_ITS_WAY: [&str; 2] = ["connecting", "catching up"];
 
 /// What programs are told of one.
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 14] = [
     "state",
     "mode",
     "old_batches",
@@ -21,6 +21,9 @@ const FIELDS: [&str; 11] = [
     "parked_reads",
     "parked_batches",
     "longest_wait_ms",
+    "keys_installed",
+    "keys",
+    "fallback",
 ];
 
 /// What a replica tells of its start. Rows that it does not have are left out, so that servers of other versions can tell, too.
@@ -72,7 +75,15 @@ impl Recovery {
         let left = self.number("time_left_ms").map_or(String::new(), |left| format!(", {} left", milliseconds(left)));
         let parked = thousands(number("parked_reads") + number("parked_batches"));
         let longest = milliseconds(number("longest_wait_ms"));
-        let (state, mode) = (self.text("state"), self.text("mode"));
+        let state = self.text("state");
+        let mode = match self.text("fallback") {
+            _ if self.download().is_some() => "a checkpoint".to_owned(),
+            "" => self.text("mode").to_owned(),
+            why => format!("on-demand ({why})"),
+        };
+        let keys = self.number("keys").map_or(String::new(), |all| {
+            format!(", {} of {} keys here", thousands(number("keys_installed")), thousands(all))
+        });
         let executed = || {
             let (left, old) = (thousands(number("left_batches")), thousands(number("old_batches")));
             let (installed, segments) = (self.text("segments_installed"), self.text("segments"));
@@ -85,7 +96,7 @@ impl Recovery {
         };
         [
             format!("{state} by {mode}{left}; {parked} requests wait, the longest waited {longest}"),
-            self.handed().unwrap_or_else(executed) + &rate,
+            self.download().unwrap_or_else(|| self.handed().unwrap_or_else(executed) + &rate + &keys),
             self.ahead(),
         ]
     }
@@ -112,6 +123,13 @@ impl Recovery {
         };
         let longest = milliseconds(self.number("longest_wait_ms").unwrap_or_default());
         format!("by {}: {how}{first}, {}, the longest request waited {longest}", self.text("mode"), self.ahead())
+    }
+
+    /// The checkpoint that is on its way.
+    fn download(&self) -> Option<String> {
+        let donor = self.number("download_from").filter(|_| self.number("installation_ms").is_none())?;
+        let (here, all) = (self.number("download_bytes")? >> 20, self.number("download_total_bytes")? >> 20);
+        Some(format!("{} of {} MiB from replica {donor}", thousands(here), thousands(all)))
     }
 
     fn handed(&self) -> Option<String> {
@@ -177,7 +195,7 @@ pub(crate) mod tests {
         assert_eq!(
             recovery.fields(),
             "state=catching-up mode=on-demand old_batches=20000 left_batches=1200 handoff_from= handoff_segments= segments=256 \
-             time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40"
+             time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 keys_installed= keys= fallback="
         );
     }
 
@@ -200,6 +218,24 @@ pub(crate) mod tests {
             "by handoff: 256 of 256 segments from replica 1, 43,210 keys (50 MiB), 12 of them first as somebody waited, \
              0 reads answered and 0 commands executed before older ones, the longest request waited 0 ms"
         );
+    }
+
+    #[test]
+    fn one_without_a_hand_off_says_what_it_does_instead() {
+        let mut rows = vec![
+            ("state", "catching up"),
+            ("mode", "handoff"),
+            ("fallback", "no other replica answers"),
+            ("keys_installed", "10"),
+            ("keys", "2000"),
+        ];
+        let [how, far, _] = recovery(&rows).unwrap().progress();
+        assert!(how.starts_with("catching up by on-demand (no other replica answers);"), "{how}");
+        assert!(far.ends_with("10 of 2,000 keys here"), "{far}");
+        rows.extend([("download_from", "2"), ("download_bytes", "1048576"), ("download_total_bytes", "4194304")]);
+        let [how, far, _] = recovery(&rows).unwrap().progress();
+        assert!(how.starts_with("catching up by a checkpoint;"), "{how}");
+        assert_eq!(far, "1 of 4 MiB from replica 2");
     }
 
     #[test]

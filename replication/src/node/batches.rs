@@ -127,6 +127,11 @@ impl OwnBatches {
         Some(id)
     }
 
+    /// All of them get this time. None may have been proposed.
+    pub(super) fn set_time(&mut self, time_ms: u64) {
+        self.outstanding.values_mut().for_each(|it| Arc::make_mut(&mut it.header).time_ms = time_ms);
+    }
+
     pub(super) fn get(&self, id: &BatchId) -> Option<&Outstanding> {
         self.outstanding.get(id)
     }

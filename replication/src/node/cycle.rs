@@ -23,6 +23,7 @@ impl Node {
             return Ok(());
         }
         self.look_at_segments();
+        self.execution.split = self.execution.split.or_else(|| self.known_decided());
         self.protocol.learn_ahead(self.is_learner());
         if let Some(read) = self.reads.close_group(self.now) {
             self.protocol.handle(Event::ReadArrived { read });
@@ -93,6 +94,7 @@ impl Node {
         self.protocol.executed(self.executed());
         self.give()?;
         self.send_read_payloads()?;
+        self.answer_old_questions()?;
         self.plan_ahead();
         self.execute_early()?;
         self.execute_meanwhile()?;

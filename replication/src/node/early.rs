@@ -30,7 +30,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 /// Headers that are entered into the plan in one cycle: some milliseconds. Nobody is answered before all are.
-const MAX_ENTERED: usize = 16 << 10;
+const MAX_ENTERED: usize = 32 << 10;
 /// Keys that the plan's table gets in one cycle: some 2 ms.
 const MAX_INDEXED: usize = 40 << 10;
 /// Batches whose payloads are read in one cycle to execute commands ahead: the rest waits for the next.
@@ -56,9 +56,11 @@ pub(super) struct Early {
     /// Batches whose commands are in memory, and their bytes.
     loaded: VecDeque<(Instance, usize)>,
     loaded_bytes: usize,
-    /// Payloads that somebody waits for, and when they were asked for.
-    asked: FxHashMap<BatchId, u64>,
+    /// Payloads that somebody waits for, when they were last asked for, and how often.
+    asked: FxHashMap<BatchId, (u64, u64)>,
     loads_left: usize,
+    /// The first new batch that was not looked at, beside a replay.
+    pub(super) next_new: Instance,
     /// Of keys that many old batches touch: those that are left, latest first, up to where they were last looked for.
     long_chains: FxHashMap<u32, Vec<Instance>>,
     /// The disk had no room.
@@ -82,6 +84,7 @@ impl Early {
     /// Everything that was planned is executed, or void.
     pub(super) fn clear(&mut self) {
         self.own.clear();
+        self.next_new = Instance::ZERO;
         self.loaded.clear();
         self.loaded_bytes = 0;
         self.asked.clear();
@@ -151,6 +154,7 @@ impl Node {
         }
         // Who asks first is answered by a search, which takes less than the table.
         let is_table_next = self.is_behind() && self.execution.plan.entered().is_none();
+        let waits = self.log.defers();
         let execution = &mut self.execution;
         if !execution.goes_on() {
             return;
@@ -169,7 +173,7 @@ impl Node {
                 execution.early.own.push_back(delivered.instance);
             }
         }
-        let has_all = !is_table_next && execution.plan.index(MAX_INDEXED, executed);
+        let has_all = waits || !is_table_next && execution.plan.index(MAX_INDEXED, executed);
         if !has_all || execution.plan.entered() < Some(execution.delivered()) {
             self.is_stirred = true;
         }
@@ -358,6 +362,7 @@ impl Node {
             result => result?,
         }
         self.execution.early.commands += 1;
+        self.execution.count(instance, 1);
         self.execution.plan.executed_early(instance);
         if let Some(replies) = self.execution.plan.take_replies(instance)
             && let Some(reply) = self.batches.take(&id).and_then(|own| own.reply)
@@ -426,15 +431,18 @@ impl Node {
             || self.protocol.has_payload(&id)
             || self.payload_in_memory(&id).is_some();
         let asked = self.execution.early.asked.get(&id).copied();
-        if is_here || asked.is_some_and(|asked| self.now.saturating_sub(asked) < ASK_AGAIN) {
+        let (since, tries) = asked.unwrap_or_default();
+        // On a busy line it is likely on its way, and each copy holds up what follows.
+        let patience = ASK_AGAIN << if self.payloads.is_line_busy(self.now) { 2 * tries.min(3) } else { 0 };
+        if is_here || tries > 0 && self.now < since + patience {
             return;
         }
         let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
         // Another one each time, as one of them may not have it.
-        let turn = (instance.get() + self.now / ASK_AGAIN) as usize;
+        let turn = (instance.get() + tries) as usize;
         let Some(peer) = peers.get(turn % peers.len().max(1)) else { return };
-        self.execution.early.asked.insert(id, self.now);
-        let _ = self.payloads.want(id, self.now);
+        self.execution.early.asked.insert(id, (self.now, tries + 1));
+        self.payloads.want(id, self.now);
         self.send(*peer, Channel::Control, &PeerMessage::Ask(Request::Payload { id, instance }));
     }
 

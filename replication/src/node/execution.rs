@@ -65,6 +65,10 @@ pub(super) struct Execution {
     pub(super) parallel: Parallel,
     pub(super) commands: u64,
     pub(super) batches: u64,
+    /// The split point: what was decided when this replica came back, once it knows.
+    pub(super) split: Option<Instance>,
+    /// Commands behind it that are executed.
+    pub(super) new_commands: u64,
 }
 
 impl Execution {
@@ -83,11 +87,20 @@ impl Execution {
             parallel: Parallel::default(),
             commands: 0,
             batches: 0,
+            split: None,
+            new_commands: 0,
         }
     }
 
     pub(super) fn deliver(&mut self, delivered: Vec<Delivered>) {
         self.delivered.extend(delivered);
+    }
+
+    /// So many commands of a batch were executed just now.
+    pub(super) fn count(&mut self, instance: Instance, commands: usize) {
+        if self.split.is_some_and(|split| instance > split) {
+            self.new_commands += commands as u64;
+        }
     }
 
     /// The last instance whose header is here.
@@ -294,6 +307,7 @@ impl Node {
             return Ok(false);
         }
         if let Some(Current { commands, replies, asker }) = self.execution.current.take() {
+            self.execution.count(instance, commands.len());
             self.batch_executed(instance, header, commands.len(), asker.map(|asker| (asker.reply, replies)));
         }
         Ok(true)
@@ -346,7 +360,9 @@ impl Node {
             part.load(Loaded::new(commands, |key| self.engine.hash(key)), is_own);
         }
         let work = Work { instance, time_ms, commands: &[] };
+        let left = part.left();
         let result = part.execute_rest(&work, &OnEngine::new(&self.engine));
+        self.execution.count(instance, left - part.left());
         self.has_room(result)
     }
 
@@ -429,7 +445,7 @@ impl Node {
 
     /// Whether it has just started and has much to execute: what its clients wait for is that it gets in touch with the
     /// others, and then what they ask for, both of which the first batches would delay, as they need all segments.
-    fn is_just_started(&self) -> bool {
+    pub(super) fn is_just_started(&self) -> bool {
         self.now < CONTACT_TICKS && self.is_behind() && !self.execution.has_answered
     }
 

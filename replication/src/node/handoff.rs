@@ -18,7 +18,6 @@
 //! comes. Nothing of this is durable: a replica that stops meanwhile goes on from its checkpoint.
 
 mod asking;
-mod courtesy;
 mod donor;
 mod finish;
 mod helpers;
@@ -123,6 +122,8 @@ pub struct HandoffReport {
     pub instance: Instance,
     /// Segments that are here, and all of them.
     pub segments: (u64, u64),
+    /// Keys in the parts of segments that are here, changed or not.
+    pub keys: u64,
     /// Keys that came since somebody waited for them.
     pub pulled_keys: u64,
     /// Versions that came.
@@ -220,7 +221,7 @@ impl Node {
 
     pub(super) fn tick_handoffs(&mut self) {
         let now = self.now;
-        self.handoffs.donor.tick(now, self.options.handoff.per_tick, self.batches.tick_latency());
+        self.handoffs.donor.tick(now);
         self.cut_handed_over();
         self.let_go_for_room();
         let is_full = self.execution.is_full();
@@ -428,6 +429,7 @@ impl Node {
                 donor,
                 instance: open.floor,
                 segments: (0, open.segments.len() as u64),
+                keys: 0,
                 pulled_keys: before.map_or(0, |report| report.pulled_keys),
                 versions: before.map_or(0, |report| report.versions),
                 bytes: before.map_or(0, |report| report.bytes),

@@ -9,16 +9,25 @@
 //! disk in each cycle. What a leader says to be decided is on the disks of a majority, so its clients need not wait for that either.
 
 use super::Node;
+use crate::paxos::OrderingFrame;
 
 /// Bytes that gather for one write, at most.
 const MAX_GATHERED: usize = 2 << 20;
+/// Ticks for which the headers of what was missed wait for the first answer.
+const FIRST_ANSWER_TICKS: u64 = 4;
 
 impl Node {
     /// Whether it has so much to make up for that what is decided now is not executed in order for a while.
     pub(super) fn is_learner(&self) -> bool {
-        let is_far = self.handoffs.is_open()
-            || self.protocol.decided().get().saturating_sub(self.executed().get()) > self.options.early_lag as u64;
+        let is_far = self.handoffs.is_open() || self.lag() > self.options.early_lag as u64;
         is_far && !self.lacks_room()
+    }
+
+    /// Whether a frame has the headers of what was missed, and nobody was answered yet. Those of a million commands take longer to write than
+    /// to fetch.
+    pub(super) fn would_delay_first_answer(&self, frame: &OrderingFrame) -> bool {
+        let is_long = frame.suffix.as_ref().is_some_and(|suffix| suffix.entries.len() > self.options.early_lag);
+        is_long && self.is_just_started() && !self.engine.is_disk_full()
     }
 
     /// Whether the log is to be written in this cycle.
@@ -26,11 +35,12 @@ impl Node {
         self.log.has_work() && !self.may_put_off_write()
     }
 
-    /// Until the next tick at most: that is what it costs the others' clients where one of that majority fails.
+    /// Until the next tick, and once after a start for some: that is what it costs the others' clients where one of that majority fails.
     fn may_put_off_write(&self) -> bool {
         let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
+        let ticks = if self.log.defers() && self.is_just_started() { FIRST_ANSWER_TICKS } else { 1 };
         self.is_learner()
-            && !self.log.has_waited()
+            && self.log.waited() < ticks
             && self.log.gathered() < MAX_GATHERED
             && !needs_written_log
             && self.protocol.owes_only_votes()

@@ -26,11 +26,13 @@ pub(super) struct NodeLog {
     refused_payload: bool,
     /// Frames that wait for room on the disk.
     blocked: VecDeque<(CycleNumber, Vec<u8>)>,
+    /// Frames behind those, which are encoded when they are written.
+    deferred: Vec<(CycleNumber, OrderingFrame)>,
     /// Bytes of ordering frames since the last marker.
     frame_bytes: u64,
     writes_done: u64,
-    /// A tick found something that is not written yet.
-    has_waited: bool,
+    /// Ticks that found something that is not written yet.
+    waited: u64,
     /// Ticks since the last write; `None` if a seal stands behind it.
     unsealed: Option<u64>,
 }
@@ -55,9 +57,10 @@ impl NodeLog {
             durable: last,
             refused_payload: false,
             blocked: VecDeque::new(),
+            deferred: Vec::new(),
             frame_bytes: frame_bytes(scan),
             writes_done: 0,
-            has_waited: false,
+            waited: 0,
             unsealed: None,
         }
     }
@@ -96,10 +99,26 @@ impl NodeLog {
         }
     }
 
-    /// Appends a cycle's frame, now or when there is room.
-    pub(super) fn append_frame(&mut self, cycle: CycleNumber, frame: &OrderingFrame) -> Result<(), Fault> {
-        self.blocked.push_back((cycle, frame.encode()));
+    /// Appends a cycle's frame, now or when there is room; one that is deferred, and all behind it, with the next write.
+    pub(super) fn append_frame(
+        &mut self,
+        cycle: CycleNumber,
+        frame: OrderingFrame,
+        is_deferred: bool,
+    ) -> Result<(), Fault> {
+        let is_deferred = is_deferred || self.defers();
+        self.deferred.push((cycle, frame));
+        if is_deferred { Ok(()) } else { self.append_deferred() }
+    }
+
+    fn append_deferred(&mut self) -> Result<(), Fault> {
+        self.blocked.extend(self.deferred.drain(..).map(|(cycle, frame)| (cycle, frame.encode())));
         self.append_blocked()
+    }
+
+    /// Whether frames are not even encoded yet.
+    pub(super) fn defers(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     /// Tries again what waits for room.
@@ -148,12 +167,12 @@ impl NodeLog {
 
     /// Whether something is to be written.
     pub(super) fn has_work(&self) -> bool {
-        self.appended > self.durable
+        self.appended > self.durable || self.defers()
     }
 
-    /// Whether it has waited for a tick.
-    pub(super) fn has_waited(&self) -> bool {
-        self.has_waited
+    /// For how many ticks it has waited.
+    pub(super) fn waited(&self) -> u64 {
+        self.waited
     }
 
     /// Its bytes.
@@ -163,13 +182,16 @@ impl NodeLog {
 
     /// Writes what has gathered. Answers with the cycle that is durable now, if that is another one.
     pub(super) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
+        if self.defers() {
+            self.append_deferred()?;
+        }
         if !self.has_work() {
             return Ok(None);
         }
         self.writer.flush()?;
         self.durable = self.appended;
         self.writes_done += 1;
-        self.has_waited = false;
+        self.waited = 0;
         self.unsealed = Some(0);
         Ok(Some(self.durable))
     }
@@ -227,7 +249,7 @@ impl NodeLog {
     /// write.
     pub(super) fn tick(&mut self) -> Result<(), Fault> {
         self.append_blocked()?;
-        self.has_waited = self.has_work();
+        self.waited = if self.has_work() { self.waited + 1 } else { 0 };
         self.unsealed = self.unsealed.map(|ticks| ticks + 1);
         if self.unsealed < Some(IDLE) || self.is_blocked() || self.has_work() {
             return Ok(());

@@ -39,6 +39,13 @@ pub enum PeerMessage {
     },
     /// Asks for something that is missing.
     Ask(Request),
+    /// Asks for the payload of an old batch, which no client waits for.
+    AskOld {
+        /// Whose.
+        id: BatchId,
+        /// Its place in the order.
+        instance: Instance,
+    },
     /// How the sender stands, and what its clock says, in milliseconds since 1970.
     Status(ReplicaStatus, u64),
     /// What the sender's state adds up to at an instance (S3).
@@ -111,6 +118,7 @@ mod kind {
     pub const CHANGE: u8 = 10;
     pub const CHANGE_REFUSED: u8 = 11;
     pub const HANDOFF: u8 = 12;
+    pub const ASK_OLD: u8 = 13;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -136,6 +144,7 @@ impl PeerMessage {
             }
             PeerMessage::Payload { id, bytes } => (extend(head(kind::PAYLOAD), id), bytes.clone()),
             PeerMessage::Ask(request) => (extend(head(kind::ASK), request), none),
+            PeerMessage::AskOld { id, instance } => (extend(head(kind::ASK_OLD), &(id, instance)), none),
             PeerMessage::Status(status, time_ms) => (extend(head(kind::STATUS), &(status, time_ms)), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
             PeerMessage::Transfer(Transfer::Begin { manifest }) => (head(kind::TRANSFER_BEGIN), manifest.clone()),
@@ -179,8 +188,15 @@ impl PeerMessage {
                 PeerMessage::Payload { id, bytes }
             }
             kind::ASK => PeerMessage::Ask(whole(&rest)?),
+            kind::ASK_OLD => {
+                let (id, instance) = whole(&rest)?;
+                PeerMessage::AskOld { id, instance }
+            }
             kind::STATUS => {
-                let (status, time_ms) = whole(&rest)?;
+                let (status, time_ms): (ReplicaStatus, u64) = whole(&rest)?;
+                if status.decided >= Instance::MAX {
+                    return Err(PeerMessageError(format!("no order goes on behind instance {}", status.decided)));
+                }
                 PeerMessage::Status(status, time_ms)
             }
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),

@@ -163,6 +163,7 @@ impl Node {
             let Some(in_flight) = self.execution.parallel.in_flight.pop_front() else { break };
             assert_eq!(in_flight.instance, instance, "E1: batches are done in their order");
             let answer = in_flight.asker.map(|asker| (asker.reply, replies));
+            self.execution.count(instance, in_flight.commands);
             self.batch_executed(instance, &in_flight.header, in_flight.commands, answer);
             self.execution.delivered.pop_front();
         }

@@ -194,6 +194,11 @@ impl Part {
         self.replies.take()?.into_iter().collect()
     }
 
+    /// Commands that are not executed.
+    pub(super) fn left(&self) -> usize {
+        self.left
+    }
+
     /// Number of commands; 0 if they were never here.
     pub(super) fn len(&self) -> usize {
         self.done.len()

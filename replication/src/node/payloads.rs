@@ -23,6 +23,19 @@ const MAX_WANTED: usize = 4096;
 /// Ticks in which batches may be ordered that are older than a session.
 const NEW_SESSION: u64 = 5;
 
+/// Ticks for a payload to come by itself before it is asked for, and before it is asked for again.
+const GRACE: u64 = 3;
+/// The same while a line is busy with payloads: it is likely among them, and a second copy would hold up the next ones.
+const BUSY_GRACE: u64 = 200;
+
+/// A payload that somebody waits for.
+struct Want {
+    /// The tick at which that began, or at which it was last asked for.
+    since: u64,
+    /// Who was asked last.
+    asked: Option<ReplicaId>,
+}
+
 /// Payloads in memory.
 #[derive(Default)]
 pub(super) struct Payloads {
@@ -32,8 +45,9 @@ pub(super) struct Payloads {
     bytes: usize,
     /// How many have come since somebody asked.
     arrived: usize,
-    /// Since which tick.
-    wanted: FxHashMap<BatchId, u64>,
+    wanted: FxHashMap<BatchId, Want>,
+    /// The tick up to which a line counts as busy.
+    busy_until: u64,
     /// Those that the log does not hold any more, as it was damaged.
     damaged: FxHashSet<BatchId>,
     /// Reads those that others ask for; without one, the node does.
@@ -88,12 +102,37 @@ impl Payloads {
         self.wanted.contains_key(id)
     }
 
-    /// Somebody waits for it; since when.
-    pub(super) fn want(&mut self, id: BatchId, now: u64) -> u64 {
+    /// Somebody waits for it.
+    pub(super) fn want(&mut self, id: BatchId, now: u64) {
         if self.wanted.len() >= MAX_WANTED {
             self.wanted.clear();
         }
-        *self.wanted.entry(id).or_insert(now)
+        self.wanted.entry(id).or_insert(Want { since: now, asked: None });
+    }
+
+    /// The same; whether it is to be asked for now. `is_sent` if its proxy has sent it here, as far as one can tell.
+    pub(super) fn is_question_due(&mut self, id: BatchId, now: u64, is_sent: bool) -> bool {
+        self.want(id, now);
+        let grace = if self.is_line_busy(now) { BUSY_GRACE } else { GRACE };
+        self.wanted.get(&id).is_none_or(|want| !is_sent && want.asked.is_none() || now >= want.since + grace)
+    }
+
+    /// It is asked for.
+    pub(super) fn asks(&mut self, peer: ReplicaId, id: BatchId, now: u64) {
+        self.wanted.insert(id, Want { since: now, asked: Some(peer) });
+    }
+
+    pub(super) fn last_asked(&self, id: &BatchId) -> Option<ReplicaId> {
+        self.wanted.get(id)?.asked
+    }
+
+    pub(super) fn is_line_busy(&self, now: u64) -> bool {
+        now < self.busy_until
+    }
+
+    /// How many are being read for others.
+    pub(super) fn reading(&self) -> usize {
+        self.reader.as_ref().map_or(0, PayloadReader::under_way)
     }
 }
 
@@ -106,6 +145,11 @@ impl Node {
     pub(super) fn may_be_on_its_way(&self, id: &BatchId) -> bool {
         let session = ReplicaId::new((id.proxy >> 16) as u8).and_then(|from| self.sessions.get(&from));
         session.is_some_and(|session| self.now >= session.since + NEW_SESSION)
+    }
+
+    /// A tick finds more of a message on a connection for payloads, and not all of it: that line has all that it can carry.
+    pub fn line_is_busy(&mut self) {
+        self.payloads.busy_until = self.now + GRACE;
     }
 
     pub(super) fn payload_arrived(&mut self, id: BatchId, bytes: Bytes) -> Result<(), Fault> {
@@ -142,7 +186,7 @@ impl Node {
     pub(super) fn send_read_payloads(&mut self) -> Result<(), Fault> {
         for _ in 0..MAX_READ {
             match self.payloads.reader.as_mut().and_then(PayloadReader::take) {
-                Some((Wanted { peer, id, .. }, Some(bytes))) => self.send_payload(peer, id, bytes),
+                Some((Wanted { peer, id, .. }, Some(bytes))) => self.send_old_payload(peer, id, bytes),
                 Some((wanted, None)) => self.read_and_send(wanted)?,
                 None => break,
             }
@@ -150,10 +194,15 @@ impl Node {
         Ok(())
     }
 
+    fn send_old_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
+        self.courtesy.give_from_file(bytes.len());
+        self.send_payload(peer, id, bytes);
+    }
+
     fn read_and_send(&mut self, Wanted { peer, id, position }: Wanted) -> Result<(), Fault> {
         let files = self.engine.log_files();
         match BodyReader::new(files).read(position) {
-            Ok(bytes) => self.send_payload(peer, id, bytes.into()),
+            Ok(bytes) => self.send_old_payload(peer, id, bytes.into()),
             // A checkpoint has just let go of it, in the background. The peer asks again, and gets that one.
             Err(_) if position < files.start()? => {}
             // Another copy has taken its place since it was asked for.
@@ -229,7 +278,7 @@ mod tests {
     #[test]
     fn who_waits_is_told_once() {
         let mut payloads = Payloads::default();
-        assert_eq!((payloads.want(id(1), 5), payloads.want(id(1), 9)), (5, 5));
+        payloads.want(id(1), 5);
         assert!(payloads.insert(id(1), Bytes::new()));
         assert!(!payloads.insert(id(1), Bytes::new()));
     }

@@ -152,6 +152,8 @@ pub(super) struct Plan {
     indexed: Instance,
     /// Batches that were searched as the table does not have them.
     searched: Cell<usize>,
+    /// The last search that found nothing: its digest, and its last batch. What is found out is looked for again to be executed.
+    absent: Cell<Option<(u32, Instance)>>,
     /// Those that touch everything, ascending.
     everything: VecDeque<Instance>,
     /// What was delivered when the plan began, and the markers since.
@@ -176,6 +178,11 @@ impl Plan {
         let searched = entered.get().saturating_sub(self.indexed.get()) as usize;
         // Once to find out, and again to execute.
         upto <= self.indexed || self.searched.get() + keys * SEARCHES * searched <= MAX_SEARCHED
+    }
+
+    /// Whether the table has all that is entered.
+    pub(super) fn is_indexed(&self) -> bool {
+        self.entered() == Some(self.indexed)
     }
 
     /// Begins behind what is executed; `backlog` is the last instance that is delivered now.
@@ -240,12 +247,15 @@ impl Plan {
     /// The last batch up to an instance that touches a key, among those that the table does not have.
     fn search(&self, digest: u32, upto: Instance) -> Option<Instance> {
         let (first, last) = (self.indexed.next(), upto.min(self.entered()?));
-        if first > last {
+        if first > last || self.absent.get() == Some((digest, last)) {
             return None;
         }
         let range = self.at(first)?..self.at(last)? + 1;
         let back = self.batches.range(range.clone()).rev().position(|planned| planned.link(digest).is_some());
         self.searched.set(self.searched.get() + back.map_or(range.len(), |back| back + 1));
+        if back.is_none() {
+            self.absent.set(Some((digest, last)));
+        }
         Instance::new(last.get() - back? as u64)
     }
 
@@ -290,6 +300,7 @@ impl Plan {
         }
         self.ahead = None;
         self.searched.set(0);
+        self.absent.set(None);
         self.markers = 0;
         self.last_early = Instance::ZERO;
     }

@@ -1,7 +1,7 @@
 //! Proposals: batches of this replica's clients to the leader, and at the leader into the order.
 
 use super::message::PeerMessage;
-use super::{Channel, Node, OWN_PROXY, PAYLOAD_GRACE, SMALL_PAYLOAD};
+use super::{Channel, Node, OWN_PROXY, SMALL_PAYLOAD};
 use crate::batch::{LocalBatch, LocalCommand};
 use crate::header::{BatchId, Content, Header};
 use crate::paxos::{Delivered, Leadership, ReplicaId, Request};
@@ -35,6 +35,7 @@ impl Node {
     pub(super) fn add_batch(&mut self, proxy: u16, batch: LocalBatch, reply: Option<BatchReply>) -> Option<BatchId> {
         // Numbers of proxies are those of the whole cluster.
         let proxy = u32::from(self.own.get()) << 16 | u32::from(proxy);
+        let batch = LocalBatch { time_ms: self.checked_time(batch.time_ms), ..batch };
         self.foresee_batch(&batch.commands);
         let id = self.batches.add(proxy, batch, reply, self.now)?;
         if let Some(own) = self.batches.get(&id) {
@@ -59,11 +60,12 @@ impl Node {
     /// Hands headers to whoever leads; to nobody, if nobody is known to: they are proposed again.
     fn propose(&mut self, headers: Vec<Arc<Header>>) {
         // What is proposed before a donor has its cut might be in it: nobody here would know the reply.
-        if headers.is_empty() || self.handoffs.is_asking() || self.has_unread_log() {
+        if headers.is_empty() || self.handoffs.is_asking() || self.has_unread_log() || !self.clocks.are_compared() {
             return;
         }
         match self.leader() {
             Some(leader) if leader == self.own => self.proposed(headers),
+            Some(leader) if self.will_need_donor(leader) => {}
             Some(leader) => self.send(leader, Channel::Control, &PeerMessage::Propose(headers)),
             None => {}
         }
@@ -115,11 +117,11 @@ impl Node {
         for proxy in self.inbox.proxies() {
             while let Some(header) = self.inbox.next(proxy).cloned() {
                 if needs_payload(&header) && !self.store_payload(header.id)? {
-                    let since = self.payloads.want(header.id, self.now);
                     let from = ReplicaId::new((proxy >> 16) as u8).filter(|from| *from != self.own);
-                    if let Some(from) = from
-                        && self.now.saturating_sub(since) >= PAYLOAD_GRACE
+                    if self.payloads.is_question_due(header.id, self.now, true)
+                        && let Some(from) = from
                     {
+                        self.payloads.asks(from, header.id, self.now);
                         let request = Request::Payload { id: header.id, instance: Instance::ZERO };
                         self.send(from, Channel::Control, &PeerMessage::Ask(request));
                     }

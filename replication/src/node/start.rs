@@ -1,12 +1,15 @@
 //! Starting a node from its data directory: the newest checkpoint, and what the log has of the order since.
 
 use super::checkpoints::Checkpoints;
+use super::clocks::Clocks;
+use super::courtesy::Courtesy;
 use super::execution::Execution;
 use super::handoff::{Handoffs, Jump};
 use super::inbox::Inbox;
 use super::log::NodeLog;
 use super::members::Members;
 use super::payloads::Payloads;
+use super::questions::OldQuestions;
 use super::reads::WaitingReads;
 use super::status::PeerStatuses;
 use super::transfer::Transfers;
@@ -171,10 +174,11 @@ impl Node {
         options: NodeOptions,
     ) -> Result<Node, Fault> {
         let Opened { manifest, log: mut scan, writer } = opened;
+        let mut installation = None;
         if options.recovery.installs_first() {
             let began = engine.environment().clock.elapsed();
             engine.install_all()?;
-            let ms = (engine.environment().clock.elapsed() - began).as_millis() as u64;
+            let ms = installation.insert(engine.environment().clock.elapsed() - began).as_millis() as u64;
             tracing::info!(segments = engine.segment_count(), ms, "all segments are installed");
         }
         let refused = |what: String| Fault::corrupt(&Manifest::path(&manifest_folder(&engine, &manifest)), 0, what);
@@ -248,12 +252,16 @@ impl Node {
             engine,
             protocol,
             payloads: Payloads::default(),
+            old_questions: OldQuestions::default(),
             batches,
             inbox: Inbox::default(),
             reads: WaitingReads::default(),
             transfers: Transfers::default(),
             handoffs: Handoffs::default(),
             statuses: PeerStatuses::default(),
+            clocks: Clocks::default(),
+            courtesy: Courtesy::default(),
+            installation,
             encoder: BatchEncoder::default(),
             sessions: BTreeMap::new(),
             now: 0,
@@ -284,7 +292,7 @@ impl Node {
 
 impl Node {
     /// What the members' disks are known by; this replica's own after its barrier only.
-    fn known_incarnations(&self) -> Vec<(ReplicaId, u64)> {
+    pub(crate) fn known_incarnations(&self) -> Vec<(ReplicaId, u64)> {
         let mut incarnations = self.protocol.incarnations();
         incarnations.retain(|(replica, _)| *replica != self.own || self.batches.incarnation().is_some());
         incarnations

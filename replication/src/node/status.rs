@@ -5,7 +5,7 @@ use super::{Channel, Node};
 use crate::paxos::{Leadership, ReplicaId};
 use crate::status::{ClusterStatus, Condition, ReplicaStatus, Role};
 use skink_engine::position::Instance;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Ticks between two words about itself.
@@ -19,10 +19,7 @@ const ALONE: u64 = 100;
 /// Ticks after which it is said that too few replicas have a vote.
 const VOTELESS: u64 = 500;
 /// Decided batches that may wait for execution at a replica that counts as up to date.
-const SMALL_BACKLOG: u64 = 1024;
-
-/// Clocks that differ by more make expiry times of one replica's clients those of nobody else's, in milliseconds.
-const CLOCK_SKEW_MS: u64 = 5000;
+pub(crate) const SMALL_BACKLOG: u64 = 1024;
 
 /// What peers said last.
 #[derive(Default)]
@@ -30,12 +27,6 @@ pub(super) struct PeerStatuses {
     heard: BTreeMap<ReplicaId, (ReplicaStatus, Duration)>,
     /// The clock's time at the last tick.
     time: Duration,
-    /// Whose clocks were complained of.
-    skewed: BTreeSet<ReplicaId>,
-    /// By how much the clocks of others' machines are ahead of that of this one, in milliseconds.
-    ahead_ms: BTreeMap<ReplicaId, i64>,
-    /// What is added to the clock here.
-    shift_ms: i64,
     /// What was last wrong with a peer's messages.
     garbled: BTreeMap<ReplicaId, PeerMessageError>,
     /// Since when too few others are there for a majority.
@@ -64,36 +55,6 @@ impl PeerStatuses {
             tracing::error!(%peer, %error, "a message of another replica is wrong; the session begins again");
             self.garbled.insert(peer, error.clone());
         }
-    }
-
-    /// Compares clocks; says once where they are far apart.
-    fn compare_clocks(&mut self, peer: ReplicaId, theirs: u64, own: u64) {
-        let differ_ms = theirs.abs_diff(own);
-        self.ahead_ms.insert(peer, i64::try_from(i128::from(theirs) - i128::from(own)).unwrap_or(0));
-        if differ_ms <= CLOCK_SKEW_MS {
-            self.skewed.remove(&peer);
-        } else if self.skewed.insert(peer) {
-            tracing::warn!(
-                %peer,
-                differ_ms,
-                "the clocks are far apart: let both follow the same time server"
-            );
-        }
-    }
-
-    /// What must be added to the machine's clock from now on, if that is news: nothing where it is near those of most members, counted with itself, and else what
-    /// makes it like those of most. Where no clocks are those of most, as too few are known, it stays as it is.
-    fn take_clock_shift(&mut self, members: &[ReplicaId]) -> Option<i64> {
-        self.ahead_ms.retain(|peer, _| members.contains(peer));
-        let all = || std::iter::once(0).chain(self.ahead_ms.values().copied());
-        let is_near = |one: i64, other: i64| one.abs_diff(other) <= CLOCK_SKEW_MS;
-        let are_most = |of: &i64| all().filter(|other| is_near(*of, *other)).count() > members.len() / 2;
-        let shift = all().find(are_most)?;
-        let is_news = !is_near(shift, self.shift_ms) || shift == 0 && self.shift_ms != 0;
-        is_news.then(|| {
-            self.shift_ms = shift;
-            shift
-        })
     }
 
     /// Takes note of whether enough others are there, and of a leader that says what is decided.
@@ -207,6 +168,7 @@ impl Node {
     pub(super) fn tick_status(&mut self) {
         self.statuses.time = self.engine.environment().clock.elapsed();
 
+        self.compare_clocks();
         self.note_waits();
         let configuration = self.configuration();
         let others = self.sessions.keys().filter(|peer| configuration.has_member(**peer)).count();
@@ -236,18 +198,7 @@ impl Node {
 
     pub(super) fn status_heard(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
         self.statuses.heard(peer, status, self.engine.environment().clock.elapsed());
-        self.statuses.compare_clocks(peer, time_ms, self.machine_ms());
-    }
-
-    /// The machine's clock, without what is added to it: who compares corrected ones goes by whoever was first.
-    fn machine_ms(&self) -> u64 {
-        self.engine.environment().clock.now_ms().saturating_add_signed(-self.statuses.shift_ms)
-    }
-
-    /// How many milliseconds must be added to the machine's clock from now on, so that it is like those of most replicas; told once.
-    pub fn take_clock_shift(&mut self) -> Option<i64> {
-        let members = self.protocol.configuration().members().to_vec();
-        self.statuses.take_clock_shift(&members)
+        self.clock_heard(peer, time_ms);
     }
 
     pub(super) fn own_status(&self) -> ReplicaStatus {
@@ -301,8 +252,22 @@ impl Node {
 
     /// Whether it knows what is decided, and has nearly all of it.
     pub(super) fn misses_little(&self) -> bool {
-        let known = self.protocol.decided().max(self.statuses.decided());
-        self.is_led() && known.get().saturating_sub(self.executed().get()) <= SMALL_BACKLOG
+        self.is_led() && self.lag() <= SMALL_BACKLOG
+    }
+
+    /// Batches that are known to be decided, and are not executed here.
+    pub(crate) fn lag(&self) -> u64 {
+        self.protocol.decided().max(self.statuses.decided()).get().saturating_sub(self.executed().get())
+    }
+
+    /// How long the start took to install all segments, where it did.
+    pub(crate) fn installation(&self) -> Option<Duration> {
+        self.installation
+    }
+
+    /// Commands that were decided after this replica came back, and are executed, ahead or in order.
+    pub(crate) fn new_commands(&self) -> u64 {
+        self.execution.new_commands
     }
 
     /// Whether a majority is there, and somebody leads it.
@@ -389,52 +354,5 @@ impl Node {
     /// Whether execution waits for room on the disk.
     pub fn is_full(&self) -> bool {
         self.is_stalled() || self.execution.is_full()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{CLOCK_SKEW_MS, PeerStatuses, ReplicaId};
-    use crate::node::tests::logged::Logged;
-
-    #[test]
-    fn clocks_that_are_far_apart_are_told_of_once_until_they_were_not() {
-        let (logged, _guard) = Logged::start();
-        let [one, two] = [1, 2].map(|number| ReplicaId::new(number).unwrap());
-        let mut statuses = PeerStatuses::default();
-        let mut told = |peer, theirs: u64, own: u64| {
-            statuses.compare_clocks(peer, theirs, own);
-            logged.count(&["WARN", "the clocks are far apart"])
-        };
-        let now = 1_700_000_000_000;
-        assert_eq!(told(one, now + CLOCK_SKEW_MS, now), 0);
-        assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 1);
-        assert_eq!(told(one, now + 2 * CLOCK_SKEW_MS, now), 1, "it was told");
-        assert_eq!(told(two, now, now + CLOCK_SKEW_MS + 1), 2, "the other way round, of another one");
-        assert_eq!(told(one, now, now), 2);
-        assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 3, "it was well in between");
-        assert_eq!(logged.count(&["peer=1", "differ_ms=5001"]), 2, "{:?}", logged.lines());
-    }
-
-    #[test]
-    fn who_is_far_from_most_others_goes_by_their_time() {
-        let members: Vec<ReplicaId> = (1..=5).filter_map(ReplicaId::new).collect();
-        let hour = 3_600_000;
-        let mut statuses = PeerStatuses::default();
-        // How far the others of so many are ahead.
-        let mut shift = |count: usize, ahead: &[i64]| {
-            statuses.ahead_ms.extend(members[1..count].iter().copied().zip(ahead.iter().copied()));
-            let shift = statuses.take_clock_shift(&members[..count]);
-            assert_eq!(statuses.take_clock_shift(&members[..count]), None, "it is told once");
-            shift
-        };
-        assert_eq!(shift(5, &[hour, hour]), None, "two of five are not most");
-        assert_eq!(shift(5, &[hour, hour, 0, 9]), None);
-        assert_eq!(shift(3, &[hour, 0]), None, "another one is wrong");
-        assert_eq!(shift(3, &[-hour, 9 - hour]), Some(-hour));
-        assert_eq!(shift(3, &[7 - hour, 9 - hour]), None, "that is as good");
-        assert_eq!(shift(3, &[0, -hour]), Some(0), "it was set right");
-        assert_eq!(shift(3, &[hour, -hour]), None, "all differ");
-        assert_eq!(shift(2, &[hour]), None, "two can't tell");
     }
 }

@@ -2,6 +2,7 @@
 
 mod alone;
 mod checkpoints;
+mod clocks;
 mod cluster;
 mod comeback;
 mod crew;
@@ -15,5 +16,7 @@ mod jumps;
 mod learner;
 pub(in crate::node) mod logged;
 mod members;
+mod questions;
 mod reads;
+mod replay;
 mod unread;

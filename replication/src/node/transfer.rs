@@ -22,11 +22,28 @@ use skink_engine::key::SegmentId;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Bytes of a file in one message.
 const PART: usize = 256 << 10;
 /// Ticks without anything new after which a transfer is given up.
 const PATIENCE: u64 = 500;
+
+/// Ticks after a transfer within which the next one to the same peer is not throttled: the log did not last as long as the first took.
+const AGAIN: u64 = 6000;
+
+/// How far the last checkpoint from another replica has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransferReport {
+    /// Who sends it.
+    pub donor: ReplicaId,
+    /// Bytes that are here, and all of them.
+    pub bytes: (u64, u64),
+    /// How long those took.
+    pub download: Duration,
+    /// How long it took to check it and to put it in place, once that is done.
+    pub installation: Option<Duration>,
+}
 
 /// A transfer to a peer.
 struct Donation {
@@ -35,6 +52,7 @@ struct Donation {
     /// Which file is next, and where in it.
     file: usize,
     offset: u64,
+    is_throttled: bool,
 }
 
 /// A transfer from a peer.
@@ -61,6 +79,10 @@ pub(super) struct Transfers {
     donations: BTreeMap<ReplicaId, Donation>,
     receiving: Option<Receiving>,
     arrived: Option<Arrived>,
+    /// The ticks at which the last donations to peers ended.
+    ended: BTreeMap<ReplicaId, u64>,
+    /// Of the last one that came here, and when it began.
+    report: Option<(TransferReport, Duration)>,
 }
 
 impl Transfers {
@@ -98,16 +120,20 @@ impl Node {
         tracing::info!(%peer, instance = checkpoint.manifest().instance.get(), "a replica gets a checkpoint from here");
         self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::Begin { manifest }));
         let files = checkpoint.files();
-        self.transfers.donations.insert(peer, Donation { checkpoint, files, file: 0, offset: 0 });
+        let is_throttled = self.transfers.ended.get(&peer).is_none_or(|ended| self.now >= ended + AGAIN);
+        self.transfers.donations.insert(peer, Donation { checkpoint, files, file: 0, offset: 0, is_throttled });
         Ok(())
     }
 
-    /// Peers that get a checkpoint from here.
+    /// Peers that get a checkpoint from here. The first may use up a tick's room, so that is another one in each.
     pub fn donations(&self) -> Vec<ReplicaId> {
-        self.transfers.donations.keys().copied().collect()
+        let mut peers: Vec<ReplicaId> = self.transfers.donations.keys().copied().collect();
+        let first = self.now as usize % peers.len().max(1);
+        peers.rotate_left(first);
+        peers
     }
 
-    /// Gives out about so many bytes of a peer's checkpoint: its connection has room for them.
+    /// Gives out about so many bytes of a peer's checkpoint: its connection has room for them. Less where the own clients wait (R4).
     ///
     /// # Errors
     /// Damage of the checkpoint, and faults of the disk.
@@ -118,9 +144,13 @@ impl Node {
             let instance = donation.checkpoint.manifest().instance;
             let Some((segment, length)) = donation.files.get(donation.file).copied() else {
                 self.transfers.donations.remove(&peer);
+                self.transfers.ended.insert(peer, self.now);
                 self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::End { instance }));
                 return Ok(());
             };
+            if donation.is_throttled && !self.courtesy.has_room() {
+                return Ok(());
+            }
             let len = (length - donation.offset).min(PART as u64) as usize;
             let offset = donation.offset;
             let bytes = Bytes::from(donation.checkpoint.read(segment, offset, len)?);
@@ -129,6 +159,7 @@ impl Node {
                 (donation.file, donation.offset) = (donation.file + 1, 0);
             }
             sent += len;
+            self.courtesy.give_from_file(len);
             let part = Transfer::Part { instance, segment: segment.0, offset, bytes };
             self.send(peer, Channel::Payload, &PeerMessage::Transfer(part));
         }
@@ -145,7 +176,10 @@ impl Node {
                 let Some(receiving) = self.receiving_of(from, instance) else { return Ok(()) };
                 receiving.heard = now;
                 match receiving.incoming.write(SegmentId(segment), offset, &bytes) {
-                    Ok(()) => Ok(()),
+                    Ok(()) => {
+                        self.note_part(bytes.len());
+                        Ok(())
+                    }
                     Err(fault) => self.give_up(fault),
                 }
             }
@@ -159,6 +193,19 @@ impl Node {
                 Ok(())
             }
         }
+    }
+
+    fn note_part(&mut self, len: usize) {
+        if let Some((report, began)) = &mut self.transfers.report {
+            report.bytes.0 += len as u64;
+            report.download = self.engine.environment().clock.elapsed().saturating_sub(*began);
+        }
+    }
+
+    /// The checkpoint that is on its way here, or the last one that was installed.
+    pub fn transfer(&self) -> Option<TransferReport> {
+        let (report, _) = self.transfers.report?;
+        (report.installation.is_some() || self.transfers.is_receiving()).then_some(report)
     }
 
     fn receiving_of(&mut self, from: ReplicaId, instance: Instance) -> Option<&mut Receiving> {
@@ -191,6 +238,9 @@ impl Node {
         match self.engine.begin_incoming(manifest.clone()) {
             Ok(incoming) => {
                 tracing::info!(peer = %from, instance = manifest.instance.get(), "getting a checkpoint");
+                let bytes = (0, manifest.files().map(|(_, cut)| cut.length).fold(0, u64::saturating_add));
+                let report = TransferReport { donor: from, bytes, download: Duration::ZERO, installation: None };
+                self.transfers.report = Some((report, self.engine.environment().clock.elapsed()));
                 let incoming = Box::new(incoming);
                 self.transfers.receiving = Some(Receiving { from, incoming, manifest, facts, heard: self.now });
                 Ok(())
@@ -254,7 +304,12 @@ impl Node {
         if let Err(fault) = self.engine.install(*checked, log_position, facts.encode()) {
             return self.give_up(fault);
         }
-        tracing::info!(instance = instance.get(), "a checkpoint of another replica took the place of the state");
+        if let Some((report, began)) = &mut self.transfers.report {
+            let took = self.engine.environment().clock.elapsed().saturating_sub(*began);
+            report.installation = Some(took.saturating_sub(report.download));
+            let (bytes, ms) = (report.bytes.1, took.as_millis() as u64);
+            tracing::info!(%instance, bytes, ms, "a checkpoint of another replica took the place of the state");
+        }
         self.execution.install(Progress::at(&manifest));
         self.abandon_handoff();
         self.checkpoints.installed(instance, self.log.end());

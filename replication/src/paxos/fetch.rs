@@ -15,38 +15,50 @@ struct Asked {
     age: u64,
     /// How often it was asked.
     tries: usize,
+    /// Whom it was last asked, and as which of all questions.
+    turn: Option<(ReplicaId, u64)>,
 }
 
 /// Questions under way.
 #[derive(Debug, Default)]
 pub(super) struct Fetch {
     asked: BTreeMap<Request, Asked>,
+    count: u64,
 }
 
 impl Fetch {
-    /// These are needed now, each with the peer to ask first; answers with what to ask whom. Others are dropped.
+    /// These are needed now, each with the peer to ask first; answers with what to ask whom. Others are dropped. The first `urgent` hold up a vote:
+    /// they are not answered in turn.
     pub(super) fn needed(
         &mut self,
         needs: Vec<(Request, Option<ReplicaId>)>,
+        urgent: usize,
         peers: &[ReplicaId],
         retry_ticks: u64,
     ) -> Vec<(ReplicaId, Request)> {
         let mut before = std::mem::take(&mut self.asked);
         let mut questions = Vec::new();
-        for (request, first) in needs {
+        for (index, (request, first)) in needs.into_iter().enumerate() {
             if self.asked.len() >= MAX_ASKED {
                 break;
             }
             if self.asked.contains_key(&request) {
                 continue;
             }
-            let mut asked = before.remove(&request).unwrap_or(Asked { age: retry_ticks, tries: 0 });
+            let mut asked = before.remove(&request).unwrap_or(Asked { age: retry_ticks, tries: 0, turn: None });
             if asked.age >= retry_ticks && !peers.is_empty() {
                 let offset = first.and_then(|first| peers.iter().position(|peer| *peer == first)).unwrap_or(0);
-                questions.push((peers[(offset + asked.tries) % peers.len()], request));
-                asked = Asked { age: 0, tries: asked.tries + 1 };
+                let peer = peers[(offset + asked.tries) % peers.len()];
+                questions.push((peer, request));
+                self.count += 1;
+                asked = Asked { age: 0, tries: asked.tries + 1, turn: (index >= urgent).then_some((peer, self.count)) };
             }
             self.asked.insert(request, asked);
+        }
+        // Answers come in turn: one is not late while those before it come.
+        for (peer, number) in before.into_values().filter_map(|answered| answered.turn) {
+            let is_behind = |asked: &&mut Asked| asked.turn.is_some_and(|turn| turn.0 == peer && turn.1 > number);
+            self.asked.values_mut().filter(is_behind).for_each(|asked| asked.age = 0);
         }
         questions
     }
@@ -76,13 +88,26 @@ mod tests {
         let peers = [1, 2, 3].map(|number| ReplicaId::new(number).unwrap());
         let mut fetch = Fetch::default();
         let needs = || vec![(request(5), Some(peers[1]))];
-        assert_eq!(fetch.needed(needs(), &peers, 2), [(peers[1], request(5))]);
-        assert!(fetch.needed(needs(), &peers, 2).is_empty(), "it is under way");
+        assert_eq!(fetch.needed(needs(), 0, &peers, 2), [(peers[1], request(5))]);
+        assert!(fetch.needed(needs(), 0, &peers, 2).is_empty(), "it is under way");
         fetch.tick();
         fetch.tick();
-        assert_eq!(fetch.needed(needs(), &peers, 2), [(peers[2], request(5))]);
-        assert!(fetch.needed(Vec::new(), &peers, 2).is_empty() && !fetch.is_waiting());
-        assert_eq!(fetch.needed(needs(), &peers, 2), [(peers[1], request(5))], "needed anew");
+        assert_eq!(fetch.needed(needs(), 0, &peers, 2), [(peers[2], request(5))]);
+        assert!(fetch.needed(Vec::new(), 0, &peers, 2).is_empty() && !fetch.is_waiting());
+        assert_eq!(fetch.needed(needs(), 0, &peers, 2), [(peers[1], request(5))], "needed anew");
+    }
+
+    #[test]
+    fn a_question_is_repeated_when_later_ones_are_answered_and_not_while_earlier_ones_are() {
+        let (peers, mut fetch) = ([ReplicaId::FIRST], Fetch::default());
+        let needs = |from| [1].into_iter().chain(from..=9).map(|number| (request(number), None)).collect();
+        assert_eq!(fetch.needed(needs(2), 0, &peers, 3).len(), 9);
+        let mut repeated = Vec::new();
+        for from in 3..=9 {
+            fetch.tick();
+            repeated.extend(fetch.needed(needs(from), 0, &peers, 3));
+        }
+        assert_eq!(repeated, [(peers[0], request(1))]);
     }
 
     #[test]
@@ -90,7 +115,7 @@ mod tests {
         let peer = ReplicaId::new(1).unwrap();
         let mut fetch = Fetch::default();
         let needs = || (1..2000).map(|number| (request(number), None)).collect();
-        assert!(fetch.needed(needs(), &[], 2).is_empty());
-        assert_eq!(fetch.needed(needs(), &[peer], 2).len(), MAX_ASKED);
+        assert!(fetch.needed(needs(), 0, &[], 2).is_empty());
+        assert_eq!(fetch.needed(needs(), 0, &[peer], 2).len(), MAX_ASKED);
     }
 }

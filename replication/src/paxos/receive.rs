@@ -199,6 +199,7 @@ impl Protocol {
     /// Asks for what holds this replica up.
     pub(super) fn ask(&mut self) {
         let mut needs = Vec::new();
+        let urgent;
         {
             let rules = self.options.rules;
             let state = self.log.lock();
@@ -213,6 +214,7 @@ impl Protocol {
                     ),
                 }
             }
+            urgent = needs.len();
             let first = self.role.promise.replica().filter(|leader| *leader != self.own);
             let incomplete = first_incomplete(&mut self.incomplete, |id| state.payload(id).is_some());
             needs.extend(incomplete.into_iter().map(|(instance, id)| (Request::Payload { id, instance }, first)));
@@ -220,7 +222,7 @@ impl Protocol {
         if needs.is_empty() && !self.fetch.is_waiting() {
             return;
         }
-        let questions = self.fetch.needed(needs, &self.sessions.peers(), self.options.ticks.retry);
+        let questions = self.fetch.needed(needs, urgent, &self.sessions.peers(), self.options.ticks.retry);
         self.effects.extend(questions.into_iter().map(|(peer, request)| super::Effect::Ask { peer, request }));
     }
 }

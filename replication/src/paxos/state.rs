@@ -433,7 +433,7 @@ impl LogState {
             let entries = self.entries_from(from).cloned().collect();
             Suffix { after: self.configuration.instance(from), entries }
         });
-        let frame = OrderingFrame {
+        let small = OrderingFrame {
             configuration: self.configuration.id(),
             base: self.configuration.instance(self.written_base),
             decided: self.configuration.instance(self.decided),
@@ -441,14 +441,14 @@ impl LogState {
             accepted_round: self.accepted_round,
             stop_sign: self.stop_sign.clone(),
             incarnations: self.incarnations.iter().map(|(replica, incarnation)| (*replica, *incarnation)).collect(),
-            suffix,
-            payloads,
+            suffix: None,
+            payloads: Vec::new(),
         };
         let len = self.len();
         assert!(self.decided <= len, "the decided part of the log is there");
         let facts = Facts { cycle, promise: self.promise, accepted_round: self.accepted_round, written: len, len };
         self.durability.close(facts);
-        let small = OrderingFrame { suffix: None, payloads: Vec::new(), ..frame.clone() };
+        let frame = OrderingFrame { suffix, payloads, ..small.clone() };
         let before = std::mem::replace(&mut self.last_frame, small);
         if self.rules.hold(Rule::OneFrame) {
             return Some((cycle, vec![frame]));

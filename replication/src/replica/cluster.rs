@@ -239,8 +239,11 @@ impl Runner {
                 self.node.make_room();
             }
             self.leave_others_alone_if_stalled();
-            self.hear_donors();
+            self.look_at_lines();
             self.tick_roster();
+        }
+        if let Some(shift_ms) = self.node.take_clock_shift() {
+            self.shared.clock.shift(shift_ms);
         }
         Ok(())
     }
@@ -425,6 +428,7 @@ impl Runner {
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);
         let (commands, batches, writes) = self.node.counts();
         statistics.commands.store(commands, Ordering::Relaxed);
+        statistics.new_commands.store(self.node.new_commands(), Ordering::Relaxed);
         statistics.batches.store(batches, Ordering::Relaxed);
         statistics.cycles.store(writes, Ordering::Relaxed);
         statistics.parallel_batches.store(self.node.parallel_batches(), Ordering::Relaxed);
@@ -443,7 +447,7 @@ impl Runner {
 
     /// Tells of the recovery, as long as it goes on.
     fn publish_recovery(&mut self) {
-        if let Some(report) = self.watch.look(&self.node) {
+        if let Some(report) = self.watch.look(&mut self.node) {
             *self.shared.recovery.lock() = Some(report);
         }
     }
@@ -452,9 +456,6 @@ impl Runner {
         let now = Instant::now();
         if now >= self.status_due {
             self.status_due = now + STATUS_STEP;
-            if let Some(shift_ms) = self.node.take_clock_shift() {
-                self.shared.clock.shift(shift_ms);
-            }
             let is_ready = self.is_stopping.is_none() && self.node.is_ready();
             self.shared.statistics.is_ready.store(is_ready, Ordering::Relaxed);
             *self.shared.cluster_status.lock() = Told::now(self.node.status());

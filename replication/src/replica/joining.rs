@@ -7,7 +7,7 @@ use crate::formation::{Announcement, FOUNDERS_INCARNATION, Formation, Found, Fou
 use crate::node::Membership;
 use crate::paxos::{Configuration, ReplicaId};
 use crate::transport::{Secret, Transport, TransportError, TransportEvent, TransportOptions};
-use skink_engine::directory::Directory;
+use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -107,13 +107,17 @@ pub(super) fn join(
         )));
     }
     let mut transport = bind(environment, cluster)?;
+    let mut log_file_len = options.engine.log_file_len;
     if label.founding.is_none() {
         let wish = restored.map_or_else(|| wish(environment, options), |restored| restored.wish);
         let mut formation = Formation::new(cluster.own, label.disk, members(cluster), wish);
         if let Some(restored) = restored {
             formation = formation.with(restored);
         }
-        let Found { founding, configuration } = form(root, cluster, formation, &mut transport)?;
+        let found = form(root, cluster, formation, &mut transport)?;
+        let incarnation = found.next_incarnation(environment.clock.now_ms(), (environment.random)() as u32);
+        log_file_len = found.log_file_len.unwrap_or(log_file_len);
+        let Found { founding, configuration, .. } = found;
         let is_other = restored.is_some_and(|restored| restored.wish != Wish::of(&founding));
         label.founding = Some(founding);
         if is_other || restored.is_some() && !label.is_founder() {
@@ -125,8 +129,7 @@ pub(super) fn join(
             )));
         }
         if !label.is_founder() {
-            // Higher than that of any disk before, as those are.
-            label.incarnation = environment.clock.now_ms().max(FOUNDERS_INCARNATION + 1);
+            label.incarnation = incarnation;
         }
         let begins_at_once = configuration.start() == Instance::ZERO;
         label.joined = (!label.is_founder() || !begins_at_once).then_some(configuration);
@@ -136,12 +139,17 @@ pub(super) fn join(
     let Some(configuration) = label.first_configuration() else {
         return Err(Fault::Refused("the cluster was founded with members that can't be".into()));
     };
+    // What is wrong with a directory is told by who opens it.
+    let made = Directory::at(root).read_format(environment).ok().filter(|format| format.stage == Stage::Complete);
+    let log_file_len = made.map_or(log_file_len, |format| format.log_file_len);
     let announcement = Announcement {
         members: members(cluster),
         disk: label.disk,
         founding: Some(founding.clone()),
         configuration: Some(configuration.clone()),
         restored: None,
+        log_file_len: Some(log_file_len),
+        incarnations: Vec::new(),
     };
     transport.set_discovery(announcement.encode());
     let membership =
@@ -151,7 +159,7 @@ pub(super) fn join(
         segments: founding.segments,
         max_value_len: founding.max_value_len,
         identity: Some(identity),
-        ..options.engine
+        log_file_len,
     };
     let company = Some(Company { founding, announcement, label });
     Ok((Joined { membership, engine, company }, transport))

@@ -113,6 +113,11 @@ impl Runner {
             self.transport.set_peers(addresses);
             roster.farewell = (!awaited.is_empty()).then(|| now + FAREWELL);
         }
+        let incarnations = self.node.known_incarnations();
+        if roster.announcement.incarnations != incarnations {
+            roster.announcement.incarnations = incarnations;
+            self.transport.set_discovery(roster.announcement.encode());
+        }
         if self.node.is_looking() && now.saturating_duration_since(roster.asked) >= ASK_STEP {
             roster.asked = now;
             for peer in self.addresses().into_keys() {

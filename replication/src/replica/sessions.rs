@@ -19,9 +19,12 @@ impl Runner {
         }
     }
 
-    /// Who hands over a state is there as long as anything of it comes: on a slow line a large value takes a while.
-    pub(super) fn hear_donors(&mut self) {
+    /// Nothing is asked for again, and no donor given up, while it is coming: on a slow line a large value takes a while.
+    pub(super) fn look_at_lines(&mut self) {
         for peer in self.sessions.keys() {
+            if self.transport.take_is_busy(*peer, Channel::Payload) {
+                self.node.line_is_busy();
+            }
             if self.transport.is_within_long_message(*peer, Channel::Payload) {
                 self.node.hears(*peer);
             }

@@ -1,6 +1,6 @@
-//! How a start goes on, for people: what was missed, how much of it is executed, when the first request was answered.
+//! How a recovery goes on, for people: what was missed, how much of it is executed, when the first request was answered.
 
-use crate::node::Node;
+use crate::node::{Node, SMALL_BACKLOG};
 use crate::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
 use skink_engine::position::Instance;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Between two looks at how fast it goes.
 const STEP: Duration = Duration::from_millis(250);
 
-/// Watches a replica from the start of its process until it is up to date.
+/// Watches a replica from the start of its process until it is up to date, and again whenever it is far behind.
 pub(super) struct Watch {
     began: Instant,
     report: RecoveryReport,
@@ -26,20 +26,7 @@ pub(super) struct Watch {
 impl Watch {
     pub(super) fn new(began: Instant, mode: RecoveryMode, node: &Node) -> Watch {
         let from = node.settled();
-        let report = RecoveryReport {
-            mode,
-            state: RecoveryState::Connecting,
-            since_start: Duration::ZERO,
-            old_batches: 0,
-            left_batches: 0,
-            batches_per_second: 0,
-            time_left: None,
-            first_answer: None,
-            up_to_date: None,
-            handoff: None,
-            handoff_rate: 0,
-            fallback: None,
-        };
+        let report = RecoveryReport { mode, installation: node.installation(), ..RecoveryReport::default() };
         let looked = (Instant::now(), from, 0);
         Watch { began, report, target: None, from, looked, handing: None, told_answer: None }
     }
@@ -54,7 +41,15 @@ impl Watch {
     }
 
     /// Looks at the node; what is to be told, if that is something new.
-    pub(super) fn look(&mut self, node: &Node) -> Option<RecoveryReport> {
+    pub(super) fn look(&mut self, node: &mut Node) -> Option<RecoveryReport> {
+        let handoff = node.handoff().filter(|it| !it.is_done || it.instance > self.from);
+        let transfer = node.transfer().filter(|it| it.installation.is_none() || self.report.transfer.is_some());
+        let gets_state = handoff.is_some_and(|it| !it.is_done) || transfer.is_some_and(|it| it.installation.is_none());
+        if self.report.state == RecoveryState::UpToDate && (gets_state || node.lag() > 2 * SMALL_BACKLOG) {
+            *self = Watch::new(Instant::now(), self.report.mode, node);
+            self.report.installation = None;
+            return self.look(node);
+        }
         if self.report.state == RecoveryState::UpToDate {
             // The first request may come later.
             let has_news =
@@ -77,20 +72,29 @@ impl Watch {
             }
         }
         self.report.since_start = now - self.began;
-        self.report.handoff = node.handoff();
+        (self.report.handoff, self.report.transfer) = (handoff, transfer);
         self.report.fallback = node.fallback();
         if let Some(target) = self.target {
-            self.report.left_batches = target.get().saturating_sub(executed.get());
+            let left = target.get().saturating_sub(executed.get());
+            let (here, all) = handoff.filter(|it| !it.is_done).map_or((0, 1), |it| it.segments);
+            self.report.left_batches = (left * all.saturating_sub(here)).div_ceil(all);
             if now - self.looked.0 >= STEP {
                 let bytes = self.report.handoff.map_or(0, |handoff| handoff.bytes);
                 let (since, before, bytes_before) = std::mem::replace(&mut self.looked, (now, executed, bytes));
                 let per_second = |count: u64| (count as f64 / (now - since).as_secs_f64()) as u64;
                 self.report.batches_per_second = per_second(executed.get().saturating_sub(before.get()));
                 self.report.handoff_rate = per_second(bytes.saturating_sub(bytes_before));
-                self.report.time_left = self.handoff_left(now).or_else(|| self.time_left());
+                let download =
+                    transfer.filter(|it| it.installation.is_none()).and_then(|it| left_of(it.download, it.bytes));
+                self.report.time_left =
+                    download.or_else(|| self.handoff_left(now)).or_else(|| self.time_left(node.lag()));
             }
-            if self.report.left_batches == 0 {
+            if left == 0 {
+                self.report.last_old.get_or_insert(self.report.since_start);
+            }
+            if left == 0 && !gets_state && node.lag() <= SMALL_BACKLOG {
                 self.report.state = RecoveryState::UpToDate;
+                node.forget_fallback();
                 (self.report.time_left, self.report.batches_per_second, self.report.handoff_rate) = (None, 0, 0);
                 self.report.up_to_date = Some(self.began.elapsed());
                 let (old_batches, ms) = (self.report.old_batches, self.began.elapsed().as_millis() as u64);
@@ -113,9 +117,9 @@ impl Watch {
         left_of(now - began, handoff.segments)
     }
 
-    fn time_left(&self) -> Option<Duration> {
+    fn time_left(&self, lag: u64) -> Option<Duration> {
         let rate = self.report.batches_per_second;
-        (rate > 0).then(|| Duration::from_secs_f64(self.report.left_batches as f64 / rate as f64))
+        (rate > 0).then(|| Duration::from_secs_f64(lag as f64 / rate as f64))
     }
 }
 

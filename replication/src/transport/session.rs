@@ -54,7 +54,7 @@ impl Session {
         &self.streams[channel as usize]
     }
 
-    fn stream_mut(&mut self, channel: Channel) -> &mut Stream {
+    pub(super) fn stream_mut(&mut self, channel: Channel) -> &mut Stream {
         &mut self.streams[channel as usize]
     }
 

@@ -44,6 +44,7 @@ pub(super) struct Stream {
     is_writable: bool,
     /// The other end sends no more: what there is must be read to its end.
     is_ending: bool,
+    has_received: bool,
     decoder: FrameDecoder,
     output: Output,
 }
@@ -81,6 +82,7 @@ impl Stream {
             is_readable: false,
             is_writable: false,
             is_ending: false,
+            has_received: false,
             decoder: FrameDecoder::new(MAX_MESSAGE_LEN),
             output: Output::default(),
         })
@@ -147,6 +149,11 @@ impl Stream {
         self.decoder.is_within(LONG_MESSAGE)
     }
 
+    /// Whether something came since this was last asked, and ended in the middle of a frame.
+    pub(super) fn take_is_busy(&mut self) -> bool {
+        std::mem::take(&mut self.has_received) && self.decoder.is_within(0)
+    }
+
     /// Adds a frame to what waits.
     pub(super) fn push(&mut self, parts: &[&[u8]]) {
         self.output.push(parts);
@@ -177,6 +184,7 @@ impl Stream {
             let len = left.min(scratch.len());
             let Some(mut piece) = self.read(&mut scratch[..len])? else { continue };
             left -= piece.len();
+            self.has_received = true;
             // A short read emptied the socket; if the other end closed it, that has yet to be read.
             self.is_readable = piece.len() == len || self.is_ending;
             while let Some(body) = self.decoder.decode(&mut piece)? {

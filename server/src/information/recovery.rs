@@ -2,7 +2,7 @@
 
 use super::Fields;
 use skink_engine::command::{Command, Footprint};
-use skink_replication::node::HandoffReport;
+use skink_replication::node::{HandoffReport, TransferReport};
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
 use skink_replication::replica::Statistics;
 use std::sync::atomic::Ordering;
@@ -20,6 +20,8 @@ pub(super) fn rows(report: &RecoveryReport, statistics: &Statistics) -> Fields {
         ("mode", report.mode.to_string()),
         ("since_start_ms", report.since_start.as_millis().to_string()),
         ("first_answer_ms", ms(report.first_answer)),
+        ("installation_ms", ms(installation(report))),
+        ("last_old_ms", ms(report.last_old)),
         ("up_to_date_ms", ms(report.up_to_date)),
         ("old_batches", report.old_batches.to_string()),
         ("left_batches", report.left_batches.to_string()),
@@ -29,10 +31,30 @@ pub(super) fn rows(report: &RecoveryReport, statistics: &Statistics) -> Fields {
         ("parked_batches", count(&statistics.parked_batches)),
         ("early_reads", count(&statistics.early_reads)),
         ("early_commands", count(&statistics.early_commands)),
+        ("new_commands", count(&statistics.new_commands)),
         ("longest_wait_ms", count(&statistics.longest_wait_ms)),
     ];
     rows.extend(handoff(report));
+    let transfer =
+        |value: fn(TransferReport) -> u64| report.transfer.map(|it| value(it).to_string()).unwrap_or_default();
+    rows.extend([
+        ("download_from", transfer(|it| it.donor.get().into())),
+        ("download_bytes", transfer(|it| it.bytes.0)),
+        ("download_total_bytes", transfer(|it| it.bytes.1)),
+        ("download_ms", ms(report.transfer.map(|it| it.download))),
+    ]);
     rows
+}
+
+/// Of another replica's checkpoint if one came, else of the own one.
+fn installation(report: &RecoveryReport) -> Option<Duration> {
+    report.transfer.map_or(report.installation, |transfer| transfer.installation)
+}
+
+/// While a state is handed over: the keys that are here, and about how many there are, as hashes spread them evenly.
+pub(super) fn coming_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
+    let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|it| !it.is_done)?;
+    Some((keys, keys * all / here.max(1)))
 }
 
 /// What another replica handed over, empty where none did; and why none did.
@@ -53,7 +75,7 @@ fn handoff(report: &RecoveryReport) -> Fields {
 }
 
 /// The fields of `INFO`.
-pub(super) fn info(report: &RecoveryReport) -> Fields {
+pub(super) fn info(report: &RecoveryReport, statistics: &Statistics) -> Fields {
     vec![
         ("recovery_mode", report.mode.to_string()),
         ("recovery_state", report.state.to_string()),
@@ -62,6 +84,14 @@ pub(super) fn info(report: &RecoveryReport) -> Fields {
         ("recovery_time_left_ms", ms(report.time_left)),
         ("recovery_handoff_segments", report.handoff.map(|it| it.segments.0.to_string()).unwrap_or_default()),
         ("recovery_handoff_bytes", report.handoff.map(|it| it.bytes.to_string()).unwrap_or_default()),
+        ("recovery_batches_per_second", report.batches_per_second.to_string()),
+        ("recovery_handoff_bytes_per_second", report.handoff_rate.to_string()),
+        ("recovery_fallback", report.fallback.map(|fallback| fallback.to_string()).unwrap_or_default()),
+        ("recovery_new_commands", statistics.new_commands.load(Ordering::Relaxed).to_string()),
+        ("recovery_longest_wait_ms", statistics.longest_wait_ms.load(Ordering::Relaxed).to_string()),
+        ("recovery_download_ms", ms(report.transfer.map(|it| it.download))),
+        ("recovery_installation_ms", ms(installation(report))),
+        ("recovery_last_old_ms", ms(report.last_old)),
         ("recovery_first_answer_ms", ms(report.first_answer)),
         ("recovery_up_to_date_ms", ms(report.up_to_date)),
     ]
@@ -109,6 +139,7 @@ mod tests {
                 donor: ReplicaId::FIRST,
                 instance: Instance::ZERO,
                 segments: (3, 256),
+                keys: 90,
                 pulled_keys: 4,
                 versions: 70,
                 bytes: 9000,
@@ -116,7 +147,7 @@ mod tests {
                 is_done: false,
             }),
             handoff_rate: 5000,
-            fallback: None,
+            ..RecoveryReport::default()
         }
     }
 
@@ -153,6 +184,7 @@ mod tests {
             (Some("1"), Some("3"), Some("70"))
         );
         assert_eq!((value("handoff_bytes_per_second"), value("fallback")), (Some("5000"), Some("")));
-        assert!(info(&report).contains(&("recovery_left_batches", "300".to_string())));
+        assert_eq!(super::coming_keys(&report), Some((90, 7680)));
+        assert!(info(&report, &Statistics::default()).contains(&("recovery_left_batches", "300".to_string())));
     }
 }

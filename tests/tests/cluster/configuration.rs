@@ -157,3 +157,17 @@ fn a_replica_with_other_members_waits_and_says_why() {
     assert!(cluster.server_mut(1).is_alive());
     cluster.finish();
 }
+
+#[test]
+fn a_replica_that_was_told_of_longer_log_files_takes_no_write_that_the_others_have_no_room_for() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_told_of_longer_log_files");
+    let cluster = Cluster::start_each([SMALL, SMALL, &["--log-file-mb", "16"]]);
+    let hasher = std::hash::RandomState::new();
+    let noise = |number: u32| std::hash::BuildHasher::hash_one(&hasher, number).to_le_bytes();
+    let bytes: Vec<u8> = (0..300_000).flat_map(noise).collect();
+    let values: Vec<&[u8]> = bytes.chunks(800_000).collect();
+    let reply = cluster.wire(3).call(&[b"MSET", b"a", values[0], b"b", values[1], b"c", values[2]]);
+    assert!(reply.starts_with(b"-ERR"), "{}", reply.escape_ascii());
+    REPLICAS.iter().for_each(|replica| assert_eq!(cluster.wire(*replica).say("SET k v"), "+OK\\r\\n"));
+    cluster.finish();
+}

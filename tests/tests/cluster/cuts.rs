@@ -135,3 +135,20 @@ fn connections_that_break_again_and_again_lose_and_repeat_nothing() {
     load.check(&cluster);
     cluster.finish();
 }
+
+#[test]
+fn a_replica_that_was_cut_off_tells_of_its_recovery_as_one_that_starts_does() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_cut_off_tells_of_its_recovery");
+    let cluster = Cluster::start_with_network(SMALL);
+    let (leader, away) = (cluster.leader(), cluster.follower());
+    cluster.wait_for_info(away, "recovery_state", |state| state == "up to date");
+    cluster.network().cut_off(away);
+    let mut writer = cluster.wire(leader);
+    (0..3000).for_each(|number| assert_eq!(writer.say(&format!("SET k{number} v")), "+OK\\r\\n"));
+    // Else what was held up would come one by one.
+    cluster.network().break_all();
+    cluster.network().heal();
+    cluster.wait_for_info(away, "recovery_old_batches", |old| old.parse().is_ok_and(|old: u64| old > 1000));
+    cluster.wait_for_info(away, "recovery_state", |state| state == "up to date");
+    cluster.finish();
+}

@@ -46,7 +46,7 @@ fn a_leader_that_was_paused_gives_no_stale_answer() {
 fn a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back() {
     let test = "a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back";
     let _watchdog = Watchdog::minutes(5, test);
-    let cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "2", "--recovery", "on-demand"]].concat());
+    let cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "2", "--recovery", "speedy"]].concat());
     for _ in 0..3 {
         let paused = cluster.leader();
         let others = others(paused);

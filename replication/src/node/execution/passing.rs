@@ -10,6 +10,10 @@ use std::sync::Arc;
 impl Node {
     /// Lets reads go on that wait for nothing any more, once what they wait for was executed ahead, if it can be.
     pub(in crate::node) fn pass_reads(&mut self) -> Result<(), Fault> {
+        // A wrong clock would hide keys.
+        if self.clocks.are_in_doubt() {
+            return Ok(());
+        }
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
         let executed = self.execution.progress.instance;

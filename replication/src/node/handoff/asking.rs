@@ -50,12 +50,23 @@ impl fmt::Display for Fallback {
 impl Node {
     /// Whether it is worth it to look for a donor.
     pub(super) fn wants_donor(&self) -> bool {
-        self.options.recovery.hands_over()
+        (self.options.recovery.hands_over() || self.is_new()) && self.can_take_donor()
+    }
+
+    /// Whether segments may come from a donor as they are needed, in place of a whole checkpoint (the paper's section V.B).
+    fn can_take_donor(&self) -> bool {
+        !self.options.recovery.installs_first()
             && matches!(self.handoffs.receiving, Receiving::Nothing)
             && !self.lacks_start()
             && !self.protocol.is_silent()
             && !self.transfers.is_receiving()
             && self.execution.is_in_order()
+    }
+
+    /// Whether a donor is going to be asked for, as the leader's log does not reach back to this one.
+    pub(in crate::node) fn will_need_donor(&self, leader: ReplicaId) -> bool {
+        let beyond = self.statuses.of(leader).checkpoint.get().saturating_sub(self.protocol.accepted().get());
+        beyond > self.options.order.kept_entries as u64 && self.handoffs.gaps < MAX_GAPS && self.can_take_donor()
     }
 
     /// Whether nobody was asked yet since the start, and somebody will be.
@@ -81,7 +92,7 @@ impl Node {
             return self.asks_for_later_cut(peer);
         }
         let is_asking = self.handoffs.is_asking();
-        if is_asking || !self.wants_donor() || self.handoffs.gaps >= MAX_GAPS {
+        if is_asking || !self.can_take_donor() || self.handoffs.gaps >= MAX_GAPS {
             return is_asking;
         }
         self.handoffs.gaps += 1;
@@ -174,5 +185,10 @@ impl Node {
     /// Why nobody handed over a state, the last time that one was asked for.
     pub fn fallback(&self) -> Option<Fallback> {
         self.handoffs.fallback
+    }
+
+    /// The recovery that this was of is over.
+    pub(crate) fn forget_fallback(&mut self) {
+        self.handoffs.fallback = None;
     }
 }

@@ -3,7 +3,6 @@
 //! What somebody there waits for is answered at once. Of segments, one part is read in a cycle, so that this replica's own
 //! clients wait no longer than for a batch.
 
-use super::courtesy::Courtesy;
 use super::message::{Handoff, Part, VersionsWriter};
 use super::{Channel, Node};
 use crate::paxos::ReplicaId;
@@ -12,7 +11,6 @@ use skink_engine::error::Fault;
 use skink_engine::key::{KeyHash, SegmentId};
 use skink_engine::position::{Instance, Revision};
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 /// Ticks without a question after which a cut is let go.
 const PATIENCE: u64 = 500;
@@ -68,9 +66,6 @@ pub(super) struct Wish {
 /// What is given to others.
 #[derive(Default)]
 pub(in crate::node) struct Donor {
-    /// Bytes of parts that may be given before the next tick; below zero, what was given beyond that.
-    room: i64,
-    courtesy: Courtesy,
     given: BTreeMap<ReplicaId, Given>,
     wishes: BTreeMap<ReplicaId, Wish>,
     /// Something that was to be given is damaged.
@@ -115,16 +110,8 @@ impl Donor {
         self.wishes.remove(&peer);
     }
 
-    /// So much was given. What is longer than some ticks give counts as those.
-    fn take(&mut self, bytes: usize, per_tick: usize) {
-        self.room = (self.room - bytes as i64).max(-4 * per_tick as i64);
-    }
-
-    /// A tick has room for so many bytes; own batches take so long.
-    pub(super) fn tick(&mut self, now: u64, bytes: usize, latency: Option<Duration>) {
-        self.courtesy.tick(latency, !self.given.is_empty());
-        let bytes = self.courtesy.of(bytes);
-        self.room = (self.room + bytes as i64).min(bytes as i64);
+    /// Lets go of those who have vanished.
+    pub(super) fn tick(&mut self, now: u64) {
         self.given.retain(|_, given| now.saturating_sub(given.heard) < PATIENCE);
         self.wishes.retain(|_, wish| now.saturating_sub(wish.since) < PATIENCE);
     }
@@ -225,13 +212,13 @@ impl Node {
     /// Whether somebody waits for a part of a segment.
     pub(in crate::node) fn gives(&self) -> bool {
         let donor = &self.handoffs.donor;
-        donor.room > 0 && donor.given.values().any(|given| !given.parts.is_empty())
+        self.courtesy.has_room() && donor.given.values().any(|given| !given.parts.is_empty())
     }
 
     fn give_part(&mut self, peer: ReplicaId) -> Result<(), Fault> {
         let part_bytes = self.options.handoff.part as u64;
         let segments = self.engine.segment_count();
-        if self.handoffs.donor.room <= 0 {
+        if !self.courtesy.has_room() {
             return Ok(());
         }
         let Some(given) = self.handoffs.donor.given.get_mut(&peer) else { return Ok(()) };
@@ -278,7 +265,7 @@ impl Node {
         }
         let versions = versions.finish();
         let given = versions.len() + (kept.len() + left_out.len()) * size_of::<u64>();
-        self.handoffs.donor.take(given, self.options.handoff.per_tick);
+        self.courtesy.give(given);
         let part = Part { segment, from, to, kept, left_out, versions };
         self.hand(peer, Channel::Payload, Handoff::Range { instance, part });
         Ok(())

@@ -78,6 +78,7 @@ impl Node {
         if let Receiving::Open(open) = std::mem::take(&mut self.handoffs.receiving) {
             self.release_givers(open.givers());
         }
+        self.handoffs.report.take_if(|report| !report.is_done);
         self.handoffs.saved_all();
         self.handoffs.gaps = 0;
         self.execution.set_floor(None);

@@ -1,8 +1,8 @@
-//! What is decided while the state is handed over: it is executed at once where nothing of it has to be waited for, so that it is
-//! not left for the end, when all of it would be executed in one go and clients would wait.
+//! What is decided while the state is handed over, or old commands are executed: it is executed at once where nothing of it has to be waited
+//! for (the paper's Algorithm 1, lines 28 to 33). Left for the end, it would have to be read from the log, and clients would wait.
 //!
 //! ```text
-//! behind the cut, in order:  batch --> batch --> batch ...        each once
+//! behind the split point, in order:  batch --> batch --> batch ...        each once
 //!   of each, a command is executed if all before it on its keys are, and
 //!     it only writes over them, or they are here
 //!   what is left of it is executed when all is here
@@ -32,10 +32,11 @@ struct Ripe {
 }
 
 impl Node {
-    /// Executes what is decided behind the cut that is handed over, as far as one turn goes.
+    /// Executes what is decided behind the split point, as far as one turn goes.
     pub(in crate::node) fn execute_meanwhile(&mut self) -> Result<(), Fault> {
-        let Some(open) = self.handoffs.open() else { return Ok(()) };
-        let mut next = open.next;
+        let Some(mut next) = self.next_new_batch() else { return Ok(()) };
+        // A replay has few and long turns.
+        let times = if self.handoffs.is_open() { 1 } else { 4 };
         // A segment that is not installed would be by the first command on it, while somebody waits for an answer.
         if !self.execution.are_installed || !self.may_execute_early() {
             return Ok(());
@@ -45,17 +46,29 @@ impl Node {
         let (mut commands, mut bytes) = (0, 0);
         while self.execution.plan.get(next).is_some() && self.execution.plan.barrier(next).is_none() {
             // No cycle follows for its sake: what is left at the end is executed then.
-            if commands >= MAX_COMMANDS || bytes >= MAX_BYTES {
+            if commands >= times as u64 * MAX_COMMANDS || bytes >= times * MAX_BYTES {
                 break;
             }
             let Some((executed, size)) = self.execute_ripe(next, &mut reader)? else { break };
             (commands, bytes) = (commands + executed, bytes + size);
             next = next.next();
         }
-        if let Some(open) = self.handoffs.open() {
-            open.next = next;
+        match self.handoffs.open() {
+            Some(open) => open.next = next,
+            None => self.execution.early.next_new = next,
         }
         Ok(())
+    }
+
+    /// The first batch behind the split point that was not looked at, while something before that point is not here.
+    fn next_new_batch(&mut self) -> Option<Instance> {
+        if let Some(open) = self.handoffs.open() {
+            return Some(open.next);
+        }
+        let split = self.execution.split.filter(|split| *split > self.executed())?;
+        // A state that is in order may still get a donor.
+        let may_be_handed = self.options.recovery.hands_over() && self.is_in_order();
+        (!may_be_handed && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(split.next()))
     }
 
     /// Executes what can be executed of a batch; how many commands, and the bytes of the batch. `None` where it isn't here, or
@@ -94,7 +107,7 @@ impl Node {
 
     /// What of a batch can be executed, and the batch's bytes.
     fn ripe(&mut self, instance: Instance) -> Option<(Ripe, usize)> {
-        let open = self.handoffs.open()?;
+        let open = self.handoffs.open();
         let plan = &self.execution.plan;
         let part = plan.get(instance)?.part.as_ref()?;
         let loaded: &Loaded = part.loaded.as_ref()?;
@@ -107,7 +120,7 @@ impl Node {
             let is_free = |key: &KeyHash| {
                 let digest = key.digest();
                 let is_next = !left.contains(&digest) && plan.unsettled_before(instance, digest).is_none();
-                is_next && (is_blind || open.has(*key))
+                is_next && (is_blind || open.as_ref().is_none_or(|open| open.has(*key)))
             };
             if !is_done && !keys.iter().all(is_free) {
                 left.extend(keys.iter().map(|key| key.digest()));

@@ -9,7 +9,7 @@ pub struct HandoffOptions {
     pub lag: usize,
     /// Bytes of versions, about, in one part: what is read and put in place in some tenths of a millisecond.
     pub part: usize,
-    /// Bytes of parts that are given in one tick, about: the donor's own clients, and others on its machine, go first.
+    /// Bytes of parts that are given in one tick, about, or twice as many of old payloads and checkpoints: the donor's own clients go first.
     pub per_tick: usize,
     /// Time that a tick has for putting in place what nobody waits for: the rest is for the own clients of the replica that
     /// gets it. It becomes more with time, and is three times as much where no client asks for anything.

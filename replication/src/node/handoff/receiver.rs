@@ -218,6 +218,7 @@ impl Node {
             }
             return Ok(());
         };
+        let keys = (came.len() + part.kept.len() + left_out.len()) as u64;
         let mut known: FxHashMap<KeyHash, u64> = came;
         for hash in &part.kept {
             *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
@@ -261,6 +262,7 @@ impl Node {
             let _ = self.is_handed_over(hash);
         }
         if let Some(report) = &mut self.handoffs.report {
+            report.keys += keys;
             report.segments.0 += u64::from(digests.end >= END);
             report.helped_bytes += if is_donor { 0 } else { part.versions.len() as u64 };
         }

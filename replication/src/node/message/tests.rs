@@ -58,6 +58,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.extend(roles.map(|role| status(role, Condition::Serving)));
     samples.extend(conditions.map(|condition| status(Role::Leader, condition)));
     samples.extend(handoffs().into_iter().map(PeerMessage::Handoff));
+    samples.push(PeerMessage::AskOld { id, instance: at });
     samples
 }
 
@@ -120,9 +121,18 @@ fn what_is_cut_off_or_of_another_version_is_an_error() {
     }
 }
 
+#[test]
+fn a_status_behind_all_instances_is_an_error() {
+    let mut statuses = samples().into_iter().filter(|message| matches!(message, PeerMessage::Status(..)));
+    let Some(PeerMessage::Status(mut status, _)) = statuses.next() else { panic!("there is a sample") };
+    status.decided = Instance::MAX;
+    let bytes = bytes_of(&PeerMessage::Status(status, 0), WireVersion::NEWEST);
+    assert!(PeerMessage::decode(&bytes.into(), WireVersion::NEWEST).is_err());
+}
+
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..13) {
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..14) {
         let bytes: Vec<u8> = [1, kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);

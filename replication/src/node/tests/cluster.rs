@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::engine::{CheckpointInfo, Cut, Engine, EngineOptions, Identity};
 use skink_engine::env::Environment;
-use skink_engine::env::sim::{SimDisk, environment};
+use skink_engine::env::sim::{SimClock, SimDisk, environment};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,6 +38,7 @@ pub(super) type Told = Arc<Mutex<Vec<(Passes, bool)>>>;
 struct Machine {
     environment: Environment,
     disk: SimDisk,
+    clock: SimClock,
     membership: Membership,
     node: Option<Node>,
 }
@@ -131,8 +132,8 @@ impl Cluster {
 
     fn new_machine(&mut self, membership: Membership) {
         let own = membership.own;
-        let (environment, disk, _) = environment(u64::from(own.get()), 16 << 20);
-        self.machines.insert(own, Machine { environment, disk, membership, node: None });
+        let (environment, disk, clock) = environment(u64::from(own.get()), 16 << 20);
+        self.machines.insert(own, Machine { environment, disk, clock, membership, node: None });
         self.start(own.get());
     }
 

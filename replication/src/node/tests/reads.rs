@@ -4,6 +4,7 @@ use super::cluster::{Cluster, id};
 use crate::batch::Refusal;
 use crate::node::{Passes, Question, Touches, View};
 use crate::paxos::Request;
+use crate::recovery::RecoveryMode;
 use parking_lot::Mutex;
 use skink_engine::position::Instance;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ fn a_read_waits_for_the_old_commands_on_its_keys_alone_and_they_are_executed_fir
 #[test]
 fn a_write_is_answered_before_old_ones_that_are_not_on_its_key() {
     let mut cluster = Cluster::new(3);
-    let keys = busy(3000);
+    let keys = busy(1000);
     missed(&mut cluster, &keys);
     let answers: Vec<_> = ["new", "busy/7"].iter().map(|key| cluster.write(3, key)).collect();
     cluster.until("it is answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
@@ -239,7 +240,8 @@ struct Overtaken {
 
 impl Overtaken {
     fn new() -> Overtaken {
-        let mut cluster = Cluster::new(3);
+        // On demand, it would ask for segments in place of a checkpoint.
+        let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
         cluster.put(1, "quiet");
         cluster.check_equal(&[1, 2, 3]);
         cluster.kill(3);

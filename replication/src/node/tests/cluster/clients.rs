@@ -29,7 +29,7 @@ impl Cluster {
         let (content, payload) = node.encoder.encode(&commands, |key| node.engine.hash(key));
         let answer: Answer<BatchOutcome> = Answer::default();
         let told = Arc::clone(&answer);
-        let batch = LocalBatch { proxy: 1, time_ms: 1, commands, content, payload };
+        let batch = LocalBatch { proxy: 1, time_ms: node.machine_ms().max(1), commands, content, payload };
         node.submit(1, batch, Box::new(move |outcome| *told.lock() = Some(outcome)));
         self.take(id(number));
         answer
@@ -50,6 +50,11 @@ impl Cluster {
         self.node(number).when_current(Question { touches, is_present: false, tell });
         self.take(id(number));
         told
+    }
+
+    /// Moves one machine's clock on.
+    pub(in crate::node::tests) fn advance_clock(&self, number: u8, ms: u64) {
+        self.machines[&id(number)].clock.advance(ms);
     }
 
     /// What a read of a key touches.

@@ -1,0 +1,103 @@
+//! Questions for payloads and checkpoints that a replica lacks, at both ends.
+//!
+//! ```text
+//! Ask:    a vote or a client waits for it --> answered at once
+//! AskOld: a replay will need it ------------> answered in turn, as the own clients leave room (R4)
+//! ```
+
+use super::message::PeerMessage;
+use super::{Channel, Node};
+use crate::header::BatchId;
+use crate::paxos::{Event, ReplicaId, Request};
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use std::collections::VecDeque;
+
+/// Questions for old payloads that wait, at most. Who gets no answer asks again.
+const MAX_WAITING: usize = 512;
+/// Old payloads that are being read at a time: one that somebody waits for is behind no more.
+const MAX_READING: usize = 8;
+
+/// Questions for old payloads, oldest first.
+pub(super) type OldQuestions = VecDeque<(ReplicaId, BatchId, Instance)>;
+
+impl Node {
+    /// Asks a peer for what is missing here, unless it is on its way.
+    pub(super) fn ask(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
+        let Request::Payload { id, instance } = request else {
+            if !self.transfers.is_receiving() && !self.asks_donor_instead(peer) {
+                self.send(peer, Channel::Control, &PeerMessage::Ask(request));
+            }
+            return Ok(());
+        };
+        if self.store_payload(id)? {
+            return Ok(());
+        }
+        // What was decided long ago comes only if it is asked for.
+        let decided = self.protocol.decided();
+        let is_old = decided.get().saturating_sub(instance.get()) > self.options.early_lag as u64;
+        let is_sent = instance > decided && self.may_be_on_its_way(&id);
+        if is_old && self.log.defers() || !self.payloads.is_question_due(id, self.now, is_sent) {
+            return Ok(());
+        }
+        // The order has gone round the peers also with the questions that were held back.
+        let peer = self.payloads.last_asked(&id).and_then(|last| self.member_after(last)).unwrap_or(peer);
+        self.payloads.asks(peer, id, self.now);
+        let question =
+            if is_old && !self.leads() { PeerMessage::AskOld { id, instance } } else { PeerMessage::Ask(request) };
+        self.send(peer, Channel::Control, &question);
+        Ok(())
+    }
+
+    /// The next one with which there is a session; after the last, the first.
+    fn member_after(&self, last: ReplicaId) -> Option<ReplicaId> {
+        let members = self.sessions.keys().copied().filter(|peer| self.configuration().has_member(*peer));
+        members.min_by_key(|peer| (*peer <= last, *peer))
+    }
+
+    /// A peer asks for what it lacks.
+    pub(super) fn asked(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
+        if let Request::Payload { id, instance } = request {
+            if let Some(bytes) = self.payload_in_memory(&id) {
+                self.send_payload(peer, id, bytes);
+                return Ok(());
+            }
+            if let (None, Some(position)) = (self.protocol.payload(&id), self.members.earlier_payload(&id)) {
+                return self.send_payload_at(peer, id, position);
+            }
+            // A leader asks for what has no place yet: no checkpoint has that.
+            if instance == Instance::ZERO && self.protocol.payload(&id).is_none() {
+                return Ok(());
+            }
+        }
+        if let Request::Checkpoint { at_least } = request {
+            self.cut_for_peer(at_least);
+        }
+        self.protocol.handle(Event::Asked { peer, request });
+        Ok(())
+    }
+
+    /// A peer asks for a payload that it is going to execute.
+    pub(super) fn asked_for_old(&mut self, peer: ReplicaId, id: BatchId, instance: Instance) {
+        if self.old_questions.len() < MAX_WAITING && !self.old_questions.contains(&(peer, id, instance)) {
+            self.old_questions.push_back((peer, id, instance));
+        }
+    }
+
+    /// Answers those, as far as there is room in this tick.
+    pub(super) fn answer_old_questions(&mut self) -> Result<(), Fault> {
+        while self.courtesy.has_room()
+            && self.payloads.reading() < MAX_READING
+            && let Some((peer, id, instance)) = self.old_questions.pop_front()
+        {
+            match self.protocol.payload(&id) {
+                Some(position) => self.send_payload_at(peer, id, position)?,
+                None => {
+                    self.asked(peer, Request::Payload { id, instance })?;
+                    self.is_stirred = true;
+                }
+            }
+        }
+        Ok(())
+    }
+}

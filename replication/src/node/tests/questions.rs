@@ -1,0 +1,95 @@
+//! How often what is missing is asked for, and how fast it is given (R4).
+
+use super::cluster::{Cluster, id};
+use super::handoff::{busy, write};
+use crate::header::{BatchId, Content, Digests, Header};
+use crate::node::message::PeerMessage;
+use crate::paxos::Request;
+use crate::recovery::RecoveryMode;
+use crate::wire::WireVersion;
+use skink_engine::position::Instance;
+
+/// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
+fn questions(is_line_busy: bool) -> usize {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    let leader = cluster.leader().unwrap();
+    let proxy = leader % 3 + 1;
+    let content = Content::Commands { payload_len: 1, payload_crc: 0, digests: Digests::Everything };
+    let batch = BatchId { proxy: u32::from(proxy) << 16 | 9, incarnation: 1, sequence: 1 };
+    cluster.node(leader).proposed(vec![Header { id: batch, time_ms: 0, content }.into()]);
+    for _ in 0..30 {
+        // The order's own time stands still: it would miss the others.
+        cluster.node(leader).now += 1;
+        if is_line_busy {
+            cluster.node(leader).line_is_busy();
+        }
+        (0..5).for_each(|_| _ = cluster.cycle(id(leader)));
+    }
+    asked(&mut cluster, leader, proxy)
+}
+
+fn asked(cluster: &mut Cluster, from: u8, to: u8) -> usize {
+    let said = cluster.on_its_way(from, to);
+    said.iter()
+        .filter(|body| matches!(PeerMessage::decode(body, WireVersion::new(body[0])), Ok(PeerMessage::Ask(_))))
+        .count()
+}
+
+#[test]
+fn a_late_payload_is_asked_for_now_and_then_and_not_while_the_line_is_busy() {
+    assert_eq!((questions(false), questions(true)), (9, 0));
+}
+
+#[test]
+fn a_question_that_is_repeated_goes_to_another_one() {
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    let request = Request::Payload { id: BatchId { proxy: 9, incarnation: 1, sequence: 1 }, instance: Instance::ZERO };
+    for _ in 0..3 {
+        cluster.node(3).now += 3;
+        cluster.node(3).ask(id(1), request).unwrap();
+    }
+    cluster.cycle(id(3));
+    assert_eq!([1, 2].map(|to| asked(&mut cluster, 3, to)), [2, 1]);
+}
+
+/// Replica 3 has missed 500 batches, and the others have room for a byte in a tick.
+fn stingy(mode: RecoveryMode) -> Cluster {
+    let mut cluster = Cluster::of(3, mode);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    write(&mut cluster, &busy(500));
+    allow(&mut cluster, 1);
+    cluster
+}
+
+fn allow(cluster: &mut Cluster, bytes: usize) {
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = bytes);
+}
+
+#[test]
+fn a_replay_gets_what_a_tick_has_room_for_and_a_client_what_it_waits_for() {
+    let mut cluster = stingy(RecoveryMode::OnDemand);
+    cluster.heal();
+    cluster.run(30);
+    cluster.put(3, "busy/400");
+    assert!((400..500).contains(&cluster.node(3).lag()), "{}", cluster.node(3).lag());
+    allow(&mut cluster, 1 << 20);
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
+    let mut cluster = stingy(RecoveryMode::Classic);
+    write(&mut cluster, &busy(1500));
+    cluster.check_equal(&[1, 2]);
+    cluster.heal();
+    cluster.until("a part is here", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
+    cluster.run(2);
+    let (here, all) = cluster.node(3).transfer().unwrap().bytes;
+    assert!(here < all);
+    cluster.check_equal(&[1, 2, 3]);
+    let report = cluster.node(3).transfer().unwrap();
+    assert!(report.bytes == (all, all) && report.installation.is_some(), "{report:?}");
+}

@@ -1,0 +1,65 @@
+//! The paper's two techniques, where no hand-off is asked for: new commands beside old ones, and segments from a donor.
+
+use super::cluster::{Cluster, id};
+use super::handoff::{busy, report, write};
+
+fn away(missed: usize) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    write(&mut cluster, &busy(missed));
+    cluster
+}
+
+#[test]
+fn new_commands_of_others_are_executed_beside_old_ones_unless_they_depend_on_them() {
+    let mut cluster = away(500);
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    cluster.heal();
+    cluster.node(3).engine.install_all().unwrap();
+    cluster.put(3, "own");
+    write(&mut cluster, &["busy/400".into(), "free".into()]);
+    cluster.run(5);
+    cluster.has(3, &["free".into()]);
+    assert_eq!(cluster.node(3).new_commands(), 2);
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(cluster.node(3).new_commands(), 3);
+}
+
+#[test]
+fn the_first_answer_comes_before_the_headers_are_written_and_survives_a_power_cut_of_all() {
+    let mut cluster = away(500);
+    cluster.heal();
+    let mut answer = None;
+    for number in [1, 2, 3].repeat(30) {
+        cluster.cycle(id(number));
+        if cluster.node(3).log.defers() && answer.is_none() {
+            answer = Some(cluster.write(3, "new"));
+        }
+    }
+    assert!(matches!(*answer.unwrap().lock(), Some(Ok(_))));
+    assert!(cluster.node(3).protocol.durable().get() < 500);
+    (1..=3).for_each(|number| cluster.power_cut(number));
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.is_there(3, &["new".into()]);
+}
+
+#[test]
+fn where_the_own_checkpoint_is_of_no_use_segments_come_from_a_donor() {
+    for loses_disk in [false, true] {
+        let mut cluster = away(2000);
+        cluster.check_equal(&[1, 2]);
+        cluster.run(30);
+        if loses_disk {
+            cluster.start_empty(3, 1)
+        } else {
+            cluster.heal();
+            cluster.put(3, "its reply is not lost");
+        }
+        cluster.check_equal(&[1, 2, 3]);
+        assert!(report(&mut cluster, 3).is_done);
+        assert_eq!(cluster.node(3).transfer(), None);
+    }
+}

@@ -225,8 +225,14 @@ impl Cluster {
 
     /// Starts a replica that is down; doesn't wait until it is ready.
     pub fn restart(&mut self, replica: usize) -> Result<(), ClusterError> {
+        self.restart_with(replica, &[])
+    }
+
+    /// The same, with more arguments for this start.
+    fn restart_with(&mut self, replica: usize, more: &[&str]) -> Result<(), ClusterError> {
         let replica = &mut self.replicas[replica];
-        replica.server = Some(replica.command.spawn_on(&replica.folder, replica.address.port())?);
+        let command = replica.command.clone().with(more.iter().map(|argument| (*argument).to_owned()));
+        replica.server = Some(command.spawn_on(&replica.folder, replica.address.port())?);
         Ok(())
     }
 
@@ -247,6 +253,19 @@ impl Cluster {
             self.servers().try_for_each(redis_server::rewrite_log)?;
         }
         Ok(())
+    }
+
+    /// Takes a checkpoint of Skink, and waits until all replicas have it.
+    pub fn checkpoint(&mut self) -> Result<(), ClusterError> {
+        let newest = |server: &Server| -> Result<u64, ClusterError> {
+            let told = server.info(&mut Client::connect(server.address(), PATIENCE)?, "last_checkpoint_instance")?;
+            Ok(told.and_then(|told| told.parse().ok()).unwrap_or(0))
+        };
+        recovery::ask(self.replicas[0].address, &[b"CHECKPOINT"])?;
+        let instance = self.servers().next().map_or(Ok(0), newest)?;
+        self.poll("no checkpoint", |cluster| {
+            cluster.servers().try_fold(true, |all, it| Ok(all && newest(it)? >= instance))
+        })
     }
 
     /// Waits until every replica runs, answers, and is in step.

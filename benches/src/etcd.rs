@@ -1,4 +1,4 @@
-//! etcd's gRPC interface as far as measuring needs it: puts, transactions of puts, linearizable reads, status.
+//! etcd's gRPC interface as far as measuring needs it: puts, transactions of puts, linearizable reads, status, members.
 //!
 //! The messages have the field numbers of etcd's `api/etcdserverpb/rpc.proto`; fields that aren't needed are left out, which
 //! protocol buffers allow in both directions. A test holds the encoding to bytes.
@@ -17,6 +17,9 @@ use tonic_prost::ProstCodec;
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
+const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// A call failed.
@@ -116,6 +119,34 @@ struct ResponseHeader {
     member: u64,
 }
 
+#[derive(Clone, PartialEq, prost::Message)]
+struct MemberListResponse {
+    #[prost(message, repeated, tag = "2")]
+    members: Vec<Member>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Member {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(string, repeated, tag = "3")]
+    peer_urls: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    client_urls: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct MemberRemoveRequest {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct MemberAddRequest {
+    #[prost(string, repeated, tag = "1")]
+    peer_urls: Vec<String>,
+}
+
 /// What a member says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberStatus {
@@ -208,6 +239,18 @@ impl BlockingClient {
     /// See [`EtcdClient::write`].
     pub fn write(&mut self, workload: &Workload, writes: &[(u64, u64)]) -> Result<(), EtcdError> {
         self.runtime.block_on(self.client.write(workload, writes))
+    }
+
+    /// Removes the member whose clients connect there, and adds one without data in its place.
+    pub fn replace_member(&mut self, address: SocketAddr) -> Result<(), EtcdError> {
+        self.runtime.block_on(async {
+            let list: MemberListResponse = self.client.call(MEMBER_LIST, ()).await?;
+            let url = format!("http://{address}");
+            let found = list.members.into_iter().find(|member| member.client_urls.contains(&url));
+            let Member { id, peer_urls, .. } = found.ok_or_else(|| Status::not_found(url))?;
+            self.client.call::<_, ()>(MEMBER_REMOVE, MemberRemoveRequest { id }).await?;
+            self.client.call(MEMBER_ADD, MemberAddRequest { peer_urls }).await
+        })
     }
 
     /// See [`EtcdClient::status`].

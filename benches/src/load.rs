@@ -70,6 +70,8 @@ pub enum Keys {
     EachOnce,
     /// Drawn at random.
     Random(Pick),
+    /// Drawn alike from the lower half, until [`Control::move_on`]; then from there with this probability, and else from the upper half.
+    Halves(f64),
 }
 
 /// Whether writes count when the server answers them, or when Redis says (`WAIT 1`) that a replica has them, too.
@@ -104,6 +106,8 @@ pub struct Load {
     pub connections: usize,
     /// Requests of a batch.
     pub pipeline: usize,
+    /// Keys of a write; with more than one it is an `MSET`, without `WAIT`.
+    pub keys_of_write: usize,
     /// Worker threads.
     pub threads: usize,
     /// Share of requests that read, 0 to 1; the others write.
@@ -136,6 +140,7 @@ impl Load {
             addresses: vec![address],
             connections: 1,
             pipeline: 1,
+            keys_of_write: 1,
             threads: 1,
             read_share: 0.0,
             keys: Keys::Random(Pick::Uniform),
@@ -216,6 +221,8 @@ impl Load {
 #[derive(Debug, Default)]
 pub struct Control {
     stop: AtomicBool,
+    hurries: AtomicBool,
+    has_moved_on: AtomicBool,
     answered: AtomicU64,
 }
 
@@ -223,6 +230,16 @@ impl Control {
     /// Ends the run: no more batches are sent.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on batches don't wait for their turns; or they do again.
+    pub fn hurry(&self, is_on: bool) {
+        self.hurries.store(is_on, Ordering::Relaxed);
+    }
+
+    /// See [`Keys::Halves`].
+    pub fn move_on(&self) {
+        self.has_moved_on.store(true, Ordering::Relaxed);
     }
 
     /// Whether the run was told to end.

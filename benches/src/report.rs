@@ -130,6 +130,12 @@ impl Report {
         self.series(metric, contender).and_then(Series::median)
     }
 
+    /// The unit of a metric, and the medians of all contenders.
+    pub fn medians(&self, metric: &str) -> Option<(&'static str, Vec<(String, f64)>)> {
+        let metric = self.metrics.iter().find(|candidate| candidate.name == metric)?;
+        Some((metric.unit, metric.series.iter().filter_map(|it| Some((it.contender.clone(), it.median()?))).collect()))
+    }
+
     /// Values of a metric for a contender.
     pub fn values(&self, metric: &str, contender: &str) -> Vec<f64> {
         self.series(metric, contender)

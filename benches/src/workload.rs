@@ -98,6 +98,11 @@ impl Workload {
         self.keys * (KEY_BYTES + self.value_bytes) as u64
     }
 
+    /// What stands for a number in the lower or the upper half of them.
+    pub fn in_half(&self, number: u64, is_upper: bool) -> u64 {
+        number / 2 + if is_upper { self.keys / 2 } else { 0 }
+    }
+
     /// The key with this number.
     pub fn key(&self, number: u64) -> [u8; KEY_BYTES] {
         scramble(number ^ self.seed).to_be_bytes()

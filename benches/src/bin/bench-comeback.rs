@@ -6,6 +6,7 @@ use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::comeback::{self, Away};
 use skink_benches::cluster::contender::Contender;
+use skink_benches::plot::Bars;
 use skink_benches::report::{Report, interleave};
 use std::error::Error;
 use std::time::Duration;
@@ -59,9 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let folder = common.temporary_folder(contender.name())?;
         let mut cluster = Cluster::start(*contender, &skink, folder)?;
         cluster.fill(&workload)?;
-        // etcd takes no member back without its data: it must be removed and added first.
-        let disks = if *contender == Contender::Etcd { &[false][..] } else { &[false, true][..] };
-        for (number, loses_disk) in disks.iter().enumerate() {
+        for (number, loses_disk) in [false, true].iter().enumerate() {
             let away = Away { rate: arguments.rate, time, stretch: common.stretch(), loses_disk: *loses_disk };
             let version = ((round * 4 + number) as u64 + 1) << 40;
             for measurement in comeback::measure(&mut cluster, away, &workload, version)? {
@@ -72,5 +71,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         Ok::<_, Box<dyn Error>>(())
     })?;
     report.publish(common.out.as_deref())?;
+    if let Some(out) = &common.out {
+        Bars::of(&report, "data intact: first correct answer").write(out, "comeback-data-intact")?;
+        Bars::of(&report, "empty disk: first correct answer").write(out, "comeback-empty-disk")?;
+    }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! How a replica's way back grows: with the state, with what it missed, with the number of segments, the length of values,
-//! skewed keys, and transactions. The rest is as in `bench-recovery`.
+//! skewed keys, and transactions. The rest is as in `bench-recovery`, but the peak is the best stretch without
+//! checkpoints, which is higher, and so the load is a smaller share of it.
 //!
 //! A point differs from the base in one thing alone. A contender is a point with a way of recovery.
 
@@ -7,7 +8,9 @@ use clap::Parser;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::contender::Contender;
-use skink_benches::cluster::recovery::{self, Absence};
+use skink_benches::cluster::recovery::{self, Absence, FIRST_NEW, UP_TO_DATE, Updates};
+use skink_benches::load::Keys;
+use skink_benches::plot::Bars;
 use skink_benches::report::{Report, interleave};
 use skink_benches::workload::{Pick, Workload};
 use std::error::Error;
@@ -27,7 +30,7 @@ struct Arguments {
     #[command(flatten)]
     binary: Binary,
     /// Ways of recovery, separated by commas.
-    #[arg(long, value_delimiter = ',', default_value = "handoff")]
+    #[arg(long, value_delimiter = ',', default_value = "handoff,on-demand")]
     modes: Vec<String>,
     /// Sizes of the state, in MB, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "128,512,2048")]
@@ -45,7 +48,7 @@ struct Arguments {
     #[arg(long)]
     no_others: bool,
     /// The load, as a share of its peak.
-    #[arg(long, default_value_t = 0.7)]
+    #[arg(long, default_value_t = 0.4)]
     share: f64,
 }
 
@@ -84,7 +87,11 @@ impl Point {
         let count = if let Point::MissingThousands(count) = self { count * 1_000 } else { MISSING };
         // Of these the paper's values count.
         let most = MISSING_MB * 1_000_000 / value_bytes;
-        if let Point::ValueBytes(_) = self { count.min(most) } else { count }
+        if let Point::ValueBytes(_) = self { count.min(most) } else { count / self.keys_of_write() as u64 }
+    }
+
+    fn keys_of_write(self) -> usize {
+        if let Point::Transactions = self { 10 } else { 1 }
     }
 }
 
@@ -103,7 +110,6 @@ fn points(arguments: &Arguments) -> Vec<Point> {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let common = &arguments.common;
-    let skink = arguments.binary.path()?;
     let mut report = Report::new("growth");
     report.note(format!(
         "the base: a state of {STATE_MB} MB, values of {} bytes, {} k missed, load at {} of its peak, uniform keys; \
@@ -113,56 +119,63 @@ fn main() -> Result<(), Box<dyn Error>> {
         arguments.share,
         common.stretch().as_secs_f64()
     ));
-    let mut cases: Vec<(Point, &String)> = Vec::new();
-    for point in points(&arguments) {
-        cases.extend(arguments.modes.iter().map(|mode| (point, mode)));
-    }
-    if common.quick {
-        cases.truncate(1);
-        cases.extend(arguments.modes.first().map(|mode| (Point::Transactions, mode)));
-    }
+    let points = if common.quick { vec![Point::Zipf, Point::Transactions] } else { points(&arguments) };
     let mut failures = 0;
-    interleave(&cases, common.rounds(), |(point, mode), round| {
-        let name = format!("{}, {mode}", point.name());
-        eprintln!("round {round}: {name}");
-        let value_bytes = point.value_bytes(common.value_bytes() as u64);
-        let keys = point.state_mb() * 1_000_000 / (value_bytes + skink_benches::workload::KEY_BYTES as u64);
-        let keys = if common.quick { keys.min(2_000) } else { keys };
-        let workload = Workload::new(keys, value_bytes as usize, common.seed());
-        let mut more = vec!["--recovery".to_owned(), (*mode).clone()];
-        // So much that none falls into the recovery.
-        more.extend(["--checkpoint-log-mb", "6000", "--log-file-mb", "512"].map(str::to_owned));
-        if let Point::Segments(count) = point {
-            more.extend(["--segments".to_owned(), count.to_string()]);
-        }
-        let folder = common.temporary_folder("growth")?;
-        let mut cluster = Cluster::start_with(Contender::Skink, &skink, folder, &more)?;
-        cluster.fill(&workload)?;
-        let absence = Absence {
-            missing: if common.quick { 2_000 } else { point.missing(value_bytes) },
-            connections: 4,
-            share: arguments.share,
-            dependency: 1.0,
-            keys_of_own: if let Point::Transactions = point { 10 } else { 1 },
-            pick: if let Point::Zipf = point { Pick::Zipf(0.99) } else { Pick::Uniform },
-            stretch: common.stretch(),
-        };
-        match recovery::measure(&mut cluster, absence, &workload, (round as u64 + 1) << 40) {
-            Ok(recovery) => {
-                recovery.measurements.into_iter().for_each(|measurement| report.add(&name, round, measurement));
-                cluster.stop()?;
-            }
-            // The figures of the other points are worth having; the program fails in the end.
-            Err(error) => {
-                eprintln!("round {round}: {name} has no figures: {error}");
-                failures += 1;
-            }
+    interleave(&points, common.rounds(), |point, round| {
+        eprintln!("round {round}: {}", point.name());
+        let mut peak = None;
+        // The figures of the other points are worth having; the program fails in the end.
+        if let Err(error) =
+            arguments.modes.iter().try_for_each(|mode| measure(&arguments, *point, mode, round, &mut peak, &mut report))
+        {
+            eprintln!("round {round}: {} has no figures: {error}", point.name());
+            failures += 1;
         }
         Ok::<_, Box<dyn Error>>(())
     })?;
     report.publish(common.out.as_deref())?;
+    if let Some(out) = &common.out {
+        Bars::of(&report, FIRST_NEW).write(out, "growth-first-answer")?;
+        Bars::of(&report, UP_TO_DATE).write(out, "growth-up-to-date")?;
+    }
     match failures {
         0 => Ok(()),
         count => Err(format!("{count} points could not be measured").into()),
     }
+}
+
+/// A way of recovery at a point. The first one finds the peak for all.
+fn measure(
+    arguments: &Arguments,
+    point: Point,
+    mode: &str,
+    round: usize,
+    peak: &mut Option<f64>,
+    report: &mut Report,
+) -> Result<(), Box<dyn Error>> {
+    let common = &arguments.common;
+    let value_bytes = point.value_bytes(common.value_bytes() as u64);
+    let keys = point.state_mb() * 1_000_000 / (value_bytes + skink_benches::workload::KEY_BYTES as u64);
+    let (keys, missing) = if common.quick { (2_000, 2_000) } else { (keys, point.missing(value_bytes)) };
+    let workload = Workload::new(keys, value_bytes as usize, common.seed());
+    // So much that none falls into the recovery.
+    let mut more = Vec::from(["--checkpoint-log-mb", "6000", "--log-file-mb", "512"].map(str::to_owned));
+    if let Point::Segments(count) = point {
+        more.extend(["--segments".to_owned(), count.to_string()]);
+    }
+    let mut cluster =
+        Cluster::start_with(Contender::Skink, &arguments.binary.path()?, common.temporary_folder("growth")?, &more)?;
+    cluster.fill(&workload)?;
+    let keys = Keys::Random(if let Point::Zipf = point { Pick::Zipf(0.99) } else { Pick::Uniform });
+    let updates = Updates { connections: 4, keys, keys_of_write: point.keys_of_write(), stretch: common.stretch() };
+    let best = match *peak {
+        Some(best) => best,
+        None => *peak.insert(recovery::peak(&mut cluster, updates, None, &workload)?.best),
+    };
+    let rate = best * arguments.share;
+    let absence = Absence { updates, rate, missing, mode, loses_disk: false };
+    for measurement in recovery::measure(&mut cluster, absence, &workload, (round as u64 + 1) << 40)?.measurements {
+        report.add(&format!("{}, {mode}", point.name()), round, measurement);
+    }
+    Ok(())
 }

@@ -19,10 +19,10 @@ struct Arguments {
     #[command(flatten)]
     binary: Binary,
     /// Sizes of the state for table I, in MB, separated by commas.
-    #[arg(long, value_delimiter = ',', default_value = "128,256,512,1024")]
+    #[arg(long, value_delimiter = ',', default_value = "128,256,512,1024,2048")]
     sizes: Vec<u64>,
-    /// Seconds between checkpoints for figure 1, separated by commas; 0 for none.
-    #[arg(long, value_delimiter = ',', default_value = "0,1,2,5,10")]
+    /// Seconds between checkpoints for figure 1, separated by commas; 0 for none. Each is kept up for the longest of them.
+    #[arg(long, value_delimiter = ',', default_value = "0,1,15,30,60")]
     intervals: Vec<f64>,
     /// Connections of the load.
     #[arg(long, default_value_t = 4)]
@@ -30,7 +30,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// A new cluster that takes no checkpoint by itself.
+    /// A new cluster that takes no checkpoint by itself, unless it needs the space.
     fn cluster(&self, name: &str) -> Result<Cluster, Box<dyn Error>> {
         let skink = self.binary.path()?;
         // Nor is one due because an eighth of a log file is full of headers.
@@ -42,7 +42,9 @@ impl Arguments {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let common = &arguments.common;
-    let beside = Beside { connections: arguments.connections, stretch: common.stretch() };
+    let longest = Duration::try_from_secs_f64(arguments.intervals.iter().copied().fold(0.0, f64::max))?;
+    let span = if common.quick { common.stretch() } else { longest.max(common.stretch()) };
+    let beside = Beside { span, connections: arguments.connections, stretch: common.stretch() };
     let mut report = Report::new("intervals");
     let workload = common.workload();
     report.note(common.describe(&workload));
@@ -62,21 +64,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     })?;
     let name = |seconds: &f64| if *seconds > 0.0 { format!("every {seconds} s") } else { "none".to_owned() };
     const METRIC: &str = "throughput with checkpoints";
-    // One cluster a round: what differs is the interval alone.
-    for round in 0..common.rounds() {
+    interleave(seconds, common.rounds(), |seconds, round| {
         let mut cluster = arguments.cluster("intervals")?;
         cluster.fill(&workload)?;
-        // Each begins a round once: what comes later has the compaction of what came before beside it.
-        let turn = round % seconds.len();
-        let (later, first) = seconds.split_at(turn);
-        for (number, seconds) in first.iter().chain(later).enumerate() {
-            let interval = Some(*seconds).filter(|seconds| *seconds > 0.0).map(Duration::from_secs_f64);
-            let version = ((round * 100 + number) as u64 + 1) << 32;
-            let throughput = intervals::every(&mut cluster, beside, interval, &workload, version)?;
-            report.add(&name(seconds), round, Measurement::higher(METRIC, "k/s", throughput / 1e3));
-        }
+        let interval = Some(*seconds).filter(|seconds| *seconds > 0.0).map(Duration::from_secs_f64);
+        let throughput = intervals::every(&mut cluster, beside, interval, &workload, (round as u64 + 1) << 40)?;
+        report.add(&name(seconds), round, Measurement::higher(METRIC, "k/s", throughput / 1e3));
+        report.add(
+            &name(seconds),
+            round,
+            Measurement::lower("checkpoints that were taken", "", intervals::taken(&cluster)?),
+        );
         cluster.stop()?;
-    }
+        Ok::<_, Box<dyn Error>>(())
+    })?;
     if let Some(out) = &common.out {
         let point = |seconds: &f64| Some((*seconds, report.median(METRIC, &name(seconds))?));
         let with = seconds.iter().filter(|seconds| **seconds > 0.0).filter_map(point).collect();

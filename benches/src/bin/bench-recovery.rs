@@ -1,23 +1,28 @@
 //! A replica of three comes back after it missed many commands, in each of the ways that there are: the paper's table II
-//! and its figures 5 and 6.
+//! and its figures 5 to 7.
 //!
-//! Each round of a way of recovery: a new cluster, all keys written once, the peak of the load, a checkpoint, updates in
-//! pipelines of 50 at two replicas at a share of that peak, `kill -9` of the third, its restart when it has missed so
-//! many commands. See [`recovery`]. A contender is a way of recovery with a dependency: how likely a command of the
-//! replica's own clients touches a key that the load touches; `uniform` is always, as all draw from the same keys.
+//! Each round: the peak of the load with a checkpoint every 20,000 batches. Then for each way of
+//! recovery and each dependency, at one share of that peak: a new cluster, a checkpoint, `kill -9` of a follower, its restart when it has missed so many
+//! commands. See [`recovery`].
 
 use clap::Parser;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::contender::Contender;
-use skink_benches::cluster::recovery::{self, Absence, FIRST_NEW, PING, Recovery, UP_TO_DATE};
+use skink_benches::cluster::recovery::{
+    self, Absence, DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, Recovery, Step, UP_TO_DATE, Updates,
+};
+use skink_benches::load::Keys;
 use skink_benches::plot::{Bars, Chart, Curve, Scale};
-use skink_benches::report::{Measurement, Report, interleave};
+use skink_benches::report::{Measurement, Report};
 use skink_benches::workload::Pick;
 use std::error::Error;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
+
+/// Commands between two checkpoints in the paper: 20,000 batches of 50.
+const INTERVAL: u64 = 1_000_000;
+/// Points of a curve over time, about.
+const POINTS: usize = 40;
 
 /// Measures how replicas come back.
 #[derive(Parser)]
@@ -29,7 +34,7 @@ struct Arguments {
     /// Ways of recovery, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "classic,speedy,on-demand,handoff")]
     modes: Vec<String>,
-    /// Dependencies, in per cent, separated by commas; `uniform` is 100.
+    /// Dependencies, in per cent, separated by commas; with `uniform`, old and new commands draw from all keys.
     #[arg(long, value_delimiter = ',', default_value = "0,5,uniform")]
     dependencies: Vec<String>,
     /// Commands that the replica misses [default: 1000000; 2000 with --quick].
@@ -50,9 +55,9 @@ struct Arguments {
     /// Segments of the state [default: the server's].
     #[arg(long)]
     segments: Option<u16>,
-    /// Measure nothing: draw the breakdown (figure 7) of an earlier run, whose `recovery.csv` this is, into --out.
-    #[arg(long, requires = "out")]
-    redraw: Option<PathBuf>,
+    /// The replica comes back without its data, as the paper's do.
+    #[arg(long)]
+    empty_disk: bool,
 }
 
 /// A way of recovery with a dependency.
@@ -72,10 +77,10 @@ impl Case {
         format!("{}-{}", self.mode, self.dependency)
     }
 
-    fn probability(&self) -> Result<f64, Box<dyn Error>> {
+    fn keys(&self) -> Result<Keys, Box<dyn Error>> {
         match self.dependency.as_str() {
-            "uniform" => Ok(1.0),
-            percent => Ok(percent.parse::<f64>()? / 100.0),
+            "uniform" => Ok(Keys::Random(Pick::Uniform)),
+            percent => Ok(Keys::Halves(percent.parse::<f64>()? / 100.0)),
         }
     }
 }
@@ -84,8 +89,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let common = &arguments.common;
     let workload = common.workload();
-    let missing = arguments.missing.unwrap_or(if common.quick { 2_000 } else { 1_000_000 });
-    let skink = arguments.binary.path()?;
     let dependencies = if common.quick { &arguments.dependencies[..1] } else { &arguments.dependencies[..] };
     let case = |dependency: &String, mode: &String| Case { mode: mode.clone(), dependency: dependency.clone() };
     let cases: Vec<Case> =
@@ -96,114 +99,118 @@ fn main() -> Result<(), Box<dyn Error>> {
         "{} connections with pipelines of 50 at the other replicas, at {} of their peak",
         arguments.connections, arguments.share
     ));
-    if let (Some(file), Some(out)) = (&arguments.redraw, common.out.as_deref()) {
-        break_down(&of_csv(&fs::read_to_string(file)?), &cases, out)?;
-        return Ok(());
+    let mut failures = 0;
+    for round in 0..common.rounds() {
+        // The other figures are worth having; the program fails in the end.
+        if let Err(error) = one_round(&arguments, &cases, round, &mut report) {
+            eprintln!("round {round} has no more figures: {error}");
+            failures += 1;
+        }
     }
-    let failures = std::cell::Cell::new(0);
-    interleave(&cases, common.rounds(), |case, round| {
-        eprintln!("round {round}: {}", case.name());
-        let folder = common.temporary_folder(&case.mode)?;
-        let mut more = vec!["--recovery".to_owned(), case.mode.clone()];
-        more.extend(["--checkpoint-log-mb".to_owned(), arguments.checkpoint_log_mb.to_string()]);
-        more.extend(["--log-file-mb".to_owned(), arguments.log_file_mb.to_string()]);
-        more.extend(arguments.segments.iter().flat_map(|count| ["--segments".to_owned(), count.to_string()]));
-        let mut cluster = Cluster::start_with(Contender::Skink, &skink, folder, &more)?;
-        cluster.fill(&workload)?;
-        let absence = Absence {
-            missing,
-            connections: arguments.connections,
-            share: arguments.share,
-            dependency: case.probability()?,
-            keys_of_own: 1,
-            pick: Pick::Uniform,
-            stretch: common.stretch(),
-        };
-        let recovery = match recovery::measure(&mut cluster, absence, &workload, (round as u64 + 1) << 40) {
-            // The figures of the other cases are worth having; the program fails in the end.
-            Err(error) => {
-                eprintln!("round {round}: {} has no figures: {error}", case.name());
-                failures.set(failures.get() + 1);
-                return Ok(());
-            }
-            Ok(recovery) => recovery,
-        };
-        if let Some(out) = common.out.as_deref().filter(|_| round == 0) {
-            draw(&recovery, case, out)?;
-        }
-        for measurement in recovery.measurements {
-            report.add(&case.name(), round, measurement);
-        }
-        cluster.stop()?;
-        Ok::<_, Box<dyn Error>>(())
-    })?;
+    compare(&mut report, &cases);
     report.publish(common.out.as_deref())?;
     if let Some(out) = &common.out {
         break_down(&report, &cases, out)?;
     }
-    match failures.get() {
+    match failures {
         0 => Ok(()),
-        count => Err(format!("{count} cases could not be measured").into()),
+        count => Err(format!("{count} rounds could not be measured to their ends").into()),
     }
 }
 
-/// The times of an earlier run.
-fn of_csv(csv: &str) -> Report {
-    let mut report = Report::new("recovery");
-    for line in csv.lines().skip(1) {
-        // report,metric,unit,better,contender,round,value, where contenders may be in quotes, and these metrics are not.
-        let mut fields = line.rsplitn(3, ',');
-        let (Some(value), Some(round), Some(rest)) = (fields.next(), fields.next(), fields.next()) else { continue };
-        let metric = [PING, FIRST_NEW, UP_TO_DATE].into_iter().find(|metric| rest.split(',').nth(1) == Some(metric));
-        let contender = match rest.strip_suffix('"') {
-            Some(quoted) => quoted.rsplit('"').next(),
-            None => rest.rsplit(',').next(),
+/// A new one with all keys. One that has been in use takes checkpoints for the sake of space, and lets go of the log that is to be replayed.
+fn cluster(arguments: &Arguments) -> Result<Cluster, Box<dyn Error>> {
+    let common = &arguments.common;
+    let mut more = vec!["--checkpoint-log-mb".to_owned(), arguments.checkpoint_log_mb.to_string()];
+    more.extend(["--log-file-mb".to_owned(), arguments.log_file_mb.to_string()]);
+    more.extend(arguments.segments.iter().flat_map(|count| ["--segments".to_owned(), count.to_string()]));
+    let folder = common.temporary_folder("recovery")?;
+    let cluster = Cluster::start_with(Contender::Skink, &arguments.binary.path()?, folder, &more)?;
+    cluster.fill(&common.workload())?;
+    Ok(cluster)
+}
+
+fn one_round(arguments: &Arguments, cases: &[Case], round: usize, report: &mut Report) -> Result<(), Box<dyn Error>> {
+    let (common, workload) = (&arguments.common, arguments.common.workload());
+    let updates = Updates {
+        connections: arguments.connections,
+        keys: Keys::Random(Pick::Uniform),
+        keys_of_write: 1,
+        stretch: common.stretch(),
+    };
+    let interval = if common.quick { 2_000 } else { INTERVAL };
+    let peak = recovery::peak(&mut cluster(arguments)?, updates, Some(interval), &workload)?;
+    for case in cases.iter().cycle().skip(round).take(cases.len()) {
+        eprintln!("round {round}: {}", case.name());
+        let absence = Absence {
+            updates: Updates { keys: case.keys()?, ..updates },
+            rate: peak.sustained * arguments.share,
+            missing: arguments.missing.unwrap_or(interval),
+            mode: &case.mode,
+            loses_disk: arguments.empty_disk,
         };
-        if let (Some(metric), Some(contender), Ok(round), Ok(value)) = (metric, contender, round.parse(), value.parse())
-        {
-            report.add(contender, round, Measurement::lower(metric, "ms", value));
+        let recovery = recovery::measure(&mut cluster(arguments)?, absence, &workload, (round as u64 + 1) << 40)?;
+        if let Some(out) = common.out.as_deref().filter(|_| round == 0) {
+            draw(&recovery, case, out)?;
+        }
+        let peaks = [("peak of the load", peak.sustained), ("its best stretch", peak.best)];
+        let peaks = peaks.map(|(name, rate)| Measurement::higher(name, "k/s", rate / 1e3));
+        peaks.into_iter().chain(recovery.measurements).for_each(|it| report.add(&case.name(), round, it));
+    }
+    Ok(())
+}
+
+/// Adds the paper's speed-up and gamma (section VI.D): against classic with the same dependency in the same round.
+fn compare(report: &mut Report, cases: &[Case]) {
+    for case in cases {
+        let (name, classic) =
+            (case.name(), Case { mode: "classic".to_owned(), dependency: case.dependency.clone() }.name());
+        let [first, whole] = [FIRST_NEW, UP_TO_DATE].map(|metric| report.ratios_to(metric, &name, &classic));
+        for (round, (first, whole)) in first.into_iter().zip(whole).enumerate() {
+            report.add(&name, round, Measurement::higher("recovery speed-up", "x", 1.0 / first));
+            report.add(&name, round, Measurement::lower("gamma, by the first answer", "x", first));
+            report.add(&name, round, Measurement::lower("gamma, by fully up to date", "x", whole));
         }
     }
-    report
 }
 
 /// What the time until a replica is up to date is made of, as in the paper's figure 7.
 fn break_down(report: &Report, cases: &[Case], out: &Path) -> Result<(), Box<dyn Error>> {
     let bar = |case: &Case| {
         let seconds = |metric| report.median(metric, &case.name()).map(|ms| ms / 1e3);
-        let (ping, first, last) = (seconds(PING)?, seconds(FIRST_NEW)?, seconds(UP_TO_DATE)?);
-        // Where all is executed first, an answer comes after that.
-        Some((case.name(), vec![ping, (first - ping).max(0.0), (last - first).max(0.0)]))
+        let (download, installation, log) = (seconds(DOWNLOAD)?, seconds(INSTALLATION)?, seconds(LOG)?);
+        let silent = (seconds(FIRST_NEW)? - download - installation).clamp(0.0, log);
+        let rest = (seconds(UP_TO_DATE)? - seconds(LAST_OLD)?).max(0.0);
+        Some((case.name(), vec![download, installation, silent, log - silent, rest]))
     };
     let bars = Bars {
         title: "from the start of the process, seconds".to_owned(),
-        parts: ["start, until PING", "until the first new command", "until up to date"].map(str::to_owned).into(),
+        parts: [DOWNLOAD, INSTALLATION, "old commands, no answers", "old commands, answering", "what came meanwhile"]
+            .map(str::to_owned)
+            .into(),
         bars: cases.iter().filter_map(bar).collect(),
     };
     Ok(bars.write(out, "recovery-breakdown")?)
 }
 
-/// Old and new commands over time, as in the paper's figures 5 and 6.
+/// Old and new commands over time, as in the paper's figures 5 and 6. Old ones that a state takes the place of count as it comes.
 fn draw(recovery: &Recovery, case: &Case, out: &Path) -> Result<(), Box<dyn Error>> {
-    let end = recovery.answers.last().map_or(Duration::ZERO, |last| last.at);
-    let slot = (end / 60).max(Duration::from_millis(10));
-    let slots = (end.as_secs_f64() / slot.as_secs_f64()).ceil() as usize;
-    let at = |slot_number: usize| slot.as_secs_f64() * slot_number as f64;
-    let new = (0..slots).map(|number| {
-        let window = slot * number as u32..slot * (number as u32 + 1);
-        let count = recovery.answers.iter().filter(|answer| window.contains(&answer.at)).count();
-        (at(number), count as f64 / slot.as_secs_f64() / 1e3)
-    });
-    let left = recovery.steps.iter().map(|step| (step.at.as_secs_f64(), step.left_batches as f64 / 1e3));
-    let chart = |title: &str, curve: Vec<(f64, f64)>, name: &str| Chart {
-        title: format!("{title}: {}", case.name()),
+    let steps: Vec<&Step> = recovery.steps.iter().step_by(recovery.steps.len() / POINTS + 1).collect();
+    let curve = |name: &str, done: &dyn Fn(&Step) -> f64| {
+        let rate = |pair: &[&Step]| (done(pair[1]) - done(pair[0])) / (pair[1].at - pair[0].at).as_secs_f64() / 1e3;
+        Curve {
+            name: name.to_owned(),
+            points: steps.windows(2).map(|pair| (pair[1].at.as_secs_f64(), rate(pair))).collect(),
+        }
+    };
+    let chart = Chart {
+        title: format!("k commands/s: {}", case.stem()),
         x: "seconds since the process started".to_owned(),
-        curves: vec![Curve { name: name.to_owned(), points: curve }],
+        curves: vec![
+            curve("new commands", &|step| step.new_commands as f64),
+            curve("old commands", &|step| (1.0 - step.old_left) * recovery.old_commands as f64),
+        ],
         scale: Scale::Linear,
     };
-    let new = chart("answers of new commands, k/s", new.collect(), "new commands");
-    new.write(out, &format!("recovery-{}-new", case.stem()))?;
-    let old = chart("old batches that are left, thousands", left.collect(), "old batches");
-    old.write(out, &format!("recovery-{}-old", case.stem()))?;
-    Ok(())
+    Ok(chart.write(out, &format!("recovery-{}", case.stem()))?)
 }

@@ -1,6 +1,6 @@
 //! A follower is killed under a load that is the same for all contenders, stays away for a while and comes back: when it
 //! gives its first correct answer, when it is in step, and what the others' clients notice. Once with its data, and once
-//! with an empty disk where a contender allows that.
+//! with an empty disk. etcd takes no member back without its data: it is removed and added while it is away, which is not counted.
 //!
 //! ```text
 //!  paced load at the others ──► kill -9 ──► away ──► a key is written ──► its process starts
@@ -63,9 +63,11 @@ pub fn measure(
             fs::remove_dir_all(&cluster.replicas[follower].folder)?;
         }
         thread::sleep(away.time);
+        let more = if away.loses_disk { cluster.make_place(follower, other)? } else { &[] };
+
         cluster.write_newest(writer, workload, newest)?;
         let begin = Instant::now();
-        cluster.restart(follower)?;
+        cluster.restart_with(follower, more)?;
         cluster.wait_until(begin, |cluster| cluster.reads_newest(follower, workload, newest))?;
         let answered = begin.elapsed();
         cluster.wait_until(begin, |cluster| cluster.is_replica_in_step(follower))?;
@@ -98,6 +100,19 @@ pub fn measure(
 }
 
 impl Cluster {
+    /// Tells another replica that one has lost its disk, where that must be; answers with what that one is to be started with.
+    #[cfg_attr(not(feature = "etcd"), allow(unused_variables, reason = "only etcd must be told"))]
+    fn make_place(&self, replica: usize, other: usize) -> Result<&'static [&'static str], ClusterError> {
+        #[cfg(feature = "etcd")]
+        if !self.contender.speaks_redis() {
+            let client = crate::etcd::BlockingClient::connect(self.replicas[other].address, LIMIT);
+            let replaced = client.and_then(|mut client| client.replace_member(self.replicas[replica].address));
+            replaced.map_err(|error| self.state(&error.to_string()))?;
+            return Ok(&["--initial-cluster-state", "existing"]);
+        }
+        Ok(&[])
+    }
+
     fn wait_until(&self, begin: Instant, mut is_so: impl FnMut(&Self) -> bool) -> Result<(), ClusterError> {
         while begin.elapsed() < LIMIT {
             if is_so(self) {

@@ -22,6 +22,8 @@ pub struct Beside {
     pub connections: usize,
     /// How long each stretch is.
     pub stretch: Duration,
+    /// How long an interval is kept up, at least.
+    pub span: Duration,
 }
 
 /// One checkpoint of a state in which every key was written since the one before.
@@ -63,13 +65,13 @@ pub fn every(
 ) -> Result<f64, ClusterError> {
     let address = cluster.addresses()[0];
     let load = cluster.updates().connections(beside.connections).pipeline(PIPELINE).first_version(first_version);
-    let load = resilient(load.duration(LIMIT));
+    let load = resilient(load.duration(LIMIT + 2 * beside.span));
     let (outcome, (begin, end)) = cluster.under_load(&load, workload, |_, _| {
         thread::sleep(beside.stretch / 8);
         let begin = Instant::now();
-        while begin.elapsed() < beside.stretch {
-            let left = beside.stretch.saturating_sub(begin.elapsed());
-            let due = Instant::now() + interval.unwrap_or(left).min(left);
+        // Whole periods, each as long as its checkpoint at least.
+        while begin.elapsed() < beside.span {
+            let due = Instant::now() + interval.unwrap_or(beside.span);
             if interval.is_some() {
                 checkpoint(address)?;
             }
@@ -82,11 +84,15 @@ pub fn every(
     Ok(outcome.timeline.throughput(since_start(begin)..since_start(end)))
 }
 
+/// How many a replica has taken, asked for or not.
+pub fn taken(cluster: &Cluster) -> Result<f64, ClusterError> {
+    let mut client = Client::connect(cluster.addresses()[0], LIMIT)?;
+    let Reply::Bulk(text) = client.request(&[b"INFO"])? else { return Err(io::Error::other("INFO is refused").into()) };
+    let count = String::from_utf8_lossy(text).lines().find_map(|line| line.strip_prefix("checkpoints:")?.parse().ok());
+    Ok(count.ok_or_else(|| io::Error::other("INFO does not count checkpoints"))?)
+}
+
 /// Takes one at all replicas; back when it is durable at the one that was asked.
 fn checkpoint(address: SocketAddr) -> Result<(), ClusterError> {
-    let mut client = Client::connect(address, LIMIT)?;
-    match client.request(&[b"CHECKPOINT"])? {
-        Reply::Error(error) => Err(io::Error::other(String::from_utf8_lossy(error).into_owned()).into()),
-        _ => Ok(()),
-    }
+    super::recovery::ask(address, &[b"CHECKPOINT"])
 }

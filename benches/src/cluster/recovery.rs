@@ -3,25 +3,27 @@
 //! share of the peak.
 //!
 //! ```text
-//!  peak ──► paced load at the others ──► own clients ──► kill -9 ──► so many commands ──► its process starts
+//!  checkpoint ──► paced load at the others ──► own clients ──► kill -9 ──► so many commands ──► its process starts
 //!       ──► first answers ──► own clients again ──► up to date ──► a while more
 //! ```
 //!
-//! The load's updates are the paper's old commands while the replica is away, and come from the other replicas after that.
-//! What the replica's own clients ask are its new ones; they touch keys of the load with a probability, the dependency.
+//! The load's updates are the paper's old commands until the replica starts, and its new ones after that. With a dependency
+//! ([`Keys::Halves`]) old ones touch one half of the keys, and new ones that half with this probability. A few clients of the replica
+//! itself, whose keys are drawn in the same way, tell how it answers.
 
 mod clients;
+mod figures;
 mod progress;
 
-pub use clients::Own;
+pub use figures::{DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, UP_TO_DATE};
 pub use progress::Step;
 
 use super::{Cluster, ClusterError, resilient};
-use crate::load::{Keys, Load};
+use crate::load::{Control, Keys, Load};
 use crate::report::Measurement;
 use crate::resp::{Client, Reply};
-use crate::workload::{Pick, Workload};
-use clients::{Answers, OwnClients};
+use crate::workload::Workload;
+use clients::{Answers, Own, OwnClients};
 use std::io;
 use std::net::SocketAddr;
 use std::thread;
@@ -29,41 +31,47 @@ use std::time::{Duration, Instant};
 
 /// Commands of a client that are under way together, as in the paper's batches.
 const PIPELINE: usize = 50;
-/// The peak is the best of so many stretches. One in which the system writes back what the fill has left has a sixth of it, and a load
-/// that went by that would make recovery look easy.
-const PEAK_STRETCHES: u32 = 3;
 /// Bound of everything that is waited for.
 const LIMIT: Duration = Duration::from_secs(180);
-/// An answer within this is as good as any.
-const PROMPT: Duration = Duration::from_millis(10);
 /// A key that is written while the replica is away, and one that no old command touches.
 const MISSED_KEY: &[u8] = b"missed";
 const FRESH_KEY: &[u8] = b"fresh";
 
-/// Metric: when its process answers `PING`.
-pub const PING: &str = "process answers PING";
-/// Metric: when it answers a command that depends on nothing old.
-pub const FIRST_NEW: &str = "first new command answered (a write of another key)";
-/// Metric: when it has executed, or was handed, all that it had missed.
-pub const UP_TO_DATE: &str = "last old command (up to date)";
-
-/// What the replica misses, and under which load.
+/// The load at the other replicas.
 #[derive(Debug, Clone, Copy)]
-pub struct Absence {
-    /// Commands.
-    pub missing: u64,
-    /// Connections of the load at the other replicas.
+pub struct Updates {
+    /// Its connections.
     pub connections: usize,
-    /// The load's rate, as a share of the peak; 1 for no pace at all.
-    pub share: f64,
-    /// Probability that a command of the replica's own clients touches a key that the load touches.
-    pub dependency: f64,
-    /// Keys that a write of the replica's own clients touches; with more than one it is a transaction.
-    pub keys_of_own: usize,
-    /// How the load picks its keys.
-    pub pick: Pick,
+    /// Which keys it touches.
+    pub keys: Keys,
+    /// Keys of a write; with more than one it is a transaction, and a batch has as many fewer.
+    pub keys_of_write: usize,
     /// How long things are measured that go on.
     pub stretch: Duration,
+}
+
+impl Updates {
+    fn load(self, cluster: &Cluster, follower: usize, first_version: u64) -> Load {
+        let load = cluster.updates().over(cluster.addresses_without(follower)).connections(self.connections);
+        let load =
+            load.pipeline(PIPELINE.div_ceil(self.keys_of_write)).first_version(first_version).duration(3 * LIMIT);
+        resilient(Load { keys: self.keys, keys_of_write: self.keys_of_write, ..load })
+    }
+}
+
+/// What the replica misses, and how it comes back.
+#[derive(Debug, Clone, Copy)]
+pub struct Absence<'a> {
+    /// The load.
+    pub updates: Updates,
+    /// Its commands a second.
+    pub rate: f64,
+    /// Commands that are missed.
+    pub missing: u64,
+    /// The way of recovery.
+    pub mode: &'a str,
+    /// Whether it has no checkpoint of its own, as the paper's replicas.
+    pub loses_disk: bool,
 }
 
 /// What came of it.
@@ -73,136 +81,118 @@ pub struct Recovery {
     pub measurements: Vec<Measurement>,
     /// How it went, from the start of the process on.
     pub steps: Vec<Step>,
-    /// Answers of the replica's own clients, from the start of the process on: when, and after which time.
-    pub answers: Vec<Own>,
+    /// Commands between the checkpoint and that start.
+    pub old_commands: u64,
+}
+
+/// Commands a second without any pace.
+#[derive(Debug, Clone, Copy)]
+pub struct Peak {
+    /// From one checkpoint to the next.
+    pub sustained: f64,
+    /// In the best stretch of that.
+    pub best: f64,
+}
+
+/// The peak with a checkpoint every so many commands; or without any, for three stretches.
+pub fn peak(
+    cluster: &mut Cluster,
+    updates: Updates,
+    interval: Option<u64>,
+    workload: &Workload,
+) -> Result<Peak, ClusterError> {
+    let follower = cluster.follower()?;
+    let (outcome, ()) = cluster.under_load(&updates.load(cluster, follower, 1), workload, |cluster, control| {
+        match interval {
+            Some(interval) => {
+                cluster.checkpoint()?;
+                await_answers(control, interval);
+            }
+            None => thread::sleep(3 * updates.stretch),
+        }
+        Ok(())
+    })?;
+    let starts = (0..).map(|number| number * updates.stretch).take_while(|start| *start < outcome.elapsed);
+    let rates = starts.map(|start| outcome.timeline.throughput(start..start + updates.stretch));
+    Ok(Peak { sustained: outcome.throughput(), best: rates.fold(outcome.throughput(), f64::max) })
+}
+
+fn await_answers(control: &Control, count: u64) {
+    let begin = Instant::now();
+    while control.answered() < count && begin.elapsed() < LIMIT {
+        thread::sleep(Duration::from_millis(5));
+    }
 }
 
 /// Takes a follower away and back once.
 pub fn measure(
     cluster: &mut Cluster,
-    absence: Absence,
+    absence: Absence<'_>,
     workload: &Workload,
     first_version: u64,
 ) -> Result<Recovery, ClusterError> {
-    let follower = cluster.follower()?;
+    let (follower, updates) = (cluster.follower()?, absence.updates);
     let own = cluster.replicas[follower].address;
-    let others = cluster.addresses_without(follower);
-    let load = |cluster: &Cluster| {
-        let load = cluster.updates().over(others.clone()).connections(absence.connections).pipeline(PIPELINE);
-        let load = Load { keys: Keys::Random(absence.pick), ..load };
-        resilient(load.first_version(first_version))
-    };
-    let full = cluster.run(&load(cluster).duration(PEAK_STRETCHES * absence.stretch), workload)?;
-    let stretches = (0..PEAK_STRETCHES).map(|number| number * absence.stretch..(number + 1) * absence.stretch);
-    let peak = stretches.map(|stretch| full.timeline.throughput(stretch)).fold(0.0, f64::max);
-    ask(others[0], &[b"CHECKPOINT"])?;
-    let load = load(cluster).first_version(first_version + (1 << 38)).duration(3 * LIMIT);
-    let load = if absence.share < 1.0 { load.rate(peak * absence.share) } else { Load { rate: Some(1e9), ..load } };
-    let keys = absence.keys_of_own;
-    let clients = OwnClients { address: own, dependency: absence.dependency, keys, first_version, workload };
+    cluster.checkpoint()?;
+    let load = updates.load(cluster, follower, first_version).rate(absence.rate);
+    let clients = OwnClients { address: own, updates, has_moved_on: false, first_version, workload };
+    let newest = first_version.to_string();
     let (outcome, seen) = cluster.under_load(&load, workload, |cluster, control| {
         // What the checkpoint leaves to do is not what is normal.
-        thread::sleep(absence.stretch);
+        thread::sleep(updates.stretch);
         let up = Instant::now();
-        let normal = clients.run_for(absence.stretch)?;
+        let normal = clients.run_for(updates.stretch)?;
         let up = up..Instant::now();
         cluster.kill(follower)?;
-        let before = control.answered();
-        let killed = Instant::now();
-        while control.answered() < before + absence.missing && killed.elapsed() < LIMIT {
-            thread::sleep(Duration::from_millis(5));
+        if absence.loses_disk {
+            std::fs::remove_dir_all(cluster.replicas[follower].folder.join("data"))?;
         }
-        ask(others[0], &[b"SET", MISSED_KEY, b"newest"])?;
-        let missed = control.answered() - before;
-        let begin = Instant::now();
-        cluster.restart(follower)?;
-        let (ready, first_read, first_write) = first_answers(own, begin)?;
-        let answers = clients.run_until_up_to_date(begin, absence.stretch / 3)?;
-        let end = Instant::now();
-        Ok(Seen { up, normal, missed, begin, ready, first_read, first_write, answers, end })
+        let before = control.answered();
+        // Nothing is measured while it is away: only the last stretch of that keeps the pace.
+        let paced = (absence.rate * updates.stretch.as_secs_f64()) as u64;
+        control.hurry(absence.missing > paced);
+        await_answers(control, before + absence.missing.saturating_sub(paced));
+        control.hurry(false);
+        await_answers(control, before + absence.missing);
+        ask(load.addresses[0], &[b"SET", MISSED_KEY, newest.as_bytes()])?;
+        let (old_commands, begin) = (control.answered(), Instant::now());
+        cluster.restart_with(follower, &["--recovery", absence.mode])?;
+        control.move_on();
+        let ready = first(own, begin, &[b"PING"], is_done)?;
+        let clients = OwnClients { has_moved_on: true, ..clients };
+        let (answers, (first_read, first_write)) =
+            clients.run_until_up_to_date(begin, || first_answers(own, begin, newest.as_bytes()))?;
+        Ok(Seen {
+            up,
+            normal,
+            old_commands,
+            missed: old_commands - before,
+            begin,
+            ready,
+            first_read,
+            first_write,
+            answers,
+        })
     })?;
     cluster.await_ready()?;
-    let since_start = |at: Instant| at.saturating_duration_since(outcome.start);
-    let up = since_start(seen.up.start)..since_start(seen.up.end);
-    // A short recovery has too few replies for a quantile.
-    let recovered = seen.begin + seen.answers.up_to_date;
-    let meanwhile = since_start(seen.begin)..since_start(recovered.max(seen.begin + absence.stretch / 3).min(seen.end));
-    let others = OthersFigures {
-        normal: outcome.timeline.throughput(up.clone()),
-        meanwhile: outcome.timeline.throughput(meanwhile.clone()),
-        normal_p99: outcome.quantile(up, 0.99),
-        p99: outcome.quantile(meanwhile, 0.99),
-    };
-    Ok(report(seen, &others, peak))
+    let measurements = figures::of(&seen, &outcome, updates.stretch / 3);
+    Ok(Recovery { measurements, steps: seen.answers.course.steps, old_commands: seen.old_commands })
 }
 
 /// What was seen while the load ran.
 struct Seen {
     up: std::ops::Range<Instant>,
     normal: Vec<Own>,
+    old_commands: u64,
     missed: u64,
     begin: Instant,
     ready: Duration,
     first_read: Duration,
     first_write: Duration,
     answers: Answers,
-    end: Instant,
 }
 
-/// How the load at the other replicas went.
-struct OthersFigures {
-    normal: f64,
-    meanwhile: f64,
-    normal_p99: Duration,
-    p99: Duration,
-}
-
-fn report(seen: Seen, others: &OthersFigures, peak: f64) -> Recovery {
-    let ms = |duration: Duration| duration.as_secs_f64() * 1e3;
-    let up_to_date = seen.answers.up_to_date;
-    let meanwhile: Vec<Own> = seen.answers.all.iter().copied().filter(|answer| answer.at <= up_to_date).collect();
-    let quantile = |answers: &[Own], share: f64| {
-        let mut sorted: Vec<Duration> = answers.iter().map(|answer| answer.latency).collect();
-        sorted.sort_unstable();
-        sorted.get((sorted.len() as f64 * share) as usize).copied().unwrap_or_default()
-    };
-    let rate = |answers: &[Own], time: Duration| answers.len() as f64 / time.as_secs_f64().max(1e-3);
-    let prompt = meanwhile.iter().filter(|answer| answer.latency <= PROMPT).count() as f64;
-    let own_normal = rate(&seen.normal, seen.up.end - seen.up.start);
-    let own_meanwhile = rate(&meanwhile, up_to_date.saturating_sub(seen.first_write));
-    // With a hand-off these are the paper's new commands. Else they are those of own clients, and old ones that they need.
-    let early =
-        seen.answers.steps.last().map_or(0, |step| step.early_commands) as f64 / up_to_date.as_secs_f64().max(1e-3);
-    let measurements = vec![
-        Measurement::higher("peak of the load", "k/s", peak / 1e3),
-        Measurement::higher("commands that it missed", "k", seen.missed as f64 / 1e3),
-        Measurement::lower(PING, "ms", ms(seen.ready)),
-        Measurement::lower(FIRST_NEW, "ms", ms(seen.first_write)),
-        Measurement::lower("first answer that depends on an old command", "ms", ms(seen.first_read)),
-        Measurement::lower(UP_TO_DATE, "ms", ms(up_to_date)),
-        Measurement::higher("own clients, before", "k/s", own_normal / 1e3),
-        Measurement::higher("own clients, until up to date / before", "x", own_meanwhile / own_normal.max(1.0)),
-        Measurement::lower("own clients, before: p99", "ms", ms(quantile(&seen.normal, 0.99))),
-        Measurement::lower("own clients, until up to date: p50", "ms", ms(quantile(&meanwhile, 0.5))),
-        Measurement::lower("own clients, until up to date: p99", "ms", ms(quantile(&meanwhile, 0.99))),
-        Measurement::higher(
-            "own clients, until up to date: within 10 ms",
-            "%",
-            prompt * 100.0 / meanwhile.len().max(1) as f64,
-        ),
-        Measurement::higher("load at the others, meanwhile / before", "x", others.meanwhile / others.normal.max(1.0)),
-        Measurement::lower("load at the others, before: p99", "ms", ms(others.normal_p99)),
-        Measurement::lower("load at the others, meanwhile: p99", "ms", ms(others.p99)),
-        Measurement::higher(
-            "commands executed ahead, until up to date / all writes before",
-            "x",
-            early / (others.normal + own_normal / 2.0).max(1.0),
-        ),
-    ];
-    Recovery { measurements, steps: seen.answers.steps, answers: seen.answers.all }
-}
-
-fn ask(address: SocketAddr, request: &[&[u8]]) -> Result<(), ClusterError> {
+pub(super) fn ask(address: SocketAddr, request: &[&[u8]]) -> Result<(), ClusterError> {
     let mut client = Client::connect(address, LIMIT)?;
     match client.request(request)? {
         Reply::Error(error) => Err(io::Error::other(String::from_utf8_lossy(error).into_owned()).into()),
@@ -210,17 +200,19 @@ fn ask(address: SocketAddr, request: &[&[u8]]) -> Result<(), ClusterError> {
     }
 }
 
-/// When it answers PING, a read of what it missed, and a write of something else.
-fn first_answers(address: SocketAddr, begin: Instant) -> Result<(Duration, Duration, Duration), ClusterError> {
-    let is_done = |reply: &Reply<'_>| !matches!(reply, Reply::Error(_));
-    let ready = first(address, begin, &[b"PING"], is_done)?;
+fn is_done(reply: &Reply<'_>) -> bool {
+    !matches!(reply, Reply::Error(_))
+}
+
+/// When it answers a read of what it missed, and a write of something else.
+fn first_answers(address: SocketAddr, begin: Instant, missed: &[u8]) -> Result<(Duration, Duration), ClusterError> {
     let (first_read, first_write) = thread::scope(|scope| {
-        let newest = |reply: &Reply<'_>| matches!(reply, Reply::Bulk(value) if *value == b"newest");
+        let newest = |reply: &Reply<'_>| matches!(reply, Reply::Bulk(value) if *value == missed);
         let read = scope.spawn(move || first(address, begin, &[b"GET", MISSED_KEY], newest));
         let write = first(address, begin, &[b"SET", FRESH_KEY, b"1"], is_done);
         (read.join().expect("the reader panicked"), write)
     });
-    Ok((ready, first_read?, first_write?))
+    Ok((first_read?, first_write?))
 }
 
 /// Asks until the answer is right; when that was.

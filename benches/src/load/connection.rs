@@ -96,6 +96,19 @@ impl Connection {
         }
     }
 
+    pub fn append_mset(&mut self, workload: &Workload, numbers: &[u64], version: u64) {
+        resp::append_length(&mut self.out, b'*', 1 + 2 * numbers.len());
+        self.out.extend_from_slice(b"$4\r\nMSET\r\n");
+        for number in numbers {
+            resp::append_length(&mut self.out, b'$', KEY_BYTES);
+            self.out.extend_from_slice(&workload.key(*number));
+            self.out.extend_from_slice(&self.value_prefix);
+            workload.append_value(*number, version, &mut self.out);
+            self.out.extend_from_slice(b"\r\n");
+        }
+        self.expected.push_back(Expected::Written);
+    }
+
     /// Lets the writes before it count when a replica has them; does nothing where there are none.
     pub fn append_wait(&mut self) {
         if self.unreplicated > 0 {

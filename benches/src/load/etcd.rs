@@ -151,6 +151,8 @@ impl<'a> Shared<'a> {
             control,
             picker: match load.keys {
                 Keys::EachOnce => Picker::Sequence(0..workload.keys()),
+                // It never moves on.
+                Keys::Halves(_) => Picker::Uniform(Random::new(load.first_version), workload.keys().div_ceil(2)),
                 Keys::Random(pick) => Picker::new(pick, workload, load.first_version.wrapping_mul(1024)),
             },
             reads: Random::new(0x7265_6164),

@@ -8,7 +8,7 @@
 
 use super::connection::Connection;
 use super::{Control, Keys, Load, LoadError, OnLoss, Outcome, Wait};
-use crate::workload::{Picker, Random, Workload};
+use crate::workload::{Pick, Picker, Random, Workload};
 use rustix::buffer::spare_capacity;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
@@ -17,6 +17,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Bytes of a read; a pipeline of 16 values of 1 KiB fits four times.
@@ -57,6 +58,9 @@ pub(super) struct Worker<'a> {
     remaining: Option<u64>,
     next_version: u64,
     version_step: u64,
+    /// What [`Control`] said last.
+    hurries: bool,
+    has_moved_on: bool,
 }
 
 /// One closed loop.
@@ -83,6 +87,7 @@ impl<'a> Worker<'a> {
                 let start = index_u64 * workload.keys() / workers_u64;
                 Picker::Sequence(start..(index_u64 + 1) * workload.keys() / workers_u64)
             }
+            Keys::Halves(_) => Picker::new(Pick::Uniform, workload, load.first_version.wrapping_mul(1024) + index_u64),
             Keys::Random(pick) => Picker::new(pick, workload, load.first_version.wrapping_mul(1024) + index_u64),
         };
         let once = load.keys == Keys::EachOnce;
@@ -99,6 +104,8 @@ impl<'a> Worker<'a> {
             remaining: load.count.map(share_of),
             // Workers interleave their versions; of keys that are written once there is only one.
             next_version: if once { load.first_version } else { load.first_version + index_u64 },
+            hurries: false,
+            has_moved_on: false,
             version_step: if once { 0 } else { workers_u64 },
         };
         for slot in 0..worker.clients.len() {
@@ -139,6 +146,8 @@ impl<'a> Worker<'a> {
         let mut events: Vec<Event> = Vec::with_capacity(self.clients.len().max(1));
         let mut last_reply = Instant::now();
         while busy > 0 && !self.is_cut_short(&outcome) {
+            self.hurries = control.hurries.load(Ordering::Relaxed);
+            self.has_moved_on = control.has_moved_on.load(Ordering::Relaxed);
             events.clear();
             match epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&self.sleep())) {
                 Ok(_) => {}
@@ -249,6 +258,7 @@ impl<'a> Worker<'a> {
     fn turn(&mut self, slot: usize) -> Result<Option<Instant>, Instant> {
         let (Some(interval), Some(due)) = (self.load.interval(), self.clients[slot].due) else { return Ok(None) };
         let now = Instant::now();
+        let due = if self.hurries { now } else { due };
         if due > now {
             return Err(due);
         }
@@ -307,11 +317,22 @@ impl<'a> Worker<'a> {
                 break;
             }
             let Some(number) = self.picker.next_number() else { break };
+            let number = match self.load.keys {
+                Keys::Halves(dependency) => {
+                    self.workload.in_half(number, self.has_moved_on && self.reads.unit() >= dependency)
+                }
+                _ => number,
+            };
             self.remaining = self.remaining.map(|remaining| remaining - 1);
             let reads =
                 self.load.read_share >= 1.0 || (self.load.read_share > 0.0 && self.reads.unit() < self.load.read_share);
             if reads {
                 connection.append_get(self.workload, number);
+            } else if self.load.keys_of_write > 1 {
+                let more = std::iter::from_fn(|| self.picker.next_number());
+                let numbers: Vec<u64> = [number].into_iter().chain(more).take(self.load.keys_of_write).collect();
+                connection.append_mset(self.workload, &numbers, self.next_version);
+                self.next_version += self.version_step;
             } else {
                 connection.append_set(self.workload, number, self.next_version, self.load.wait);
                 self.next_version += self.version_step;

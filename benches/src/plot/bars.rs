@@ -21,6 +21,13 @@ pub struct Bars {
 }
 
 impl Bars {
+    /// A bar for each contender's median of a metric.
+    pub fn of(report: &crate::report::Report, metric: &str) -> Bars {
+        let (unit, medians) = report.medians(metric).unwrap_or_default();
+        let bars = medians.into_iter().map(|(contender, median)| (contender, vec![median])).collect();
+        Bars { title: format!("{metric}, {unit}"), parts: vec!["median".to_owned()], bars }
+    }
+
     /// Writes `STEM.svg` and `STEM.csv` into `folder`, which is made. Without a bar there is no picture.
     ///
     /// # Errors
@@ -52,7 +59,8 @@ impl Bars {
         let mut svg = String::new();
         {
             // So wide that names don't overlap.
-            let width = SIZE.0.max(140 + 110 * self.bars.len() as u32);
+            let longest = self.bars.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+            let width = SIZE.0.max(140 + (6 * longest * self.bars.len()) as u32);
             let area = SVGBackend::with_string(&mut svg, (width, SIZE.1)).into_drawing_area();
             area.fill(&WHITE).map_err(drawing)?;
             let mut chart = ChartBuilder::on(&area)

@@ -1,17 +1,18 @@
 //! The replica's own clients: reads of a key and writes of one, or of several at once, in turns, each as soon as the one before is answered and a
 //! short pause is over.
 
-use super::progress::{self, Step};
-use super::{ClusterError, LIMIT};
+use super::progress::{self, Course};
+use super::{ClusterError, LIMIT, Updates};
+use crate::load::Keys;
 use crate::resp::{Client, Reply};
-use crate::workload::{Random, Workload};
+use crate::workload::{Pick, Picker, Random, Workload};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Whether a refusal says that it took too long: such an answer counts with the time after which it came.
+/// Whether a refusal says that it took too long.
 fn is_late(refusal: &[u8]) -> bool {
     let text = String::from_utf8_lossy(refusal);
     text.starts_with("TRYAGAIN") || text.contains("is catching up")
@@ -24,26 +25,28 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// An answer.
 #[derive(Debug, Clone, Copy)]
-pub struct Own {
+pub(super) struct Own {
     /// When, since the clients or the replica's process began.
     pub at: Duration,
     /// After which time.
     pub latency: Duration,
+    /// It is no refusal.
+    pub is_served: bool,
 }
 
 /// What was answered until the replica was up to date, and a while after that.
 pub(super) struct Answers {
     pub all: Vec<Own>,
-    pub steps: Vec<Step>,
-    pub up_to_date: Duration,
+    pub course: Course,
 }
 
 /// Clients that are about to begin.
 pub(super) struct OwnClients<'a> {
     pub address: SocketAddr,
-    pub dependency: f64,
-    /// Of a write.
-    pub keys: usize,
+    /// The load, whose keys they have.
+    pub updates: Updates,
+    /// Whether the replica has come back.
+    pub has_moved_on: bool,
     pub first_version: u64,
     pub workload: &'a Workload,
 }
@@ -56,17 +59,19 @@ impl OwnClients<'_> {
         self.while_they_run(begin, &must_stop, || thread::sleep(time)).map(|(all, ())| all)
     }
 
-    /// Lets them run until the replica is up to date, and a while more.
-    pub fn run_until_up_to_date(&self, begin: Instant, more: Duration) -> Result<Answers, ClusterError> {
-        let must_stop = AtomicBool::new(false);
-        let (all, steps) = self.while_they_run(begin, &must_stop, || {
-            let steps = progress::follow(self.address, begin, LIMIT);
-            thread::sleep(more);
-            steps
-        })?;
-        let steps = steps?;
-        let up_to_date = steps.last().map(|step| step.at).unwrap_or_default();
-        Ok(Answers { all, steps, up_to_date })
+    /// Waits for the first answers, and lets them run from then until the replica is up to date, and a while more.
+    pub fn run_until_up_to_date<T>(
+        &self,
+        begin: Instant,
+        first: impl FnOnce() -> Result<T, ClusterError>,
+    ) -> Result<(Answers, T), ClusterError> {
+        thread::scope(|scope| {
+            let following = scope.spawn(|| progress::follow(self.address, begin, self.updates.stretch / 3));
+            let first = first()?;
+            let course = || following.join().expect("who follows the replica panicked");
+            let (all, course) = self.while_they_run(begin, &AtomicBool::new(false), course)?;
+            Ok((Answers { all, course: course? }, first))
+        })
     }
 
     fn while_they_run<T>(
@@ -92,34 +97,38 @@ impl OwnClients<'_> {
     fn run_one(&self, client: u64, begin: Instant, must_stop: &AtomicBool) -> Result<Vec<Own>, ClusterError> {
         let mut connection = Client::connect(self.address, LIMIT)?;
         let mut random = Random::new(self.workload.seed() ^ self.first_version ^ client);
+        let pick = if let Keys::Random(pick) = self.updates.keys { pick } else { Pick::Uniform };
+        let mut picker =
+            Picker::new(pick, self.workload, self.first_version + client + CLIENTS * u64::from(self.has_moved_on));
+        let mut pick = || match (picker.next_number().unwrap_or(0), self.updates.keys) {
+            (number, Keys::Halves(dependency)) => {
+                self.workload.in_half(number, self.has_moved_on && random.unit() >= dependency)
+            }
+            (number, _) => number,
+        };
         let mut answers = Vec::new();
         for number in 0_u64.. {
             if must_stop.load(Ordering::Relaxed) {
                 break;
             }
-            let is_dependent = random.unit() < self.dependency;
-            // Keys beyond those of the workload are touched by nobody else.
-            let beyond = if is_dependent { 0 } else { self.workload.keys() };
-            let mut pick = || random.below(self.workload.keys()) + beyond;
             let sent = Instant::now();
-            if number % 2 == 0 {
-                self.read(&mut connection, pick(), is_dependent)?;
+            let is_served = if number % 2 == 0 {
+                self.read(&mut connection, pick())?
             } else {
-                let keys: Vec<u64> = std::iter::repeat_with(pick).take(self.keys).collect();
-                self.write(&mut connection, &keys, self.first_version + (1 << 39) + (client << 32) + number)?;
-            }
-            answers.push(Own { at: begin.elapsed(), latency: sent.elapsed() });
+                let keys: Vec<u64> = std::iter::repeat_with(&mut pick).take(self.updates.keys_of_write).collect();
+                self.write(&mut connection, &keys, self.first_version + (1 << 39) + (client << 32) + number)?
+            };
+            answers.push(Own { latency: sent.elapsed(), at: begin.elapsed(), is_served });
             thread::sleep(PAUSE);
         }
         Ok(answers)
     }
 
-    /// Reads a key, and sees that it has what some write wrote.
-    fn read(&self, connection: &mut Client, number: u64, must_be_there: bool) -> Result<(), ClusterError> {
+    /// Reads a key, and sees that it has what some write wrote; whether it was served.
+    fn read(&self, connection: &mut Client, number: u64) -> Result<bool, ClusterError> {
         let wrong = match connection.request(&[b"GET", &self.workload.key(number)])? {
-            Reply::Bulk(found) if self.workload.check_value(number, found).is_some() => return Ok(()),
-            Reply::Null if !must_be_there => return Ok(()),
-            Reply::Error(text) if is_late(text) => return Ok(()),
+            Reply::Bulk(found) if self.workload.check_value(number, found).is_some() => return Ok(true),
+            Reply::Error(text) if is_late(text) => return Ok(false),
             Reply::Error(text) => String::from_utf8_lossy(text).into_owned(),
             Reply::Null => "nothing".to_owned(),
             _ => "what no write wrote".to_owned(),
@@ -127,8 +136,8 @@ impl OwnClients<'_> {
         Err(io::Error::other(format!("a read of key {number} was answered with {wrong}")).into())
     }
 
-    /// Writes keys, all or none.
-    fn write(&self, connection: &mut Client, numbers: &[u64], version: u64) -> Result<(), ClusterError> {
+    /// Writes keys, all or none; whether it was served.
+    fn write(&self, connection: &mut Client, numbers: &[u64], version: u64) -> Result<bool, ClusterError> {
         let value = |number: &u64| {
             let mut value = Vec::new();
             self.workload.append_value(*number, version, &mut value);
@@ -142,7 +151,7 @@ impl OwnClients<'_> {
             Reply::Error(error) if !is_late(error) => {
                 Err(io::Error::other(String::from_utf8_lossy(error).into_owned()).into())
             }
-            _ => Ok(()),
+            reply => Ok(!matches!(reply, Reply::Error(_))),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a replica says of its recovery while it goes on.
 
-use super::ClusterError;
+use super::{ClusterError, LIMIT};
 use crate::resp::{Client, Reply};
 use std::io;
 use std::net::SocketAddr;
@@ -8,45 +8,68 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Between two looks.
-const LOOK: Duration = Duration::from_millis(10);
+const LOOK: Duration = Duration::from_millis(25);
 
 /// What it said.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     /// When, since its process began.
     pub at: Duration,
-    /// Old batches that are not executed, and not handed over either.
-    pub left_batches: u64,
-    /// Commands, of all replicas' clients, that it has executed before the old ones were all here.
-    pub early_commands: u64,
+    /// The share of the old commands that is not executed, and not handed over either.
+    pub old_left: f64,
+    /// New commands, of all replicas' clients, that it has executed.
+    pub new_commands: u64,
 }
 
-/// Follows it until it is up to date; then the last step is when it was.
-pub(super) fn follow(address: SocketAddr, begin: Instant, limit: Duration) -> Result<Vec<Step>, ClusterError> {
-    let mut client = Client::connect(address, limit)?;
-    let mut steps = Vec::new();
-    while begin.elapsed() < limit {
-        let text = match client.request(&[b"INFO"])? {
-            Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-            _ => return Err(io::Error::other("INFO has no section of the recovery").into()),
-        };
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        let number = |name: &str| field(name).and_then(|value| value.trim().parse::<u64>().ok());
-        let early_commands =
-            number("early_commands").ok_or_else(|| io::Error::other("INFO counts no early commands"))?;
-        if let (Some("up to date"), Some(ms)) =
-            (field("recovery_state").map(str::trim), number("recovery_up_to_date_ms"))
-        {
-            steps.push(Step { at: Duration::from_millis(ms), left_batches: 0, early_commands });
-            return Ok(steps);
-        }
-        // Before it knows of a leader it does not know what it missed.
-        if field("recovery_state").map(str::trim) == Some("catching up")
-            && let Some(left_batches) = number("recovery_left_batches")
-        {
-            steps.push(Step { at: begin.elapsed(), left_batches, early_commands });
-        }
+/// How it went; times as `SHOW RECOVERY` has them, zero for steps that there were not.
+pub(super) struct Course {
+    pub steps: Vec<Step>,
+    pub handed_bytes: u64,
+    pub download: Duration,
+    pub installation: Duration,
+    pub last_old: Duration,
+    pub up_to_date: Duration,
+}
+
+/// Follows it until it is up to date, and a while more.
+pub(super) fn follow(address: SocketAddr, begin: Instant, more: Duration) -> Result<Course, ClusterError> {
+    let mut client = Client::connect(address, LIMIT)?;
+    let mut steps = vec![Step { at: begin.elapsed(), old_left: 1.0, new_commands: 0 }];
+    let mut course = None;
+    while begin.elapsed() < LIMIT {
         thread::sleep(LOOK);
+        let Ok(Reply::Bulk(text)) = client.request(&[b"INFO", b"recovery"]) else {
+            // One with an empty disk is still looking for its cluster.
+            client = Client::connect(address, LIMIT)?;
+            continue;
+        };
+        let text = String::from_utf8_lossy(text);
+        let field = |name: &str| {
+            text.lines().find_map(|line| line.strip_prefix("recovery_")?.strip_prefix(name)?.strip_prefix(':'))
+        };
+        let number = |name: &str| field(name).and_then(|value| value.trim().parse::<u64>().ok());
+        let count = |name| number(name).unwrap_or(0);
+        let time = |name| Duration::from_millis(count(name));
+        // Before it knows of a leader it does not know what it missed.
+        if field("state").is_some_and(|state| state.trim() != "connecting") {
+            let old_left = count("left_batches") as f64 / count("old_batches").max(1) as f64;
+            let old_left = if course.is_some() { 0.0 } else { old_left };
+            steps.push(Step { at: begin.elapsed(), old_left, new_commands: count("new_commands") });
+        }
+        // One that falls behind again tells of that from then on.
+        if let Some(up_to_date) = number("up_to_date_ms").map(Duration::from_millis) {
+            course.get_or_insert_with(|| Course {
+                steps: Vec::new(),
+                handed_bytes: count("handoff_bytes"),
+                download: time("download_ms"),
+                installation: time("installation_ms"),
+                last_old: time("last_old_ms"),
+                up_to_date,
+            });
+        }
+        if let Some(course) = course.take_if(|course| begin.elapsed() >= course.up_to_date + more) {
+            return Ok(Course { steps, ..course });
+        }
     }
     Err(io::Error::from(io::ErrorKind::TimedOut).into())
 }

@@ -63,7 +63,7 @@ pub fn measure(
             fs::remove_dir_all(&cluster.replicas[follower].folder)?;
         }
         thread::sleep(away.time);
-        let more = if away.loses_disk { cluster.make_place(follower, other)? } else { &[] };
+        let more = if away.loses_disk { cluster.make_place(follower, other, up.start.elapsed())? } else { &[] };
 
         cluster.write_newest(writer, workload, newest)?;
         let begin = Instant::now();
@@ -102,9 +102,16 @@ pub fn measure(
 impl Cluster {
     /// Tells another replica that one has lost its disk, where that must be; answers with what that one is to be started with.
     #[cfg_attr(not(feature = "etcd"), allow(unused_variables, reason = "only etcd must be told"))]
-    fn make_place(&self, replica: usize, other: usize) -> Result<&'static [&'static str], ClusterError> {
+    fn make_place(
+        &self,
+        replica: usize,
+        other: usize,
+        connected_for: Duration,
+    ) -> Result<&'static [&'static str], ClusterError> {
         #[cfg(feature = "etcd")]
         if !self.contender.speaks_redis() {
+            // It changes members only when the others have been connected for five seconds.
+            thread::sleep(Duration::from_secs(6).saturating_sub(connected_for));
             let client = crate::etcd::BlockingClient::connect(self.replicas[other].address, LIMIT);
             let replaced = client.and_then(|mut client| client.replace_member(self.replicas[replica].address));
             replaced.map_err(|error| self.state(&error.to_string()))?;

@@ -232,9 +232,10 @@ impl Node {
         }
     }
 
-    /// While the state is handed over, requests are taken as soon as that is known: they wait for what they need alone.
+    /// While the state is handed over, or old commands are executed, requests are taken as soon as that is known: they wait for what they need alone.
     pub(in crate::node) fn come_in(&mut self) -> Result<(), Fault> {
-        let may_come = self.is_new() && self.handoffs.is_open() && self.handoffs.has_own_barrier;
+        let replays = || self.execution.goes_on() && self.is_behind() && !self.handoffs.is_asking();
+        let may_come = self.is_new() && self.handoffs.has_own_barrier && (self.handoffs.is_open() || replays());
         if may_come { self.count_start() } else { Ok(()) }
     }
 

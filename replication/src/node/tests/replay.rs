@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, report, write};
+use crate::recovery::RecoveryMode;
 
 fn away(missed: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
@@ -62,4 +63,23 @@ fn where_the_own_checkpoint_is_of_no_use_segments_come_from_a_donor() {
         assert!(report(&mut cluster, 3).is_done);
         assert_eq!(cluster.node(3).transfer(), None);
     }
+}
+
+#[test]
+fn with_an_empty_disk_speedy_answers_before_the_old_commands_are_executed() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
+    cluster.put(3, "of the old disk");
+    cluster.kill(3);
+    write(&mut cluster, &busy(500));
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    cluster.start_empty(3, 1);
+    cluster.until("it takes requests", |cluster| cluster.node(3).is_ready());
+    cluster.put(3, "of the new disk");
+    assert!(cluster.node(3).lag() > 300, "{}", cluster.node(3).lag());
+    cluster.power_cut(3);
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.put(3, "of its next start");
+    cluster.is_there(1, &["of the old disk", "of the new disk", "of its next start"].map(String::from));
 }

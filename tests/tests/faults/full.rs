@@ -93,11 +93,13 @@ fn refuses_writes(test: &'static str, options: &[&str]) {
         ":1\\r\\n" => drop(state.remove(b"key:00000".as_slice())),
         refused => assert!(refused.starts_with("-DISKFULL "), "{refused}"),
     }
-    // Somebody takes the rest, too.
-    disk.put("rest", usize::MAX);
-    assert!(read_all(&server, &state).unwrap().is_empty());
-    assert!(set(&mut wire, &mut state, &mut random, "none".to_string()).is_none());
-    disk.remove("rest");
+    // Somebody takes the rest, too; and again what the server frees meanwhile, as a checkpoint lets go of its log.
+    let last = (0..20).find(|number| {
+        disk.put(&format!("rest {number}"), usize::MAX);
+        assert!(read_all(&server, &state).unwrap().is_empty());
+        set(&mut wire, &mut state, &mut random, "none".to_string()).is_none()
+    });
+    (0..=last.expect("writes are refused without any room")).for_each(|number| disk.remove(&format!("rest {number}")));
     disk.remove("ballast");
     // Room is noticed without a restart.
     let mut refused = 0;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! It has no threads: whoever uses it calls [`Engine::execute`] from as many as it likes, [`Engine::cut`] when no
-//! command is in flight, and [`Engine::checkpoint`] and [`Engine::maintain`] from one in the background. Replicas that
+//! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::go_on`] from one in the background. Replicas that
 //! are far behind take another one's checkpoint: [`Engine::newest_checkpoint`] there, [`Engine::begin_incoming`] and
 //! [`Engine::install`] here.
 
@@ -23,12 +23,14 @@ mod lender;
 mod maintenance;
 mod names;
 mod open;
+mod pace;
 mod pins;
 mod range;
 mod restore;
 mod room;
 mod source;
 mod view;
+mod write_behind;
 
 #[cfg(test)]
 mod tests;
@@ -45,6 +47,7 @@ pub(crate) use open::place;
 pub use open::{EngineOptions, Identity, Opened};
 pub use range::PinnedCut;
 pub use restore::{RestoreError, RestoreInfo, RestoreOptions};
+pub use write_behind::WriteBehind;
 
 use crate::directory::{Directory, Format};
 use crate::env::Environment;

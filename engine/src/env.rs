@@ -79,6 +79,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Bytes that are free for this process where the path is.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// [`DiskFile::sync_data`] of each of these, at the same time where that can be: the disk then empties its cache once for all of them. Answers
+    /// with what came of each.
+    fn sync_together(&self, files: &[&dyn DiskFile]) -> Vec<io::Result<()>> {
+        files.iter().map(|file| file.sync_data()).collect()
+    }
+
     /// A whole file; refused above `max_len` bytes.
     fn read(&self, path: &Path, max_len: u64) -> io::Result<Vec<u8>> {
         let file = self.open(path, Open::Read)?;

@@ -3,11 +3,47 @@
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Bytes that are given back at a time: freeing gigabytes at once stalls everybody's syncs for tens of milliseconds.
 const REMOVE_STEP: u64 = 4 << 20;
+
+/// Files that are synced at the same time, at most.
+const SYNC_GROUP: usize = 16;
+
+/// Files that are to be made durable. Each sync waits for the disk to empty its cache, and so for the log's writes: a millisecond or two under
+/// load, however little there is to write. Those of a group wait together.
+pub(crate) struct SyncGroup<'d> {
+    disk: &'d dyn Disk,
+    files: Vec<(PathBuf, Arc<dyn DiskFile>)>,
+}
+
+impl<'d> SyncGroup<'d> {
+    pub(crate) fn new(disk: &'d dyn Disk) -> SyncGroup<'d> {
+        SyncGroup { disk, files: Vec::new() }
+    }
+
+    /// Opens a file, which is one of the group from now on.
+    pub(crate) fn open(&mut self, path: PathBuf, how: Open) -> Result<Arc<dyn DiskFile>, Fault> {
+        let file = self.disk.open(&path, how).map_err(Fault::io("opening", &path))?;
+        self.files.push((path, Arc::clone(&file)));
+        Ok(file)
+    }
+
+    /// Whether it is time to sync.
+    pub(crate) fn is_full(&self) -> bool {
+        self.files.len() >= SYNC_GROUP
+    }
+
+    /// Makes them durable; the group is empty then.
+    pub(crate) fn sync(&mut self) -> Result<(), Fault> {
+        let group = std::mem::take(&mut self.files);
+        let files: Vec<&dyn DiskFile> = group.iter().map(|(_, file)| file.as_ref()).collect();
+        let mut outcomes = self.disk.sync_together(&files).into_iter().zip(&group);
+        outcomes.try_for_each(|(outcome, (path, _))| outcome.map_err(Fault::sync(path)))
+    }
+}
 
 /// Removes a file; one that is no longer named anywhere else is shortened in steps before, if nobody has it mapped.
 ///
@@ -87,7 +123,7 @@ pub fn remove_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
 
 #[cfg(test)]
 mod tests {
-    use super::{REMOVE_STEP, remove_gently, shorten_gently};
+    use super::{REMOVE_STEP, SyncGroup, remove_gently, shorten_gently};
     use crate::env::sim::SimDisk;
     use crate::env::{Disk, Open, RealDisk};
     use std::path::Path;
@@ -115,6 +151,17 @@ mod tests {
         remove_gently(disk, &folder.join("other")).unwrap();
         assert_eq!(reader.get(len - 4, 4), Some(&b"last"[..]));
         assert!(disk.list(folder).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_group_says_which_of_its_files_can_not_be_synced() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut group = SyncGroup::new(&RealDisk);
+        group.open(folder.path().join("before"), Open::CreateNew).unwrap();
+        group.open("/dev/null".into(), Open::ReadWrite).unwrap();
+        group.open(folder.path().join("after"), Open::CreateNew).unwrap();
+        let fault = group.sync().unwrap_err();
+        assert!(!fault.is_transient() && fault.to_string().contains("syncing /dev/null"), "{fault}");
     }
 
     #[test]

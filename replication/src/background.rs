@@ -1,8 +1,8 @@
-//! The background thread: checkpoints, compaction, images, sweeps of expired keys, scrubbing.
+//! The background thread: checkpoints, write-behind, compaction, images, sweeps of expired keys, scrubbing.
 
 use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
-use skink_engine::engine::{CheckpointInfo, Cut, Incoming};
+use skink_engine::engine::{CheckpointInfo, Cut, Incoming, WriteBehind};
 use skink_engine::error::Fault;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -98,6 +98,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
         let closes = Arc::clone(&common);
         let must_stop = Arc::clone(&shared);
         let worker = Worker {
+            write_behind: WriteBehind::new(&shared.engine),
             shared,
             common,
             sweep_cursor: 0,
@@ -109,6 +110,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             relief_due: Instant::now(),
             relief_step: RELIEF_STEP,
             has_more_work: false,
+            pause: STEP,
             checkpoint_time: Duration::ZERO,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
@@ -143,6 +145,9 @@ struct Worker {
     relief_step: Duration,
     /// The last look for work found some: look again at once.
     has_more_work: bool,
+    /// Else, after so long.
+    pause: Duration,
+    write_behind: WriteBehind,
     /// How long the last checkpoint took.
     checkpoint_time: Duration,
 }
@@ -161,7 +166,7 @@ impl Worker {
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
-                    self.common.wake.wait_for(&mut state, STEP);
+                    self.common.wake.wait_for(&mut state, self.pause);
                 }
                 if state.jobs.is_empty() && state.is_closed {
                     break;
@@ -188,7 +193,9 @@ impl Worker {
                     engine.refresh_images(LAST_IMAGE_TAIL)?;
                     self.checkpoint(&cut, Vec::new())?;
                 }
-                None if self.shared.must_stop.load(Ordering::Acquire) => self.has_more_work = false,
+                None if self.shared.must_stop.load(Ordering::Acquire) => {
+                    (self.has_more_work, self.pause) = (false, STEP);
+                }
                 None => self.look_for_work()?,
             }
         }
@@ -219,13 +226,13 @@ impl Worker {
             if is_hurried || Instant::now() >= end {
                 return Ok(());
             }
-            let has_worked = allow_full(self.shared.engine.maintain(&|_| ()))?.unwrap_or(false);
+            let has_worked = self.tend()?;
             let mut state = self.common.state.lock();
             if state.is_closed || !state.jobs.is_empty() {
                 return Ok(());
             }
             if !has_worked {
-                self.common.wake.wait_until(&mut state, end.min(Instant::now() + STEP));
+                self.common.wake.wait_until(&mut state, end.min(Instant::now() + self.pause));
             }
         }
     }
@@ -279,11 +286,20 @@ impl Worker {
         }
     }
 
+    /// Writes some of the segments back, and does a piece of maintenance; whether there was one.
+    fn tend(&mut self) -> Result<bool, Fault> {
+        let engine = &self.shared.engine;
+        let rest = self.write_behind.go_on(engine)?;
+        self.pause = rest.map_or(STEP, |rest| rest.min(STEP));
+        let worked = if rest.is_some() { engine.maintain_sparingly() } else { engine.maintain(&|_| ()) };
+        Ok(allow_full(worked)?.unwrap_or(false))
+    }
+
     fn look_for_work(&mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
         // One piece of work, then jobs come first again.
         let had_work = self.has_more_work;
-        self.has_more_work = allow_full(engine.maintain(&|_| ()))?.unwrap_or(false);
+        self.has_more_work = self.tend()?;
         let is_full = engine.is_disk_full();
         let now = Instant::now();
         let may_ask = match self.has_more_work {

@@ -1,17 +1,17 @@
 //! Cut and checkpoint: a consistent point of the whole state, and making it durable.
 
 use super::kept::{CheckpointFolder, KeptCheckpoint};
+use super::pace::{Pace, WRITEBACK_STEP};
 use super::{Background, Engine, PendingCut};
-use crate::env::{Clock, Open};
+use crate::env::{DiskFile, Open};
 use crate::error::Fault;
-use crate::files;
+use crate::files::{self, SyncGroup};
 use crate::key::{Generation, SegmentId};
-use crate::log::LogFiles;
 use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Place, SegmentCut};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,67 +19,11 @@ use std::time::Duration;
 /// Checkpoints that are kept in any case where there is room.
 const KEPT: usize = 2;
 
-/// Bytes of a segment file that are written back at a time.
-const WRITEBACK_STEP: u64 = 256 << 10;
+/// Bytes at the end of a file that are left to its sync: a step of their own would wait for the disk once more.
+const SYNC_REST: u64 = 128 << 10;
 
-/// Time that the log is owed, for its turn on the disk to be worth taking.
-const TURN: Duration = Duration::from_millis(4);
-
-/// Time without a write to the log after which nobody is taken to wait for the disk.
-const QUIET: Duration = Duration::from_millis(100);
-
-/// Compaction makes a checkpoint longer by one part in so many, about.
-const LATE_PART: u32 = 4;
-
-/// How writing back shares the disk with the log: one that is handed hundreds of megabytes makes the log's next writes
-/// wait behind them (8 to 18 ms each, measured).
-pub(super) struct Pace {
-    clock: Arc<dyn Clock>,
-    log_files: Arc<LogFiles>,
-    /// How often the log had been written when that was last looked at, and since when it is not more.
-    log_writes: (u64, Duration),
-    /// Time left to the log after writing back, in units of what that took.
-    share: u32,
-    owed: Duration,
-    /// When it began, and how much longer than the log's turns compaction took since.
-    begun: Duration,
-    late: Duration,
-}
-
-impl Pace {
-    fn new(engine: &Engine, share: u32) -> Pace {
-        let (clock, log_files) = (Arc::clone(&engine.environment.clock), Arc::clone(&engine.log_files));
-        let begun = clock.elapsed();
-        let log_writes = (log_files.writes().0, begun);
-        Pace { clock, log_files, log_writes, share, owed: Duration::ZERO, begun, late: Duration::ZERO }
-    }
-
-    /// Where files that were replaced wait for the checkpoint, it takes half of the disk in place of a third.
-    pub(super) fn beside_the_log(engine: &Engine, is_short_of_space: bool) -> Pace {
-        Pace::new(engine, if is_short_of_space { 1 } else { 2 })
-    }
-
-    pub(super) fn write<T>(&mut self, write: impl FnOnce() -> T) -> T {
-        let started = self.clock.elapsed();
-        let result = write();
-        let ended = self.clock.elapsed();
-        let (writes, is_writing) = self.log_files.writes();
-        if is_writing || writes != self.log_writes.0 {
-            self.log_writes = (writes, ended);
-        }
-        if ended.saturating_sub(self.log_writes.1) < QUIET {
-            self.owed += ended.saturating_sub(started) * self.share;
-        }
-        result
-    }
-
-    /// Leaves the disk to the log for as long as that is owed.
-    pub(super) fn rest(&mut self) {
-        if self.owed >= TURN {
-            std::thread::sleep(std::mem::take(&mut self.owed));
-        }
-    }
-}
+/// Time after which files that were written back are synced, however few they are: the longer one waits, the more was appended to it.
+const SYNC_SOON: Duration = Duration::from_millis(100);
 
 /// A consistent point of the whole state: a length per segment.
 #[derive(Debug, Clone)]
@@ -228,6 +172,9 @@ impl Engine {
     /// Makes the segment files that changed durable up to the cut; answers with the bytes that are new.
     fn sync_segments(&self, cut: &Cut, before: Option<&Vec<SegmentCut>>, pace: &mut Pace) -> Result<u64, Fault> {
         let mut new_bytes = 0;
+        let mut group = SyncGroup::new(self.environment.disk.as_ref());
+        let clock = &self.environment.clock;
+        let mut synced = clock.elapsed();
         for (number, segment) in cut.segments.iter().enumerate() {
             let old = before.and_then(|before| before.get(number)).copied().unwrap_or_default();
             if segment.length == 0 || (old.generation, old.length) == (segment.generation, segment.length) {
@@ -235,8 +182,16 @@ impl Engine {
             }
             let start = if old.generation == segment.generation { old.length } else { 0 };
             new_bytes += segment.length - start;
-            self.sync_segment(SegmentId(number as u16), segment.generation, start, pace)?;
+            let id = SegmentId(number as u16);
+            let file = group.open(self.place.segment_path(id, segment.generation), Open::ReadWrite)?;
+            self.write_back(id, segment.generation, file.as_ref(), start, pace)?;
+            if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
+                pace.write(|| group.sync())?;
+                synced = clock.elapsed();
+                self.leave_the_disk(pace)?;
+            }
         }
+        group.sync()?;
         if new_bytes > 0 {
             let folder = self.directory.segments();
             self.environment.disk.sync_folder(&folder).map_err(Fault::sync(&folder))?;
@@ -244,51 +199,38 @@ impl Engine {
         Ok(new_bytes)
     }
 
-    /// Makes the file of a segment durable from an offset on. A sync writes all of it, also what was appended since the cut: so
-    /// that comes in steps as well, and one file after the other, as the longer a file waits, the more that is.
-    fn sync_segment(&self, id: SegmentId, generation: Generation, start: u64, pace: &mut Pace) -> Result<(), Fault> {
+    /// Writes the file of a segment back from an offset on, in steps. A sync writes all the rest at once, also what was appended since the cut: so
+    /// that comes in steps as well.
+    fn write_back(
+        &self,
+        id: SegmentId,
+        generation: Generation,
+        file: &dyn DiskFile,
+        start: u64,
+        pace: &mut Pace,
+    ) -> Result<(), Fault> {
         let path = self.place.segment_path(id, generation);
-        let file = self.environment.disk.open(&path, Open::ReadWrite).map_err(Fault::io("opening", &path))?;
         let length = || file.len().map_err(Fault::io("asking for the length of", &path));
         let end = length()?;
         let mut at = start;
         // It gets shorter when the segment is compacted meanwhile.
         while at < end.min(length()?) {
             let len = WRITEBACK_STEP.min(end - at);
-            if let Some(guard) = self.segments[id.index()].lock_installed()
+            if let Some(mut guard) = self.segments[id.index()].lock_installed()
                 && guard.installed().generation() == generation
             {
-                guard.installed().forget(at, len);
+                let installed = guard.installed_mut();
+                if installed.length() <= installed.given() + SYNC_REST {
+                    installed.give_to_disk(installed.length());
+                    break;
+                }
+                installed.give_to_disk(at + len);
             }
             // As final as a sync: the system may tell of what it lost only once.
             pace.write(|| file.write_back(at, len)).map_err(Fault::sync(&path))?;
             at += len;
             self.leave_the_disk(pace)?;
         }
-        pace.write(|| file.sync_data()).map_err(Fault::sync(&path))?;
-        self.leave_the_disk(pace)
-    }
-
-    /// Gives the log its turn on the disk. The processor is free meanwhile: compaction uses it, or checkpoints one after
-    /// the other would leave it no time; but a large segment takes far longer than such a turn, and a checkpoint that waited
-    /// for all that is to be compacted would leave the order without one for minutes.
-    fn leave_the_disk(&self, pace: &mut Pace) -> Result<(), Fault> {
-        if pace.owed < TURN {
-            return Ok(());
-        }
-        let started = pace.clock.elapsed();
-        let is_in_time = pace.late <= started.saturating_sub(pace.begun) / LATE_PART;
-        let has_worked = is_in_time
-            && match self.maintain(&|_| ()) {
-                Err(fault) if fault.is_transient() => false,
-                result => result?,
-            };
-        if !has_worked {
-            std::thread::sleep(pace.owed);
-        }
-        let took = pace.clock.elapsed().saturating_sub(started);
-        pace.late += took.saturating_sub(pace.owed);
-        pace.owed = pace.owed.saturating_sub(took);
         Ok(())
     }
 
@@ -305,12 +247,20 @@ impl Engine {
         files::remove_folder(disk, &new_folder)?;
         let result = (|| {
             disk.create_folder(&new_folder).map_err(Fault::io("creating", &new_folder))?;
+            // A checkpoint is durable as a whole: a backup of it must not hold half an image.
+            let mut images = SyncGroup::new(disk);
             for (id, cut) in manifest.files() {
                 let name = Place::segment_name(id, cut.generation);
                 let from = self.place.folder.join(&name);
                 disk.hard_link(&from, &new_folder.join(&name)).map_err(Fault::io("linking", &from))?;
-                self.link_image(id, &cut, &new_folder, previous)?;
+                if let Some(image) = self.link_image(id, &cut, &new_folder, previous)? {
+                    images.open(image, Open::Read)?;
+                }
+                if images.is_full() {
+                    images.sync()?;
+                }
             }
+            images.sync()?;
             let path = Manifest::path(&new_folder);
             files::write_atomically(disk, &path, &manifest.encode())?;
             self.put_in_place(background, &new_folder, folder, manifest.instance)
@@ -323,8 +273,14 @@ impl Engine {
     }
 
     /// Links the image that covers the most of the cut and no more. An image is a help: without one, installing
-    /// the segment takes longer.
-    fn link_image(&self, id: SegmentId, cut: &SegmentCut, folder: &Path, previous: Option<&Path>) -> Result<(), Fault> {
+    /// the segment takes longer. Answers with the link, which is yet to be synced.
+    fn link_image(
+        &self,
+        id: SegmentId,
+        cut: &SegmentCut,
+        folder: &Path,
+        previous: Option<&Path>,
+    ) -> Result<Option<PathBuf>, Fault> {
         let name = Place::image_name(id, cut.generation);
         let from_images = match self.segments[id.index()].lock_installed() {
             Some(mut guard) => guard.installed_mut().has_image_for(cut)?,
@@ -332,45 +288,13 @@ impl Engine {
         };
         let sources = [from_images.then(|| self.place.images.join(&name)), previous.map(|folder| folder.join(&name))];
         for source in sources.into_iter().flatten() {
-            match self.environment.disk.hard_link(&source, &folder.join(&name)) {
-                Ok(()) => {
-                    // A checkpoint is durable as a whole: a backup of it must not hold half an image.
-                    let sync = || self.environment.disk.open(&source, Open::Read)?.sync_data();
-                    return sync().map_err(Fault::sync(&source));
-                }
+            let link = folder.join(&name);
+            match self.environment.disk.hard_link(&source, &link) {
+                Ok(()) => return Ok(Some(link)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(Fault::io("linking", &source)(error)),
             }
         }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Engine, Pace, QUIET};
-    use crate::engine::EngineOptions;
-    use crate::env::sim::environment;
-    use crate::log::FrameKind;
-    use std::path::Path;
-    use std::time::Duration;
-
-    #[test]
-    fn the_disk_is_left_to_the_log_only_while_that_is_written() {
-        let (environment, _, clock) = environment(1, 4 << 20);
-        let options =
-            EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, ..EngineOptions::default() };
-        let (engine, mut opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
-        let mut pace = Pace::beside_the_log(&engine, false);
-        let mut owed_after = |ms| {
-            pace.write(|| clock.advance(ms));
-            std::mem::take(&mut pace.owed)
-        };
-        assert_eq!(owed_after(30), Duration::from_millis(60));
-        assert_eq!(owed_after(QUIET.as_millis() as u64), Duration::ZERO);
-        assert_eq!(owed_after(30), Duration::ZERO);
-        opened.writer.append(FrameKind::Payload, &[b"a command"]).unwrap();
-        opened.writer.flush().unwrap();
-        assert_eq!(owed_after(30), Duration::from_millis(60));
+        Ok(None)
     }
 }

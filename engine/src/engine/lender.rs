@@ -8,7 +8,7 @@
 //!
 //! Until then there is no other checkpoint: a start finds this one, the log behind it, and the segments that are linked in it.
 
-use super::checkpoint::Pace;
+use super::pace::Pace;
 use super::source::{BackupFolder, copy_segment, open};
 use super::{Engine, Environment};
 use crate::directory::Directory;

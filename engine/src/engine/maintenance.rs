@@ -12,13 +12,23 @@ use std::sync::atomic::Ordering;
 const SPACE_PERCENT: u64 = 225;
 /// The same, above which only one checkpoint is kept.
 const KEEP_PERCENT: u64 = 190;
-/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned, as what that needs stays where it is
-/// and nothing is freed; and on a full disk, or where the file is nearly as long as one can be.
+/// Eighths of a segment file that must be dead for it to be compacted; while the disk is busy; while a cut is pinned, as what that needs
+/// stays where it is and nothing is freed; and on a full disk, or where the file is nearly as long as one can be.
 const DEAD_EIGHTHS: u64 = 4;
+const DEAD_EIGHTHS_BUSY: u64 = 5;
 const DEAD_EIGHTHS_PINNED: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
+/// The same of the file whose turn it is, as too much of all together is dead.
+const DEAD_EIGHTHS_IN_TURN: u64 = 2;
 /// Below this, space is no reason for anything, in bytes.
 const SPACE_FLOOR: u64 = 128 << 20;
+
+/// Whether the disk has time for what compaction writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DiskIs {
+    Free,
+    Busy,
+}
 
 /// What the state takes on the disk, log aside.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +46,18 @@ impl Engine {
     /// # Errors
     /// A full disk: try again later. Damage, other faults: stop.
     pub fn maintain(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.maintain_with(DiskIs::Free, pause)
+    }
+
+    /// The same, while the disk has yet to take what was written: compaction, which makes that more, waits until more is dead.
+    ///
+    /// # Errors
+    /// Those of [`Engine::maintain`].
+    pub fn maintain_sparingly(&self) -> Result<bool, Fault> {
+        self.maintain_with(DiskIs::Busy, &|_| ())
+    }
+
+    fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         // The checkpoint that there is needs the file that a segment has now.
         if self.bring_lent()? {
             return Ok(true);
@@ -48,6 +70,7 @@ impl Engine {
             return Ok(true);
         }
         let start = self.background.lock().next_segment;
+        let deadest = self.deadest_if_due();
         for step in 0..self.segments.len() {
             let index = (start + step) % self.segments.len();
             let segment = &self.segments[index];
@@ -59,9 +82,12 @@ impl Engine {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_PINNED,
                 false if is_full => DEAD_EIGHTHS_FULL,
+                false if disk_is == DiskIs::Busy => DEAD_EIGHTHS_BUSY,
                 false => DEAD_EIGHTHS,
             };
-            let wants = installed.wants_compaction(eighths) || !is_pinned && guard.is_rewritten();
+            let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
+            let is_early = disk_is == DiskIs::Free && !is_pinned && (is_next || guard.is_rewritten());
+            let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
             // One that ends without room has taken some from others meanwhile. An image only saves time later.
             let compaction = compaction && self.has_room_to_compact(installed.cut().totals.live_bytes);
@@ -92,6 +118,18 @@ impl Engine {
             return Ok(true);
         }
         Ok(false)
+    }
+
+    /// The segment with the most dead bytes, if it is time to compact one.
+    ///
+    /// Keys are spread evenly, so all files would be half dead in the same moment, and all replicas would copy all they have. In its place
+    /// the dead of all files together are kept at what they are where `n` files get there one after the other: `(n + 1) / 2n` of the live.
+    fn deadest_if_due(&self) -> Option<usize> {
+        let cuts = self.segment_cuts();
+        let dead = |cut: &SegmentCut| cut.length.saturating_sub(cut.totals.live_bytes);
+        let half = cuts.iter().map(|cut| cut.totals.live_bytes).sum::<u64>() / 2;
+        let is_due = cuts.iter().map(dead).sum::<u64>() > half + half / cuts.len() as u64;
+        (0..cuts.len()).max_by_key(|index| dead(&cuts[*index])).filter(|_| is_due)
     }
 
     /// Lets go of the files of a generation that was replaced, at once if no checkpoint names them, else with the next one.

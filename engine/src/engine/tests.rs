@@ -1,6 +1,7 @@
 //! The engine on a real and on a simulated disk.
 
 mod checkpoints;
+mod compaction;
 mod full_disk;
 mod install;
 mod model;
@@ -28,13 +29,13 @@ fn context(number: u64) -> Context {
     Context { revision: Instance::new(number).unwrap().revision(0), now_ms: 1_000, max_value_len: 100_000 }
 }
 
-fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Bytes>) {
+pub(super) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Bytes>) {
     let command = Command::Put(Put::new(PutMode::Upsert, Bytes::from(key.to_string()), value));
     let reply = engine.execute(&command, context(number)).unwrap();
     assert_eq!(reply, Reply::Written(context(number).revision));
 }
 
-fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
+pub(super) fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
     engine.read(key.as_bytes(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
 }
 

@@ -89,7 +89,7 @@ impl Reader {
 /// How far files are grown ahead of the tail, and in what steps pages are made present.
 const GROW_MIN: u64 = 64 << 10;
 const GROW_MAX: u64 = 1 << 20;
-const POPULATE_STEP: u64 = 64 << 10;
+pub(crate) const POPULATE_STEP: u64 = 64 << 10;
 /// A file grows ahead by one part in so many of what is free at most.
 const GROW_PARTS: u64 = 1024;
 
@@ -116,6 +116,11 @@ impl Appender {
     #[inline]
     pub fn tail(&self) -> u64 {
         self.tail
+    }
+
+    /// The file that is mapped.
+    pub fn file(&self) -> &Arc<dyn DiskFile> {
+        &self.shared.file
     }
 
     /// Bytes `offset..offset + len`; `None` if they are not all below the tail.

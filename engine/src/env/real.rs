@@ -10,6 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::OnceLock;
+use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The file system of the operating system.
@@ -91,6 +92,19 @@ impl Disk for RealDisk {
 
     fn sync_folder(&self, path: &Path) -> io::Result<()> {
         fs::File::open(path)?.sync_all()
+    }
+
+    fn sync_together(&self, files: &[&dyn DiskFile]) -> Vec<io::Result<()>> {
+        thread::scope(|scope| {
+            let builder = || thread::Builder::new().name("skink-sync".into());
+            let threads: Vec<_> = files.iter().map(|file| builder().spawn_scoped(scope, || file.sync_data())).collect();
+            let outcomes = threads.into_iter().zip(files).map(|(thread, file)| match thread {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                // The system has no more threads.
+                Err(_) => file.sync_data(),
+            });
+            outcomes.collect()
+        })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

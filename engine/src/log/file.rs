@@ -166,14 +166,18 @@ impl LogFiles {
     }
 
     /// The writer has written so many bytes at once.
-    pub(super) fn note_write_len(&self, len: usize) {
-        let usual = self.usual_write_len.load(Ordering::Relaxed);
-        self.usual_write_len.store((usual * 31 + len as u64) / 32, Ordering::Relaxed);
+    pub(crate) fn note_write_len(&self, len: usize) {
+        self.usual_write_len.store((self.usual_write_len() * 31 + len as u64) / 32, Ordering::Relaxed);
+    }
+
+    /// Bytes of a write, on average of the last ones.
+    pub(crate) fn usual_write_len(&self) -> u64 {
+        self.usual_write_len.load(Ordering::Relaxed)
     }
 
     /// Whether it pays to write zeros where the log is going to be written.
     pub(super) fn are_writes_short(&self) -> bool {
-        self.usual_write_len.load(Ordering::Relaxed) < LONG_WRITE
+        self.usual_write_len() < LONG_WRITE
     }
 
     /// Longest body that a frame can have, with some room to spare in its file.

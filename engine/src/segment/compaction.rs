@@ -37,11 +37,11 @@ impl Installed {
         self.length() > self.place.capacity / 4 * 3
     }
 
-    /// Whether half of what is live was appended since the last cut, which names `frozen` bytes. Most keys are written again
+    /// Whether half of what is live was appended since the last cut, which names `frozen` bytes, and is in memory alone. Most keys are written again
     /// and again then before the next one: in a new file each takes its own place, here each is appended once, and the next
     /// checkpoint would have to name the dead ones, too.
     pub fn is_rewritten(&self, frozen: u64) -> bool {
-        let since = self.length().saturating_sub(frozen);
+        let since = self.length().saturating_sub(frozen.max(self.given()));
         frozen > 0 && 2 * since > self.totals.live_bytes && self.wants_compaction(DEAD_EIGHTHS_REWRITTEN)
     }
 

@@ -48,11 +48,13 @@ impl SegmentFile {
 pub(super) struct AppendFile {
     pub(super) appender: Appender,
     pub(super) path: Arc<PathBuf>,
+    /// What is below was given to the disk. It is not overwritten: the system would write dozens of records again for one.
+    pub(super) given: u64,
 }
 
 impl AppendFile {
     pub(super) fn new(appender: Appender, path: PathBuf) -> AppendFile {
-        AppendFile { appender, path: Arc::new(path) }
+        AppendFile { given: appender.tail(), appender, path: Arc::new(path) }
     }
 
     pub(super) fn damaged(&self, offset: u64, what: &str) -> Fault {

@@ -4,8 +4,8 @@
 //! two, with the offset of its newest record. Tombstones stay in the index until compaction, so that an
 //! older cut can be read by walking the chain of versions from any key.
 //!
-//! A version that no cut names and no reader outside of the lock may see is overwritten by the next one of the same
-//! length ([`Installed::append`]); every other one stays, and the next one is appended.
+//! A version that no cut names, no reader outside of the lock may see, and the disk was not given, is overwritten by the
+//! next one of the same length ([`Installed::append`]); every other one stays, and the next one is appended.
 
 use super::delta::{Delta, DeltaSlot};
 use super::file::{AppendFile, RecordFile, SegmentFile};
@@ -13,12 +13,15 @@ use super::image::{Image, Slot};
 use super::record::{Content, Head, Kind, Record};
 use super::{SegmentCut, Totals, install};
 use crate::command::Access;
+use crate::env::DiskFile;
 use crate::env::map::{Appender, Needed};
 use crate::error::Fault;
 use crate::evaluate::Stored;
 use crate::key::{Generation, KeyHash, SegmentId};
 use crate::position::Revision;
 use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Where the file of an image lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,7 +143,7 @@ impl Installed {
     /// Where the record is that a key seems to have, and where its next one goes if it is written.
     pub fn records_of(&self, hash: KeyHash, access: Access, frozen: u64, needed: &mut impl FnMut(Needed)) {
         let RecordFile::Appended(AppendFile { appender, .. }) = &self.file else { return };
-        let len = self.usual_len();
+        let (len, frozen) = (self.usual_len(), frozen.max(self.given()));
         let mut found = None;
         let mut take = |offset| {
             found = Some(offset);
@@ -238,7 +241,7 @@ impl Installed {
     /// A full disk; nothing has changed then.
     #[inline]
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
-        if let RecordFile::Appended(AppendFile { appender, path }) = &mut self.file {
+        if let RecordFile::Appended(AppendFile { appender, path, .. }) = &mut self.file {
             return appender.reserve(len).map_err(Fault::io("extending", path));
         }
         self.file = RecordFile::Appended(install::create_file(&self.place, self.id, self.generation, len)?);
@@ -254,7 +257,7 @@ impl Installed {
 
     /// Writes a version. Room for it was [reserved](Installed::reserve) before.
     ///
-    /// It is appended; where the version before lies at or above `frozen`, nobody reads that outside of the lock, and
+    /// It is appended; where the version before lies at or above `frozen` and [`given`](Installed::given), nobody reads that outside of the lock, and
     /// the two are of one length, it takes its place (S1).
     ///
     /// # Errors
@@ -272,6 +275,7 @@ impl Installed {
         value: &[u8],
         frozen: u64,
     ) -> Result<(), Fault> {
+        let frozen = frozen.max(self.given());
         let previous = self.find(hash, key, frozen)?.map(|(found, record)| (found, record.offset, record.head));
         if head.kind == Kind::Tombstone && previous.is_none_or(|(_, _, old)| old.kind == Kind::Tombstone) {
             return Ok(());
@@ -322,11 +326,23 @@ impl Installed {
         }
     }
 
-    /// Makes it cheap to write these bytes of the file back: see [`Appender::forget`].
-    pub(crate) fn forget(&self, offset: u64, len: u64) {
-        if let RecordFile::Appended(file) = &self.file {
-            file.appender.forget(offset, len);
+    /// Bytes at the start of its file that were given to the disk.
+    #[inline]
+    pub(crate) fn given(&self) -> u64 {
+        match &self.file {
+            RecordFile::Appended(file) => file.given,
+            _ => 0,
         }
+    }
+
+    /// Its file is about to be written back up to an offset: that is made cheap ([`Appender::forget`]), and nothing below is overwritten
+    /// from now on. Answers with the file and its name.
+    pub(crate) fn give_to_disk(&mut self, end: u64) -> Option<(Arc<dyn DiskFile>, Arc<PathBuf>)> {
+        let RecordFile::Appended(AppendFile { appender, path, given }) = &mut self.file else { return None };
+        let end = end.clamp(*given, appender.tail());
+        appender.forget(*given, end - *given);
+        *given = end;
+        Some((Arc::clone(appender.file()), Arc::clone(path)))
     }
 
     /// Its file, to read without the lock as far as it is written now.

@@ -250,6 +250,15 @@ impl Node {
         }
     }
 
+    /// A checkpoint would let go of segment files that compaction has replaced. It would let go of the log, too: while a member may need that,
+    /// they stay, unless the disk is full. They are no more than the kept checkpoints name.
+    pub fn free_space(&mut self) {
+        let is_served = |member: &ReplicaId| *member == self.own || self.statuses.serves_now(*member);
+        if self.configuration().members().iter().all(is_served) || self.engine.is_disk_full() {
+            self.make_room();
+        }
+    }
+
     /// A checkpoint would let go of files here. Whoever leads takes one of all, unless its disk is full: its log may have no room
     /// for a marker then.
     pub fn make_room(&mut self) {

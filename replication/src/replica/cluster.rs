@@ -236,7 +236,7 @@ impl Runner {
             // What was missed while the disk or another process took its time is not made up for.
             self.next_tick = (self.next_tick + ticks * TICK).max(now);
             if self.background.wants_checkpoint() {
-                self.node.make_room();
+                self.node.free_space();
             }
             self.leave_others_alone_if_stalled();
             self.look_at_lines();

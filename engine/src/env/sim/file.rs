@@ -76,7 +76,11 @@ impl DiskFile for SimFile {
     }
 
     fn write_back(&self, _offset: u64, _len: u64) -> io::Result<()> {
-        self.with(|_| Ok(()))
+        // It makes nothing durable, and fails where the next sync would.
+        self.with(|world| match world.faults.syncs_until_full {
+            Some(0) => Err(io::Error::from(io::ErrorKind::StorageFull)),
+            _ => Ok(()),
+        })
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {

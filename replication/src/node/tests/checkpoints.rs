@@ -138,3 +138,25 @@ fn who_is_asked_for_a_later_checkpoint_than_it_has_takes_one() {
     cluster.take(id(1));
     assert_eq!(cluster.node(1).engine.last_checkpoint(), at_least);
 }
+
+/// A checkpoint lets go of the log, which is all that a replay has.
+#[test]
+fn no_checkpoint_is_taken_for_the_sake_of_space_while_a_member_is_away() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    let leader = cluster.leader().unwrap();
+    let away = leader % 3 + 1;
+    let checkpoint_after_asking = |cluster: &mut Cluster| {
+        cluster.node(leader).free_space();
+        cluster.run(20);
+        cluster.node(leader).engine.last_checkpoint()
+    };
+    cluster.kill(away);
+    let before = cluster.node(leader).engine.last_checkpoint();
+    cluster.put(leader, "missed");
+    assert_eq!(checkpoint_after_asking(&mut cluster), before);
+    cluster.start(away);
+    cluster.until("it is back", |cluster| cluster.serves(away));
+    cluster.run(20);
+    assert!(checkpoint_after_asking(&mut cluster) > before);
+}

@@ -1,0 +1,141 @@
+//! How writing segments back shares the disk with the log, whose writes clients wait for (`docs/decisions/0009-checkpoints-leave-the-disk.md`).
+
+use super::Engine;
+use crate::env::Clock;
+use crate::error::Fault;
+use crate::log::LogFiles;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bytes of a segment file that are written back at a time.
+pub(super) const WRITEBACK_STEP: u64 = 256 << 10;
+
+/// Time that the log is owed, for its turn on the disk to be worth taking.
+const TURN: Duration = Duration::from_millis(4);
+
+/// Time without a write to the log after which nobody is taken to wait for the disk.
+const QUIET: Duration = Duration::from_millis(100);
+
+/// Bytes of the log's usual write from which on it counts as busy.
+const BUSY_WRITE: u64 = 256 << 10;
+
+/// Compaction makes a checkpoint longer by one part in so many, about.
+const LATE_PART: u32 = 4;
+
+/// How writing back shares the disk with the log: one that is handed hundreds of megabytes makes the log's next writes
+/// wait behind them (8 to 18 ms each, measured).
+pub(super) struct Pace {
+    clock: Arc<dyn Clock>,
+    log_files: Arc<LogFiles>,
+    /// How often the log had been written when that was last looked at, and since when it is not more.
+    log_writes: (u64, Duration),
+    /// Time left to the log after writing back, in units of what that took.
+    share: u32,
+    owed: Duration,
+    /// When it began, and how much longer than the log's turns compaction took since.
+    begun: Duration,
+    late: Duration,
+}
+
+impl Pace {
+    pub(super) fn new(engine: &Engine, share: u32) -> Pace {
+        let (clock, log_files) = (Arc::clone(&engine.environment.clock), Arc::clone(&engine.log_files));
+        let begun = clock.elapsed();
+        let log_writes = (log_files.writes().0, begun);
+        Pace { clock, log_files, log_writes, share, owed: Duration::ZERO, begun, late: Duration::ZERO }
+    }
+
+    /// Where files that were replaced wait for the checkpoint, it takes half of the disk in place of a third.
+    pub(super) fn beside_the_log(engine: &Engine, is_short_of_space: bool) -> Pace {
+        Pace::new(engine, if is_short_of_space { 1 } else { 2 })
+    }
+
+    pub(super) fn write<T>(&mut self, write: impl FnOnce() -> T) -> T {
+        let started = self.clock.elapsed();
+        let result = write();
+        if self.is_log_written() {
+            self.owed += self.clock.elapsed().saturating_sub(started) * self.share;
+        }
+        result
+    }
+
+    fn is_log_written(&mut self) -> bool {
+        let now = self.clock.elapsed();
+        let (writes, is_writing) = self.log_files.writes();
+        if is_writing || writes != self.log_writes.0 {
+            self.log_writes = (writes, now);
+        }
+        now.saturating_sub(self.log_writes.1) < QUIET
+    }
+
+    /// Whether the log's writes are so long that the disk's speed bounds what clients get, and not its latency.
+    pub(super) fn is_log_busy(&mut self) -> bool {
+        self.is_log_written() && self.log_files.usual_write_len() >= BUSY_WRITE
+    }
+
+    /// How long the disk is to be left to the log now, if that is worth a turn.
+    pub(super) fn take_turn(&mut self) -> Option<Duration> {
+        (self.owed >= TURN).then(|| std::mem::take(&mut self.owed))
+    }
+
+    /// Leaves the disk to the log for as long as that is owed.
+    pub(super) fn rest(&mut self) {
+        if let Some(turn) = self.take_turn() {
+            std::thread::sleep(turn);
+        }
+    }
+}
+
+impl Engine {
+    /// Gives the log its turn on the disk. The processor is free meanwhile: compaction uses it, or checkpoints one after
+    /// the other would leave it no time; but a large segment takes far longer than such a turn, and a checkpoint that waited
+    /// for all that is to be compacted would leave the order without one for minutes.
+    pub(super) fn leave_the_disk(&self, pace: &mut Pace) -> Result<(), Fault> {
+        if pace.owed < TURN {
+            return Ok(());
+        }
+        let started = pace.clock.elapsed();
+        let is_in_time = pace.late <= started.saturating_sub(pace.begun) / LATE_PART;
+        let has_worked = is_in_time
+            && match self.maintain_sparingly() {
+                Err(fault) if fault.is_transient() => false,
+                result => result?,
+            };
+        if !has_worked {
+            std::thread::sleep(pace.owed);
+        }
+        let took = pace.clock.elapsed().saturating_sub(started);
+        pace.late += took.saturating_sub(pace.owed);
+        pace.owed = pace.owed.saturating_sub(took);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Engine, Pace, QUIET};
+    use crate::engine::EngineOptions;
+    use crate::env::sim::environment;
+    use crate::log::FrameKind;
+    use std::path::Path;
+    use std::time::Duration;
+
+    #[test]
+    fn the_disk_is_left_to_the_log_only_while_that_is_written() {
+        let (environment, _, clock) = environment(1, 4 << 20);
+        let options =
+            EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, ..EngineOptions::default() };
+        let (engine, mut opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
+        let mut pace = Pace::beside_the_log(&engine, false);
+        let mut owed_after = |ms| {
+            pace.write(|| clock.advance(ms));
+            std::mem::take(&mut pace.owed)
+        };
+        assert_eq!(owed_after(30), Duration::from_millis(60));
+        assert_eq!(owed_after(QUIET.as_millis() as u64), Duration::ZERO);
+        assert_eq!(owed_after(30), Duration::ZERO);
+        opened.writer.append(FrameKind::Payload, &[b"a command"]).unwrap();
+        opened.writer.flush().unwrap();
+        assert_eq!(owed_after(30), Duration::from_millis(60));
+    }
+}

@@ -17,7 +17,9 @@ const PATIENCE: u64 = 500;
 /// Ticks in which a donor that has something left to execute may get to the end of it.
 const WISH_TICKS: u64 = 15;
 /// Keys that one part of a segment has, at least and at most, about.
-const KEYS: std::ops::RangeInclusive<u64> = 16..=2048;
+const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
+/// To look at so many keys, here and at the other end, counts as a whole part: it takes about as long, though nothing but hashes is sent.
+const KEYS_OF_A_PART: usize = 128;
 /// Hashes that one question may have.
 const MAX_HASHES: usize = 4096;
 /// Answers up to this length don't wait behind parts of segments.
@@ -264,8 +266,8 @@ impl Node {
             }
         }
         let versions = versions.finish();
-        let given = versions.len() + (kept.len() + left_out.len()) * size_of::<u64>();
-        self.courtesy.give(given);
+        let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
+        self.courtesy.give(versions.len() + (kept.len() + left_out.len()) * look);
         let part = Part { segment, from, to, kept, left_out, versions };
         self.hand(peer, Channel::Payload, Handoff::Range { instance, part });
         Ok(())

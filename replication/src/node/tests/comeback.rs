@@ -145,3 +145,27 @@ fn who_comes_back_while_nobody_leads_leaves_it_to_who_served() {
         assert_eq!(cluster.leader(), Some(3 - leader), "after {ticks} ticks");
     }
 }
+
+/// Little was written, so next to nothing is sent: it is the walk over all keys that takes the donors' time.
+#[test]
+fn keys_that_a_donor_only_looks_at_count_towards_what_it_gives_in_a_tick() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    write(&mut cluster, &(0..4000).map(|number| format!("quiet/{number}")).collect::<Vec<_>>());
+    cluster.node(3).checkpoint(Box::new(|_| ()));
+    cluster.run(30);
+    cluster.kill(3);
+    write(&mut cluster, &vec!["busy".to_string(); 200]);
+    cluster.run(30);
+    for number in [1, 2] {
+        // Keys that no image has are walked all at once.
+        cluster.node(number).engine.refresh_images(0).unwrap();
+        let options = &mut cluster.node(number).options.handoff;
+        (options.part, options.per_tick) = (128 << 10, 128 << 10);
+    }
+    cluster.heal();
+    cluster.until("a part is here", |cluster| cluster.node(3).handoff().is_some_and(|it| it.keys > 0));
+    cluster.run(4);
+    let so_far = report(&mut cluster, 3);
+    assert!(so_far.versions <= 1 && so_far.keys < 3000, "{so_far:?}");
+    cluster.check_equal(&[1, 2, 3]);
+}

@@ -12,10 +12,9 @@ use std::sync::atomic::Ordering;
 const SPACE_PERCENT: u64 = 225;
 /// The same, above which only one checkpoint is kept.
 const KEEP_PERCENT: u64 = 190;
-/// Eighths of a segment file that must be dead for it to be compacted; while the disk is busy; while a cut is pinned, as what that needs
-/// stays where it is and nothing is freed; and on a full disk, or where the file is nearly as long as one can be.
+/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned, as what that needs stays where it is
+/// and nothing is freed; and on a full disk, or where the file is nearly as long as one can be.
 const DEAD_EIGHTHS: u64 = 4;
-const DEAD_EIGHTHS_BUSY: u64 = 5;
 const DEAD_EIGHTHS_PINNED: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
 /// The same of the file whose turn it is, as too much of all together is dead.
@@ -49,7 +48,7 @@ impl Engine {
         self.maintain_with(DiskIs::Free, pause)
     }
 
-    /// The same, while the disk has yet to take what was written: compaction, which makes that more, waits until more is dead.
+    /// The same, while the disk has yet to take what was written: compaction makes that more, so no file is compacted before half of it is dead.
     ///
     /// # Errors
     /// Those of [`Engine::maintain`].
@@ -82,7 +81,6 @@ impl Engine {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_PINNED,
                 false if is_full => DEAD_EIGHTHS_FULL,
-                false if disk_is == DiskIs::Busy => DEAD_EIGHTHS_BUSY,
                 false => DEAD_EIGHTHS,
             };
             let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);

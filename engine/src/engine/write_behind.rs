@@ -13,6 +13,7 @@ use super::Engine;
 use super::pace::{Pace, WRITEBACK_STEP};
 use crate::env::map::POPULATE_STEP;
 use crate::error::Fault;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bytes of all segments together that may stay in memory alone. Keys that are written again and again are overwritten there.
@@ -52,7 +53,12 @@ impl WriteBehind {
         if let Some(rest) = self.rests_until.checked_sub(clock.elapsed()).filter(|rest| !rest.is_zero()) {
             return Ok(Some(rest));
         }
-        let is_burst = self.pace.is_log_busy();
+        // A state that is handed over comes faster than the disk takes it, and clients wait for that: it is written when all is here.
+        if engine.keeps_tombstones.load(Ordering::Acquire) {
+            return Ok(Some(BURST_LOOK));
+        }
+        // So they do where it is given.
+        let is_burst = self.pace.is_log_busy() || engine.pins.are_there();
         let allowance = if is_burst { BURST * self.allowance } else { self.allowance };
         for _ in 0..MAX_STEPS {
             if !self.step(engine, allowance)? {
@@ -150,6 +156,17 @@ mod tests {
         behind.go_on(&engine).unwrap();
         assert!((behind.allowance..BURST * behind.allowance).contains(&kept(&engine)), "one that lasts is bounded");
         clock.advance(1000);
+        assert_eq!(behind.go_on(&engine).unwrap(), None);
+        assert!(kept(&engine) < behind.allowance);
+    }
+
+    #[test]
+    fn a_state_that_is_handed_over_is_written_afterwards() {
+        let (engine, mut behind, ..) = filled();
+        let before = kept(&engine);
+        engine.keep_tombstones(true);
+        assert_eq!((behind.go_on(&engine).unwrap(), kept(&engine)), (Some(BURST_LOOK), before));
+        engine.keep_tombstones(false);
         assert_eq!(behind.go_on(&engine).unwrap(), None);
         assert!(kept(&engine) < behind.allowance);
     }

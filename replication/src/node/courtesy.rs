@@ -12,7 +12,7 @@ const AFTERMATH: u32 = 20;
 /// What is longer than so many whole ticks give counts as those.
 const MAX_DEBT: i64 = 4;
 /// What is no matter to anybody.
-const NOTHING: Duration = Duration::from_micros(500);
+const NOTHING: Duration = Duration::from_millis(1);
 
 /// What own clients are used to, and what that leaves for others.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl Courtesy {
         if !is_giving {
             self.usual = Some((usual * 63 + recent) / 64);
             self.share = WHOLE;
-        } else if recent > usual * 3 / 2 + NOTHING {
+        } else if recent > usual * 2 + NOTHING {
             self.share = (self.share / 2).max(LEAST);
         } else {
             self.share = (self.share + 1).min(WHOLE);
@@ -94,8 +94,8 @@ mod tests {
             courtesy.of(1600)
         };
         assert_eq!(ticks(300, 4, false), 1600);
-        assert_eq!(ticks(50, 6, true), 1600, "half as long again is no reason yet");
-        assert_eq!(ticks(1, 7, true), 800);
+        assert_eq!(ticks(50, 8, true), 1600, "twice the usual is no reason yet");
+        assert_eq!(ticks(1, 10, true), 800);
         assert_eq!(ticks(50, 100, true), 400, "never less than a quarter");
         assert_eq!(ticks(50, 5, true), 1600);
         // What is usual while it gives is not what is usual.

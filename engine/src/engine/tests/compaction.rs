@@ -56,11 +56,12 @@ fn segments_that_are_rewritten_evenly_are_compacted_one_after_the_other() {
 }
 
 #[test]
-fn while_the_disk_is_busy_compaction_waits_until_more_is_dead_and_no_longer() {
+fn while_the_disk_is_busy_only_what_is_half_dead_is_compacted() {
     let sparingly = |engine: &Engine| engine.maintain_sparingly().unwrap();
-    let rewritten = Rewritten::new(1, 500);
-    rewritten.write(500..1200);
-    assert_eq!(rewritten.compacted(sparingly), 0, "seven twelfths are dead");
-    rewritten.write(1200..1500);
-    assert_eq!(rewritten.compacted(sparingly), 1, "two thirds are");
+    let rewritten = Rewritten::new(4, 2000);
+    rewritten.write(2000..3600);
+    assert_eq!(rewritten.compacted(sparingly), 0);
+    assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 1, "it was the turn of one");
+    rewritten.write(3600..4200);
+    assert_eq!(rewritten.compacted(sparingly), 3);
 }

@@ -3,6 +3,9 @@
 //! The end of the log is where no frame is that belongs there. If a later write starts anywhere behind that
 //! point, all before it was durable once, so the hole is damage. If none does, the last write was torn, and as
 //! it was never reported durable, it is left out as a whole.
+//!
+//! A log may be written while it is read (`skink verify`). So what a later write proves to be durable is read once more
+//! before it is called damaged: it may have come in between, and then the scan ends before it.
 
 use super::file::{LogFileHeader, LogFiles};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN};
@@ -52,6 +55,14 @@ struct OpenFile {
     /// Its length; shorter than it should be after a power cut while it was made.
     len: u64,
     window: RefCell<Window>,
+}
+
+impl OpenFile {
+    /// The file as it is now: what was read of it before is forgotten.
+    fn anew(&self) -> &OpenFile {
+        self.window.take();
+        self
+    }
 }
 
 /// Least and most bytes that are read at a time. Steps over long payloads read little, so that they are not read
@@ -259,17 +270,17 @@ pub(super) fn scan_until(
             scan.end = position;
             continue;
         }
-        let head = files.head_at(&open, position)?;
         // Inside a write: of the same write and process; at its start: a start.
-        let head = head.filter(|head| match write.heads.first() {
+        let belongs = |head: &FrameHead| match write.heads.first() {
             Some(first) => head.write_start == first.position && head.nonce == first.nonce,
             None => head.write_start == position,
-        });
-        let Some(head) = head else {
+        };
+        let Some(head) = files.head_at(&open, position)?.filter(belongs) else {
             // Once a process has written something, damage can be anywhere in what it wrote.
             let search = if was_clean && position == from { 2 } else { blocks_to_search(outline, position) };
             if position < file_end
                 && let Some(later) = files.later_write(&open, position, search)?
+                && files.head_at(open.anew(), position)?.filter(belongs).is_none()
             {
                 let offset = position.since(open.first);
                 let what = format!(
@@ -289,8 +300,8 @@ pub(super) fn scan_until(
                 Err(fault) => {
                     let after = head.write_start;
                     return match files.later_write(&open, after, blocks_to_search(outline, after))? {
-                        Some(_) => Err(fault),
-                        None => Ok(cut(files, scan, &open, write.frames, after, position)),
+                        Some(_) if files.body_of(open.anew(), &head)?.is_err() => Err(fault),
+                        _ => Ok(cut(files, scan, &open, write.frames, after, position)),
                     };
                 }
             };
@@ -353,7 +364,7 @@ fn finish(
         if head.kind == FrameKind::Payload
             && let Err(fault) = files.body_of(open, head)?
         {
-            if another_began {
+            if another_began && files.body_of(open.anew(), head)?.is_err() {
                 return Err(fault);
             }
             let end = scan.end;

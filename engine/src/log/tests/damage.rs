@@ -145,3 +145,20 @@ fn a_damaged_header_is_reported_and_its_padding_does_not_matter() {
     }
     assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected());
 }
+
+/// As `skink verify` meets it: the end that a scan has found is written over before the scan looks behind it.
+#[test]
+fn a_log_that_is_written_meanwhile_is_not_called_damaged() {
+    for seed in 0..20 {
+        let mut log = Log::create(seed);
+        let reader = files(&log.environment);
+        let mut random = StdRng::seed_from_u64(seed);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| (0..200).for_each(|_| log.write(&frames_of(&mut random))));
+            let mut end = first();
+            while !writer.is_finished() {
+                end = scan(&reader, end, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}")).end;
+            }
+        });
+    }
+}

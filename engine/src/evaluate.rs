@@ -9,12 +9,15 @@
 //! few: a fault of the storage can be dealt with before any of them is applied, so that a command is
 //! applied wholly or not at all.
 
+mod blind;
 mod read;
 mod transaction;
 mod write;
 
 #[cfg(test)]
 mod tests;
+
+pub use blind::overwritten_keys;
 
 use crate::command::{
     Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, Pattern, Range, Reply, TimeToLive,

@@ -26,6 +26,7 @@ pub mod recovery;
 pub mod replica;
 pub mod scheduler;
 
+mod slice;
 pub mod status;
 pub mod transport;
 pub mod wire;

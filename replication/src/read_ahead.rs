@@ -11,7 +11,7 @@ use crate::batch::{self, LocalCommand};
 use crate::header::Header;
 use crate::replica::spawn;
 use skink_engine::log::{BodyReader, LogFiles};
-use skink_engine::position::{Instance, LogPosition};
+use skink_engine::position::LogPosition;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -29,14 +29,15 @@ const MAX_GROUPS: usize = 4;
 
 /// A batch whose payload is in the log.
 pub(crate) struct OldBatch {
-    pub(crate) instance: Instance,
+    /// From 1, ascending in the order in which they are needed: its instance, where that is the order.
+    pub(crate) number: u64,
     pub(crate) header: Arc<Header>,
     pub(crate) position: LogPosition,
 }
 
 /// What came of it: nothing if it can't be read.
 struct Decoded {
-    instance: Instance,
+    number: u64,
     commands: Option<Vec<LocalCommand>>,
 }
 
@@ -51,8 +52,8 @@ struct Reader {
 pub struct ReadAhead {
     files: Arc<LogFiles>,
     reader: Option<Reader>,
-    /// The last instance that was looked at, whether it was asked for or not.
-    last: Instance,
+    /// The last number that was looked at, whether it was asked for or not.
+    last: u64,
     here: VecDeque<Decoded>,
     /// Those that are here, or on their way.
     batches: usize,
@@ -63,7 +64,7 @@ pub struct ReadAhead {
 impl ReadAhead {
     /// Of this log.
     pub fn new(files: Arc<LogFiles>) -> ReadAhead {
-        ReadAhead { files, reader: None, last: Instance::ZERO, here: VecDeque::new(), batches: 0, taken: 0 }
+        ReadAhead { files, reader: None, last: 0, here: VecDeque::new(), batches: 0, taken: 0 }
     }
 
     #[cfg(test)]
@@ -71,8 +72,8 @@ impl ReadAhead {
         self.taken
     }
 
-    /// The last instance that was looked at.
-    pub(crate) fn last(&self) -> Instance {
+    /// The last number that was looked at.
+    pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
@@ -86,8 +87,13 @@ impl ReadAhead {
         self.batches <= MAX_BATCHES / 2
     }
 
-    /// Asks for what of the next instances, up to `last`, is to be read; in their order.
-    pub(crate) fn ask(&mut self, last: Instance, wanted: Vec<OldBatch>) {
+    /// How many more may be asked for.
+    pub(crate) fn room(&self) -> usize {
+        MAX_BATCHES.saturating_sub(self.batches)
+    }
+
+    /// Asks for what of the next numbers, up to `last`, is to be read; in their order.
+    pub(crate) fn ask(&mut self, last: u64, wanted: Vec<OldBatch>) {
         self.last = last;
         if wanted.is_empty() {
             return;
@@ -103,16 +109,16 @@ impl ReadAhead {
     }
 
     /// The commands of a batch, if it was asked for. Those of all before it are let go.
-    pub(crate) fn take(&mut self, instance: Instance) -> Option<Vec<LocalCommand>> {
+    pub(crate) fn take(&mut self, number: u64) -> Option<Vec<LocalCommand>> {
         loop {
-            while let Some(next) = self.here.pop_front_if(|next| next.instance <= instance) {
+            while let Some(next) = self.here.pop_front_if(|next| next.number <= number) {
                 self.batches -= 1;
-                if next.instance == instance {
+                if next.number == number {
                     self.taken += u64::from(next.commands.is_some());
                     return next.commands;
                 }
             }
-            if !self.here.is_empty() || self.batches == 0 || instance > self.last {
+            if !self.here.is_empty() || self.batches == 0 || number > self.last {
                 return None;
             }
             match self.reader.as_ref()?.decoded.recv() {
@@ -122,7 +128,7 @@ impl ReadAhead {
         }
     }
 
-    /// Nothing more is to be read.
+    /// Nothing more is to be read. What is asked for later may have any numbers.
     pub(crate) fn end(&mut self) {
         if let Some(Reader { wanted, decoded, thread }) = self.reader.take() {
             drop((wanted, decoded));
@@ -130,7 +136,7 @@ impl ReadAhead {
             let _ = thread.join();
         }
         self.here.clear();
-        self.batches = 0;
+        (self.batches, self.last) = (0, 0);
     }
 }
 
@@ -155,7 +161,7 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
     while let Ok(batches) = wanted.recv() {
         let (mut group, mut bytes) = (Vec::with_capacity(GROUP), 0);
         let mut left = batches.len();
-        for OldBatch { instance, header, position } in batches {
+        for OldBatch { number, header, position } in batches {
             let body = reader.read(position).or_else(|_| {
                 // It may have read on before this was written.
                 reader = BodyReader::new(files);
@@ -165,7 +171,7 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
             let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
             bytes += len;
             left -= 1;
-            group.push(Decoded { instance, commands: commands.filter(|_| len <= MAX_BYTES) });
+            group.push(Decoded { number, commands: commands.filter(|_| len <= MAX_BYTES) });
             if group.len() >= GROUP || bytes >= GROUP_BYTES || left == 0 {
                 if results.send(std::mem::take(&mut group)).is_err() {
                     return;
@@ -178,7 +184,7 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
 
 #[cfg(test)]
 mod tests {
-    use super::{Instance, MAX_BATCHES, OldBatch, ReadAhead};
+    use super::{MAX_BATCHES, OldBatch, ReadAhead};
     use crate::header::{BatchId, Content, Digests, Header};
     use skink_engine::engine::{Engine, EngineOptions};
     use skink_engine::env::sim::environment;
@@ -186,11 +192,11 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    fn batch(instance: u64) -> OldBatch {
-        let id = BatchId { proxy: 1, incarnation: 1, sequence: instance };
+    fn batch(number: u64) -> OldBatch {
+        let id = BatchId { proxy: 1, incarnation: 1, sequence: number };
         let content = Content::Commands { digests: Digests::Everything, payload_len: 9, payload_crc: 9 };
         let header = Arc::new(Header { id, time_ms: 0, content });
-        OldBatch { instance: Instance::new(instance).unwrap(), header, position: LogPosition::new(1 << 40) }
+        OldBatch { number, header, position: LogPosition::new(1 << 40) }
     }
 
     #[test]
@@ -199,17 +205,16 @@ mod tests {
         let options = EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1 << 10, identity: None };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
         let mut ahead = ReadAhead::new(Arc::clone(engine.log_files()));
-        let at = |instance| Instance::new(instance).unwrap();
-        assert!(ahead.take(at(1)).is_none() && ahead.has_room());
+        assert!(ahead.take(1).is_none() && ahead.has_room());
         let last = 2 * MAX_BATCHES as u64;
-        ahead.ask(at(last), (5..).map(|number| batch(2 * number)).take_while(|it| it.instance < at(last)).collect());
+        ahead.ask(last, (5..).map(|number| batch(2 * number)).take_while(|it| it.number < last).collect());
         assert!(ahead.is_busy() && !ahead.has_room());
-        for instance in (1..last + 20).chain([12, 1 << 20]) {
-            assert!(ahead.take(at(instance)).is_none());
+        for number in (1..last + 20).chain([12, 1 << 20]) {
+            assert!(ahead.take(number).is_none());
         }
         assert!(ahead.has_room());
-        ahead.ask(at(1 << 21), vec![batch(1 << 21)]);
+        ahead.ask(1 << 21, vec![batch(1 << 21)]);
         ahead.end();
-        assert!(ahead.take(at(1 << 21)).is_none() && !ahead.is_busy());
+        assert!(ahead.take(1 << 21).is_none() && !ahead.is_busy());
     }
 }

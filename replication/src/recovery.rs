@@ -38,6 +38,11 @@ impl RecoveryMode {
         self == RecoveryMode::Handoff
     }
 
+    /// Whether a replay of the own log leaves out what was written over. The paper's baselines execute everything.
+    pub fn slices(self) -> bool {
+        matches!(self, RecoveryMode::OnDemand | RecoveryMode::Handoff)
+    }
+
     /// Whether something may be executed ahead of order.
     pub fn executes_ahead(self) -> bool {
         self != RecoveryMode::Classic

@@ -137,7 +137,7 @@ impl Node {
         if self.execution.plan.entered().is_none() {
             self.execution.early.clear();
         }
-        self.unload_oldest();
+        self.unload_beyond(self.options.early_bytes);
         let is_asked = self.reads.highest_index(self.execution.covered()).is_some_and(|index| index > executed);
         let is_read = is_asked || self.reads.parked() > 0;
         let is_behind = self.is_behind() && self.batches.len() > 0;
@@ -409,11 +409,11 @@ impl Node {
         Ok(true)
     }
 
-    /// Lets go of commands that were loaded long ago, where there are too many. Only between two turns: within one, what was found to
+    /// Lets go of commands that were loaded long ago, where they are more than so many bytes. Only between two turns: within one, what was found to
     /// be there must stay until it is executed.
-    pub(super) fn unload_oldest(&mut self) {
+    pub(super) fn unload_beyond(&mut self, bytes: usize) {
         let Execution { plan, early, .. } = &mut self.execution;
-        while early.loaded_bytes > self.options.early_bytes {
+        while early.loaded_bytes > bytes {
             let Some((oldest, bytes)) = early.loaded.pop_front() else { break };
             early.loaded_bytes -= bytes;
             if let Some(part) = plan.get_mut(oldest).and_then(|planned| planned.part.as_mut()) {

@@ -5,6 +5,8 @@
 
 mod ahead;
 mod passing;
+mod payload;
+mod slicing;
 
 use super::batches::Asker;
 use super::burst::Burst;
@@ -13,7 +15,7 @@ use super::parallel::Parallel;
 use super::part::{Loaded, Part};
 use super::plan::Plan;
 use super::{Node, Output};
-use crate::batch::{self, LocalCommand};
+use crate::batch::LocalCommand;
 use crate::crew::OnEngine;
 use crate::executor::{Work, execute_in_order};
 use crate::header::{BatchId, Content, Header};
@@ -22,11 +24,11 @@ use crate::paxos::{Barrier, Delivered, DeliveredContent};
 use crate::progress::Progress;
 use crate::read_ahead::ReadAhead;
 use crate::replica::BatchReply;
-use bytes::Bytes;
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
-use skink_engine::log::{self, BodyReader};
+use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
+use slicing::Slicing;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -60,6 +62,7 @@ pub(super) struct Execution {
     floor: Option<Instance>,
     pub(super) plan: Plan,
     pub(super) early: Early,
+    pub(super) slicing: Slicing,
     /// Reads payloads of what is executed next.
     pub(super) ahead: Option<ReadAhead>,
     pub(super) parallel: Parallel,
@@ -83,6 +86,7 @@ impl Execution {
             floor: None,
             plan: Plan::default(),
             early: Early::default(),
+            slicing: Slicing::default(),
             ahead: None,
             parallel: Parallel::default(),
             commands: 0,
@@ -151,6 +155,7 @@ impl Execution {
         // What was executed ahead is not in that state, unless the state is as new.
         self.plan.clear();
         self.early.clear();
+        self.stop_slicing();
         self.progress = progress;
     }
 
@@ -166,7 +171,12 @@ impl Execution {
 
     /// Whether the state is that of what is executed in order: nothing was executed ahead, or in part.
     pub(super) fn is_in_order(&self) -> bool {
-        self.floor.is_none() && !self.is_within_a_batch() && self.plan.last_early() <= self.progress.instance
+        self.floor.is_none() && !self.is_within_a_batch() && self.last_early() <= self.progress.instance
+    }
+
+    /// The last instance that the state owes something to: of which something was executed ahead, or for which something was left out.
+    pub(super) fn last_early(&self) -> Instance {
+        self.plan.last_early().max(self.slicing.end())
     }
 
     /// The state up to an instance is being handed over; or no longer.
@@ -174,6 +184,7 @@ impl Execution {
         self.floor = floor;
         self.plan.set_floor(floor.unwrap_or_default());
         self.early.forget_chains();
+        self.stop_slicing();
     }
 
     /// Whether an instance is never executed, as what it wrote is handed over.
@@ -205,6 +216,9 @@ impl Node {
         }
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
+        if self.slice(&mut reader)? {
+            return Ok(());
+        }
         let has_many = self.execution.delivered.len() > self.early_lag();
         let mut burst = if has_many { Burst::behind(arrived) } else { Burst::default() };
         let (mut left, durable) = (self.burst(), self.protocol.deliverable());
@@ -395,45 +409,6 @@ impl Node {
         }
     }
 
-    /// The commands in a batch's payload; `None` if it isn't here yet, or no longer, as the log is damaged there.
-    pub(super) fn read_commands(
-        &mut self,
-        instance: Instance,
-        header: &Header,
-        payload: Option<LogPosition>,
-        reader: &mut BodyReader<'_>,
-    ) -> Result<Option<Vec<LocalCommand>>, Fault> {
-        let payload = payload.filter(|_| !self.payloads.is_damaged(&header.id));
-        match self.commands_at(header, payload, reader) {
-            Err(fault @ Fault::Corrupt { .. }) if !self.protocol.is_alone() => {
-                self.payload_damaged(header.id, Some(instance), &fault);
-                Ok(None)
-            }
-            result => result,
-        }
-    }
-
-    fn commands_at(
-        &self,
-        header: &Header,
-        payload: Option<LogPosition>,
-        reader: &mut BodyReader<'_>,
-    ) -> Result<Option<Vec<LocalCommand>>, Fault> {
-        let position = payload.or_else(|| self.protocol.payload(&header.id));
-        let bytes = match (self.payloads.get(&header.id), position) {
-            (Some(bytes), _) => bytes.clone(),
-            // A second copy, of a payload that a cut left behind.
-            (None, Some(position)) if !self.log.is_written(position) => return Ok(None),
-            (None, Some(position)) => Bytes::from(reader.read(position)?),
-            (None, None) => return Ok(None),
-        };
-        let damaged = |what: String| match position {
-            Some(position) => log::damaged(self.engine.log_files(), position, what),
-            None => Fault::Refused(format!("a payload from another replica is wrong: {what}")),
-        };
-        batch::commands(header, &bytes).map(Some).map_err(damaged)
-    }
-
     /// Where a replica comes back without its disk, everything before is without it.
     pub(super) fn barrier_passed(&mut self, barrier: Barrier) -> Result<(), Fault> {
         if self.is_own_barrier(barrier) { self.count_start() } else { Ok(()) }
@@ -467,6 +442,6 @@ impl Node {
 
     /// The last instance of which something was executed ahead of order; what is below what is executed is over.
     pub fn last_early(&self) -> Instance {
-        self.execution.plan.last_early()
+        self.execution.last_early()
     }
 }

@@ -160,6 +160,8 @@ pub struct EarlyCounts {
     pub reads: u64,
     /// Commands, since the start, that were executed before older ones.
     pub commands: u64,
+    /// Old commands, since the start, that were left out as later ones write over what they wrote.
+    pub dead: u64,
     /// Ticks that the request waited that waited longest, since the start, while there were old commands.
     pub longest_wait: u64,
 }
@@ -327,6 +329,7 @@ impl Node {
             parked_batches: if self.is_behind() { early.waiting() as u64 } else { 0 },
             reads: early.reads,
             commands: early.commands,
+            dead: self.execution.slicing.found(),
             longest_wait: early.longest_wait,
         }
     }

@@ -19,4 +19,5 @@ mod members;
 mod questions;
 mod reads;
 mod replay;
+mod slicing;
 mod unread;

@@ -69,6 +69,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         burst: DEFAULT_BURST,
         early_lag: DEFAULT_EARLY_LAG,
         early_bytes: DEFAULT_EARLY_BYTES,
+        slice_repeats: 4,
         handoff: HandoffOptions::default(),
     }
 }
@@ -437,6 +438,7 @@ impl Runner {
         statistics.parked_batches.store(early.parked_batches, Ordering::Relaxed);
         statistics.early_reads.store(early.reads, Ordering::Relaxed);
         statistics.early_commands.store(early.commands, Ordering::Relaxed);
+        statistics.dead_commands.store(early.dead, Ordering::Relaxed);
         let longest_ms = early.longest_wait.saturating_mul(TICK.as_millis() as u64);
         statistics.longest_wait_ms.store(longest_ms, Ordering::Relaxed);
         shared.is_stalled.store(self.node.is_full(), Ordering::Relaxed);

@@ -28,6 +28,8 @@ pub struct Done {
     pub undecided: u64,
     /// Disks that forgot what they had said to be durable.
     pub lies: u64,
+    /// Old commands that replays have left out.
+    pub dead_commands: u64,
 }
 
 /// A run; a panic is what it says.
@@ -48,6 +50,7 @@ pub fn one_run(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Result<Done
             changes: world.reference.changes(),
             undecided: world.checkers.undecided as u64,
             lies: world.lies,
+            dead_commands: world.machines.iter().map(|machine| machine.dead_commands).sum(),
         })
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {

@@ -71,6 +71,8 @@ pub struct Machine {
     pub is_damaged: bool,
     /// What was durable when the disk began to lie, if it does: that shows when its power goes.
     pub lies_since: Option<Remembered>,
+    /// Old commands that its processes have left out, until they ended.
+    pub dead_commands: u64,
     /// It has forgotten what it said to be durable.
     pub has_forgotten: bool,
 }
@@ -97,6 +99,7 @@ impl Machine {
             is_faulty: false,
             is_damaged: false,
             lies_since: None,
+            dead_commands: 0,
             has_forgotten: false,
         }
     }
@@ -162,7 +165,7 @@ impl Machine {
     /// The process ends; what it had under way is lost with it.
     pub fn end_process(&mut self) {
         self.life += 1;
-        self.process = None;
+        self.dead_commands += self.process.take().map_or(0, |process| process.node.early_counts().dead);
     }
 
     /// An empty disk in the place of the one that was there, of a replica among these members.

@@ -24,18 +24,22 @@ impl Node {
     /// Asks for payloads that are in the log alone, in the order in which they are executed. Where nothing is executed in order for now, the
     /// disk is left to those who wait for it.
     pub(super) fn read_ahead(&mut self, is_executing: bool) {
+        // It reads for that.
+        if self.execution.is_searching() {
+            return;
+        }
         let (next, waiting) = (self.executed().next(), self.execution.delivered.len());
         let Some(mut ahead) = self.execution.ahead.take() else { return };
         let is_of_use = waiting >= FEW && is_executing;
-        if !is_of_use || ahead.is_busy() && ahead.last() < next {
+        if !is_of_use || ahead.is_busy() && ahead.last() < next.get() {
             ahead.end();
         } else if ahead.has_room() && self.execution.goes_on() && (ahead.is_busy() || waiting >= MANY) {
-            let first = (ahead.last().get() + 1).max(next.get() + NEXT);
+            let first = (ahead.last() + 1).max(next.get() + NEXT);
             let end = next.get() + FAR.min(waiting as u64);
             let looked = (first.min(end) - next.get()) as usize..(end - next.get()) as usize;
             if let Some(last) = self.execution.delivered.range(looked.clone()).next_back() {
                 let wanted = self.execution.delivered.range(looked).filter_map(|it| self.old_batch(it));
-                ahead.ask(last.instance, wanted.collect());
+                ahead.ask(last.instance.get(), wanted.collect());
             }
         }
         self.execution.ahead = Some(ahead);
@@ -46,12 +50,14 @@ impl Node {
         let Content::Commands { .. } = header.content else { return None };
         let position = payload.or_else(|| self.protocol.payload(&header.id)).filter(|it| self.log.is_written(*it))?;
         let is_here = self.payloads.get(&header.id).is_some() || self.batches.get(&header.id).is_some();
-        let is_needed = !is_here && !self.execution.plan.is_executed(delivered.instance);
-        is_needed.then(|| OldBatch { instance: delivered.instance, header: header.clone(), position })
+        let (instance, execution) = (delivered.instance, &self.execution);
+        let is_needed = !is_here && !execution.plan.is_executed(instance) && !execution.slicing.is_all_dead(instance);
+        is_needed.then(|| OldBatch { number: instance.get(), header: header.clone(), position })
     }
 
     /// The commands of the next batch, if they were read ahead.
     pub(in crate::node) fn take_read_ahead(&mut self, instance: Instance) -> Option<Vec<LocalCommand>> {
-        self.execution.ahead.as_mut()?.take(instance)
+        let commands = self.execution.ahead.as_mut()?.take(instance.get())?;
+        Some(self.execution.slicing.live(instance, commands))
     }
 }

@@ -91,9 +91,10 @@ impl Node {
         if self.handoffs.is_open() {
             return self.asks_for_later_cut(peer);
         }
-        let is_asking = self.handoffs.is_asking();
-        if is_asking || !self.can_take_donor() || self.handoffs.gaps >= MAX_GAPS {
-            return is_asking;
+        // A slice ends by itself, and the question comes again.
+        let waits = self.handoffs.is_asking() || self.executed() < self.execution.slicing.end();
+        if waits || !self.can_take_donor() || self.handoffs.gaps >= MAX_GAPS {
+            return waits;
         }
         self.handoffs.gaps += 1;
         self.ask_donor(peer, Why::Gap);

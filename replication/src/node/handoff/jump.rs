@@ -190,7 +190,7 @@ impl Node {
         let (base, instance) = (self.executed(), jump.instance);
         // What was executed ahead of order must be in it, as the log does not say so afterwards.
         let floor = self.handoffs.open().map_or(base, |open| open.floor);
-        let is_late = instance > base && instance >= self.execution.plan.last_early().max(floor);
+        let is_late = instance > base && instance >= self.execution.last_early().max(floor);
         // What was accepted since the donor was asked may be at too few others: it looked at what was there then.
         let is_late = is_late && self.protocol.accepted() <= self.handoffs.checked_log_end;
         let is_fit = |facts: &OrderingFacts| is_late && facts.configuration.id() == self.configuration().id();

@@ -7,7 +7,6 @@ use crate::node::Passes;
 use crate::paxos::{Barrier, CycleNumber, Delivered, DeliveredContent};
 use crate::read_ahead::ReadAhead;
 use skink_engine::command::{Command, Put, PutMode, Transaction};
-use skink_engine::position::Instance;
 use std::sync::Arc;
 
 /// One that has begun, and is slow.
@@ -60,7 +59,7 @@ fn nothing_is_read_ahead_while_nothing_is_executed_in_order() {
     cluster.run(5);
     assert!(!report(&mut cluster, 3).is_done);
     assert!(cluster.node(3).execution.delivered.len() > 300);
-    assert_eq!(cluster.node(3).execution.ahead.as_ref().map(ReadAhead::last), Some(Instance::ZERO));
+    assert_eq!(cluster.node(3).execution.ahead.as_ref().map(ReadAhead::last), Some(0));
 }
 
 #[test]

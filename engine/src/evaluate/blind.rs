@@ -1,0 +1,42 @@
+//! What a command does whatever the state is.
+
+use super::{Context, Effect, Stored, View, Walk, evaluate};
+use crate::command::{Command, Range};
+use bytes::Bytes;
+use std::convert::Infallible;
+
+/// A state without keys.
+struct Empty;
+
+impl View for Empty {
+    type Error = Infallible;
+
+    fn stored(&self, _: &[u8]) -> Result<Option<Stored<'_>>, Infallible> {
+        Ok(None)
+    }
+
+    fn walk(&self, _: &Range, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
+        Ok(())
+    }
+
+    fn scan(&self, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
+        Ok(0)
+    }
+
+    fn count(&self) -> Result<u64, Infallible> {
+        Ok(0)
+    }
+}
+
+/// The keys that get a new version from a [blind](Command::is_blind) command: those that it names, unless it fails, as with a value that is
+/// too long. `None` for a command that depends on the state.
+pub fn overwritten_keys(command: &Command, context: Context) -> Option<impl Iterator<Item = Bytes>> {
+    if !command.is_blind() {
+        return None;
+    }
+    let Ok(outcome) = evaluate(command, &Empty, context);
+    Some(outcome.effects.into_iter().filter_map(|effect| match effect {
+        Effect::Put { key, .. } => Some(key),
+        Effect::Delete { .. } | Effect::Flush => None,
+    }))
+}

@@ -1,0 +1,53 @@
+//! From a header to its commands: in memory, or in the log.
+
+use super::super::Node;
+use crate::batch::{self, LocalCommand};
+use crate::header::Header;
+use bytes::Bytes;
+use skink_engine::error::Fault;
+use skink_engine::log::{self, BodyReader};
+use skink_engine::position::{Instance, LogPosition};
+
+impl Node {
+    /// The commands of a batch as they are executed; `None` if it isn't here yet, or no longer, as the log is damaged there.
+    pub(in crate::node) fn read_commands(
+        &mut self,
+        instance: Instance,
+        header: &Header,
+        payload: Option<LogPosition>,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Option<Vec<LocalCommand>>, Fault> {
+        if let Some(nothing) = self.execution.slicing.in_place_of(instance) {
+            return Ok(Some(nothing));
+        }
+        let payload = payload.filter(|_| !self.payloads.is_damaged(&header.id));
+        match self.commands_at(header, payload, reader) {
+            Err(fault @ Fault::Corrupt { .. }) if !self.protocol.is_alone() => {
+                self.payload_damaged(header.id, Some(instance), &fault);
+                Ok(None)
+            }
+            result => Ok(result?.map(|commands| self.execution.slicing.live(instance, commands))),
+        }
+    }
+
+    pub(super) fn commands_at(
+        &self,
+        header: &Header,
+        payload: Option<LogPosition>,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Option<Vec<LocalCommand>>, Fault> {
+        let position = payload.or_else(|| self.protocol.payload(&header.id));
+        let bytes = match (self.payloads.get(&header.id), position) {
+            (Some(bytes), _) => bytes.clone(),
+            // A second copy, of a payload that a cut left behind.
+            (None, Some(position)) if !self.log.is_written(position) => return Ok(None),
+            (None, Some(position)) => Bytes::from(reader.read(position)?),
+            (None, None) => return Ok(None),
+        };
+        let damaged = |what: String| match position {
+            Some(position) => log::damaged(self.engine.log_files(), position, what),
+            None => Fault::Refused(format!("a payload from another replica is wrong: {what}")),
+        };
+        batch::commands(header, &bytes).map(Some).map_err(damaged)
+    }
+}

@@ -1,0 +1,164 @@
+//! A replay of the own log leaves out what is written over, and nobody can tell.
+
+use super::cluster::Cluster;
+use super::handoff::{busy, report};
+use crate::node::{Passes, Touches};
+use crate::read_ahead::ReadAhead;
+use crate::recovery::RecoveryMode;
+use skink_engine::command::{Command, Put, PutMode, Transaction};
+use std::sync::Arc;
+use std::time::Duration;
+
+const KEYS: usize = 20;
+const OLD: usize = 1000;
+
+fn key(number: usize) -> String {
+    format!("key/{}", number % KEYS)
+}
+
+fn set(key: String, value: usize) -> Command {
+    Command::Put(Put::new(PutMode::Upsert, key, value.to_string()))
+}
+
+/// The keys are set and counted on, again and again; once in the middle, what one of them is then decides about another key.
+fn old(number: usize) -> Command {
+    if number == OLD / 2 + 3 {
+        let commands = vec![set("witness".into(), 1), Command::Increment { key: key(3).into(), by: i64::MAX - 100 }];
+        return Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
+    }
+    match number / KEYS % 2 {
+        0 => set(key(number), number),
+        _ => Command::Increment { key: key(number).into(), by: 1 },
+    }
+}
+
+/// The sum of the digests of the first replica's segments.
+fn digest(cluster: &mut Cluster) -> u64 {
+    cluster.node(1).engine.segment_cuts().iter().fold(0, |sum, cut| sum.wrapping_add(cut.totals.digest))
+}
+
+fn without_checkpoints(cluster: &mut Cluster, members: u8) {
+    for number in 1..=members {
+        let options = &mut cluster.node(number).options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+    }
+}
+
+/// All have executed the old commands, and were killed; what the state of the first one was.
+fn killed(members: u8, mode: RecoveryMode) -> (Cluster, u64) {
+    let mut cluster = Cluster::of(members, mode);
+    cluster.until("it serves", |cluster| cluster.serves(1));
+    without_checkpoints(&mut cluster, members);
+    let answers: Vec<_> = (0..OLD).map(|number| cluster.execute(1, old(number))).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    // Its frame says that they are decided.
+    cluster.put(1, "last");
+    let before = digest(&mut cluster);
+    (1..=members).for_each(|number| cluster.kill(number));
+    (cluster, before)
+}
+
+/// Goes on, cycle by cycle, until the first replica has left something out, and has most of its slice before it.
+fn into_the_slice(cluster: &mut Cluster) {
+    cluster.node(1).options.burst = 1;
+    cluster.until("a slice is executed", |cluster| {
+        cluster.node(1).early_counts().dead > 0 && cluster.node(1).executed().get() > 2 * KEYS as u64
+    });
+    assert!(cluster.node(1).executed().get() < OLD as u64 / 4 && !cluster.node(1).is_in_order());
+}
+
+#[test]
+fn dead_commands_are_left_out_and_the_state_is_the_same() {
+    for (mode, reads_ahead) in RecoveryMode::ALL.into_iter().zip([false, true, false, true]) {
+        let (mut cluster, before) = killed(1, mode);
+        cluster.heal();
+        if reads_ahead {
+            let files = Arc::clone(cluster.node(1).engine.log_files());
+            cluster.node(1).set_read_ahead(ReadAhead::new(files));
+        }
+        cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+        assert_eq!(digest(&mut cluster), before, "{mode}");
+        // Of each key the last two are live; and the transaction, with the write that it has read.
+        let dead = if mode.slices() { OLD - 2 * KEYS - 2 } else { 0 };
+        assert_eq!(cluster.node(1).early_counts().dead, dead as u64, "{mode}");
+    }
+}
+
+#[test]
+fn what_is_executed_ahead_before_and_in_a_slice_has_its_last_value() {
+    let (mut cluster, before) = killed(1, RecoveryMode::OnDemand);
+    cluster.heal();
+    cluster.node(1).options.early_bytes = usize::MAX;
+    let read = |cluster: &mut Cluster, number| {
+        let touches = cluster.touches(&key(number));
+        let told = cluster.ask(1, vec![touches]);
+        cluster.until("it is read", |_| told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new())));
+        let value = cluster.node(1).engine.read(key(number).as_bytes(), 0, |it| it.unwrap().value.to_vec()).unwrap();
+        assert_eq!(value, (OLD - 2 * KEYS + number + 1).to_string().as_bytes());
+    };
+    cluster.node(1).options.burst = 1;
+    read(&mut cluster, 7);
+    into_the_slice(&mut cluster);
+    read(&mut cluster, 3);
+    assert!(!cluster.node(1).is_in_order());
+    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+    assert_eq!(digest(&mut cluster), before);
+}
+
+#[test]
+fn a_read_whose_index_is_within_a_slice_waits_for_its_end() {
+    let (mut cluster, _) = killed(1, RecoveryMode::OnDemand);
+    cluster.heal();
+    into_the_slice(&mut cluster);
+    let told = cluster.ask(1, vec![Touches::Everything]);
+    let node = cluster.node(1);
+    let read = node.reads.close_group(node.now).unwrap();
+    node.reads.set_index(read, node.execution.progress.instance);
+    let touches = cluster.touches(&key(5));
+    let one = cluster.ask(1, vec![touches]);
+    let node = cluster.node(1);
+    let read = node.reads.close_group(node.now).unwrap();
+    node.reads.set_index(read, node.execution.progress.instance);
+    cluster.until("one key is read", |_| one.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new())));
+    cluster.has(1, &[key(5)]);
+    cluster.until("all are read", |_| told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new())));
+    assert!(cluster.node(1).is_in_order());
+}
+
+#[test]
+fn there_is_no_cut_in_a_slice_and_a_crash_in_it_loses_nothing() {
+    let (mut cluster, before) = killed(1, RecoveryMode::OnDemand);
+    cluster.heal();
+    into_the_slice(&mut cluster);
+    assert!(cluster.node(1).last_cut().is_none());
+    cluster.power_cut(1);
+    cluster.heal();
+    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+    assert_eq!(digest(&mut cluster), before);
+}
+
+#[test]
+fn all_replicas_slice_after_all_were_killed_and_agree() {
+    let (mut cluster, before) = killed(3, RecoveryMode::Handoff);
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(digest(&mut cluster), before);
+    assert!((1..=3).all(|number| cluster.node(number).early_counts().dead > 0));
+}
+
+#[test]
+fn who_learns_in_a_slice_that_the_logs_are_gone_is_handed_the_state_behind_it() {
+    let (mut cluster, _) = killed(3, RecoveryMode::OnDemand);
+    [2, 3].into_iter().for_each(|number| cluster.start(number));
+    cluster.until("two serve", |cluster| cluster.serves(2));
+    let answers: Vec<_> = busy(2000).iter().map(|key| cluster.write(2, key)).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    cluster.check_equal(&[2, 3]);
+    cluster.cut_off(1);
+    cluster.start(1);
+    into_the_slice(&mut cluster);
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+    assert!(report(&mut cluster, 1).is_done);
+    assert_eq!(cluster.node(1).transfer(), None);
+}

@@ -5,7 +5,7 @@
 //! it was never reported durable, it is left out as a whole.
 //!
 //! A log may be written while it is read (`skink verify`). So what a later write proves to be durable is read once more
-//! before it is called damaged: it may have come in between, and then the scan ends before it.
+//! before it is called damaged: it may have come in between.
 
 use super::file::{LogFileHeader, LogFiles};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN};
@@ -280,8 +280,10 @@ pub(super) fn scan_until(
             let search = if was_clean && position == from { 2 } else { blocks_to_search(outline, position) };
             if position < file_end
                 && let Some(later) = files.later_write(&open, position, search)?
-                && files.head_at(open.anew(), position)?.filter(belongs).is_none()
             {
+                if files.head_at(open.anew(), position)?.filter(belongs).is_some() {
+                    continue;
+                }
                 let offset = position.since(open.first);
                 let what = format!(
                     "no valid frame is here, but a write that began after it is at position {later}: \
@@ -297,12 +299,12 @@ pub(super) fn scan_until(
             let body = match body {
                 Ok(body) => body,
                 // Torn, unless something was written later.
-                Err(fault) => {
+                Err(_) => {
                     let after = head.write_start;
-                    return match files.later_write(&open, after, blocks_to_search(outline, after))? {
-                        Some(_) if files.body_of(open.anew(), &head)?.is_err() => Err(fault),
-                        _ => Ok(cut(files, scan, &open, write.frames, after, position)),
-                    };
+                    if files.later_write(&open, after, blocks_to_search(outline, after))?.is_none() {
+                        return Ok(cut(files, scan, &open, write.frames, after, position));
+                    }
+                    files.body_of(open.anew(), &head)??
                 }
             };
             scan.frames.push(Frame { position, kind: head.kind, body_len: head.body_len, body: body.into() });
@@ -361,14 +363,12 @@ fn finish(
     }
     let Some(last) = last else { return Ok(scan) };
     for head in &last.heads {
-        if head.kind == FrameKind::Payload
-            && let Err(fault) = files.body_of(open, head)?
-        {
-            if another_began && files.body_of(open.anew(), head)?.is_err() {
-                return Err(fault);
+        if head.kind == FrameKind::Payload && files.body_of(open, head)?.is_err() {
+            if !another_began {
+                let end = scan.end;
+                return Ok(cut(files, scan, open, last.frames, head.write_start, end));
             }
-            let end = scan.end;
-            return Ok(cut(files, scan, open, last.frames, head.write_start, end));
+            files.body_of(open.anew(), head)??;
         }
     }
     scan.unproven = last.heads.first().filter(|_| !another_began).map(|head| head.write_start..scan.end);

@@ -90,8 +90,8 @@ pub struct Engine {
     is_receiving: Arc<AtomicBool>,
     /// Whether nobody waits for the log any more.
     hurries: AtomicBool,
-    /// Whether nothing is compacted, as that drops tombstones.
-    keeps_tombstones: AtomicBool,
+    /// Whether a state is being handed over: see [`Engine::set_adopting`].
+    is_adopting: AtomicBool,
     /// Keys that were removed up to this instance may have left no trace in any segment.
     untraced: AtomicU64,
 }

@@ -133,7 +133,7 @@ impl PinnedCut {
 
 impl Engine {
     /// Puts a version in the place of what there is of its key, unless that is as new: for that, tombstones must be
-    /// [kept](Engine::keep_tombstones).
+    /// [kept](Engine::set_adopting).
     ///
     /// # Errors
     /// A full disk: nothing has changed. Damage, or a failed disk.
@@ -216,9 +216,10 @@ impl Engine {
         self.untraced.fetch_max(instance.get(), Ordering::AcqRel);
     }
 
-    /// From now on tombstones stay where they are, so that nothing older takes their place; or no longer.
-    pub fn keep_tombstones(&self, is_kept: bool) {
-        self.keeps_tombstones.store(is_kept, Ordering::Release);
+    /// From now on a state is handed over to this engine; or no longer. Meanwhile nothing is compacted, so that tombstones stay and nothing
+    /// older takes their place, and nothing is written behind.
+    pub fn set_adopting(&self, is_adopting: bool) {
+        self.is_adopting.store(is_adopting, Ordering::Release);
     }
 }
 

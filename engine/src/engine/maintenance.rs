@@ -75,7 +75,7 @@ impl Engine {
             let segment = &self.segments[index];
             let Some(guard) = segment.lock_installed() else { continue };
             let installed = guard.installed();
-            let may_compact = !self.keeps_tombstones.load(Ordering::Acquire);
+            let may_compact = !self.is_adopting.load(Ordering::Acquire);
             let is_pinned = self.pins.are_there();
             let eighths = match is_pinned {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
@@ -97,7 +97,7 @@ impl Engine {
             self.background.lock().next_segment = index + 1;
             if compaction {
                 // A replica to which a state is handed over since this began needs the tombstones that were left out.
-                let may_replace = || !self.keeps_tombstones.load(Ordering::Acquire);
+                let may_replace = || !self.is_adopting.load(Ordering::Acquire);
                 let keep_old = || may_replace().then(|| self.pins.need(index, segment.cut().generation));
                 let generation = self.new_generation();
                 match compact(segment, generation, &self.layout, &keep_old, pause) {

@@ -170,7 +170,7 @@ impl Engine {
             pending_cuts: Mutex::default(),
             is_receiving: Arc::default(),
             hurries: AtomicBool::new(false),
-            keeps_tombstones: AtomicBool::new(false),
+            is_adopting: AtomicBool::new(false),
             untraced: AtomicU64::new(manifest.instance.get()),
             environment,
         };

@@ -149,7 +149,7 @@ fn keys_deleted_while_a_state_is_handed_over_stay_deleted_also_where_a_compactio
     let has_begun = Cell::new(false);
     let meanwhile = |_| {
         if !has_begun.replace(true) {
-            engine.keep_tombstones(true);
+            engine.set_adopting(true);
             for number in 0..1000 {
                 let key = Bytes::from(format!("k{number:04}"));
                 engine.execute(&Command::Delete { key, condition: None }, context(10_000 + number)).unwrap();

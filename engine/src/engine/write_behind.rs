@@ -54,7 +54,7 @@ impl WriteBehind {
             return Ok(Some(rest));
         }
         // A state that is handed over comes faster than the disk takes it, and clients wait for that: it is written when all is here.
-        if engine.keeps_tombstones.load(Ordering::Acquire) {
+        if engine.is_adopting.load(Ordering::Acquire) {
             return Ok(Some(BURST_LOOK));
         }
         // So they do where it is given.
@@ -100,7 +100,9 @@ mod tests {
     use crate::engine::{Engine, EngineOptions};
     use crate::env::sim::{Faults, SimClock, SimDisk, environment};
     use crate::error::Fault;
+    use crate::position::Instance;
     use std::path::Path;
+    use std::sync::Arc;
     use std::time::Duration;
 
     const KEYS: u64 = 1000;
@@ -164,9 +166,21 @@ mod tests {
     fn a_state_that_is_handed_over_is_written_afterwards() {
         let (engine, mut behind, ..) = filled();
         let before = kept(&engine);
-        engine.keep_tombstones(true);
+        engine.set_adopting(true);
         assert_eq!((behind.go_on(&engine).unwrap(), kept(&engine)), (Some(BURST_LOOK), before));
-        engine.keep_tombstones(false);
+        engine.set_adopting(false);
+        assert_eq!(behind.go_on(&engine).unwrap(), None);
+        assert!(kept(&engine) < behind.allowance);
+    }
+
+    #[test]
+    fn more_may_wait_while_a_cut_is_pinned() {
+        let (engine, mut behind, ..) = filled();
+        let engine = Arc::new(engine);
+        behind.allowance = 3 * POPULATE_STEP;
+        let (before, pin) = (kept(&engine), engine.pin(Instance::new(KEYS).unwrap(), 0));
+        assert_eq!((behind.go_on(&engine).unwrap(), kept(&engine)), (Some(BURST_LOOK), before));
+        drop(pin);
         assert_eq!(behind.go_on(&engine).unwrap(), None);
         assert!(kept(&engine) < behind.allowance);
     }

@@ -437,7 +437,7 @@ impl Node {
                 is_done: false,
             });
         }
-        self.engine.keep_tombstones(true);
+        self.engine.set_adopting(true);
         self.handoffs.fallback = None;
         self.handoffs.handed_over = open.floor;
         self.execution.set_floor(Some(open.floor));

@@ -32,7 +32,7 @@ impl Node {
         self.execution.set_floor(None);
         // Unless execution gets further and further behind.
         self.handoffs.worth = self.execution.delivered.len().saturating_mul(4);
-        self.engine.keep_tombstones(false);
+        self.engine.set_adopting(false);
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
         let ms = self.options.tick.as_millis() as u64 * ticks;
@@ -82,6 +82,6 @@ impl Node {
         self.handoffs.saved_all();
         self.handoffs.gaps = 0;
         self.execution.set_floor(None);
-        self.engine.keep_tombstones(false);
+        self.engine.set_adopting(false);
     }
 }

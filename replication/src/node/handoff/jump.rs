@@ -268,7 +268,7 @@ impl Node {
         (self.handoffs.jumped, self.handoffs.handed_over) = (floor, floor);
         let open = Open::new(None, base, floor, self.engine.segment_count(), 0);
         self.handoffs.receiving = Receiving::Open(Box::new(open));
-        self.engine.keep_tombstones(true);
+        self.engine.set_adopting(true);
         self.execution.set_floor(Some(floor));
     }
 }

@@ -29,11 +29,20 @@ impl Engine {
         if only_deletes {
             return self.check_free(self.room_reserve() / 4 + self.lent_bytes(), "accepting writes in");
         }
+        self.check_room_beyond(0)
+    }
+
+    /// Whether writes would still be accepted when so many bytes more are taken.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        self.check_room_beyond(bytes).is_ok()
+    }
+
+    fn check_room_beyond(&self, bytes: u64) -> Result<(), Fault> {
         // Deletes free nothing before a segment fits the disk once more, and need the log to go on.
         let largest = self.segments.iter().map(|segment| segment.cut().totals.live_bytes).max().unwrap_or(0);
         let largest = largest.min(MAX_COMPACTION_ROOM);
         let next_file = if self.log_files.has_next() { 0 } else { self.format.log_file_len };
-        self.check_free(self.room_reserve() + largest + next_file + self.lent_bytes(), "accepting writes in")
+        self.check_free(bytes + self.room_reserve() + largest + next_file + self.lent_bytes(), "accepting writes in")
     }
 
     pub(super) fn check_free(&self, needed: u64, action: &'static str) -> Result<(), Fault> {

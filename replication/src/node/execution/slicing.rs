@@ -74,6 +74,8 @@ struct Search {
     /// Commands that were looked at, and how many of them are blind.
     commands: u64,
     blind: u64,
+    /// Bytes of those that are live.
+    live_bytes: u64,
 }
 
 impl Search {
@@ -101,6 +103,15 @@ impl Search {
         self.read == self.batches.len() || is_in_vain || self.piece_bytes > MAX_PIECE_BYTES
     }
 
+    /// Bytes that executing the slice may take on the disk, about: what is live, or was not looked at, and its copies by compaction.
+    fn room(&self) -> u64 {
+        let payload_len = |old: &Old| match old.header.content {
+            Content::Commands { payload_len, .. } => u64::from(payload_len),
+            Content::CheckpointMarker => 0,
+        };
+        2 * (self.live_bytes + self.batches[self.read - self.piece.len()..].iter().map(payload_len).sum::<u64>())
+    }
+
     /// Takes the commands of the next batch; how many bytes they are.
     fn add(&mut self, commands: Vec<LocalCommand>, max_value_len: usize) -> usize {
         let bytes = commands.iter().map(|local| local.command.size()).sum();
@@ -114,6 +125,7 @@ impl Search {
                     let revision = old.instance.revision(index as u16);
                     dead[index] =
                         !self.slicer.is_live(command, Context { revision, now_ms: old.time_ms, max_value_len });
+                    self.live_bytes += if dead[index] { 0 } else { command.size() as u64 };
                     self.blind += u64::from(command.is_blind());
                 }
                 self.commands += commands.len() as u64;
@@ -201,8 +213,8 @@ impl Node {
             return Ok(true);
         }
         self.end_read_ahead();
-        // Who reads several keys just now must find the state of an instance.
-        if !search.dead.is_empty() && !self.execution.early.is_seen() {
+        // Who reads several keys just now must find the state of an instance. And no checkpoint can make room before the slice's end.
+        if !search.dead.is_empty() && !self.execution.early.is_seen() && self.engine.has_room_for(search.room()) {
             let dead = search.dead.values().flatten().filter(|is_dead| **is_dead).count() as u64;
             let slicing = &mut self.execution.slicing;
             (slicing.end, slicing.dead) = (slicing.looked, search.dead);
@@ -217,9 +229,7 @@ impl Node {
     fn begin_search(&mut self) -> Option<Search> {
         let execution = &self.execution;
         let is_due = self.executed() >= execution.slicing.looked && self.executed() < self.old && execution.goes_on();
-        // On a full disk a checkpoint must be possible after any batch.
-        let may = self.options.recovery.slices() && !self.engine.is_disk_full() && !execution.is_within_a_batch();
-        if !is_due || !may || !self.is_behind() {
+        if !is_due || !self.options.recovery.slices() || execution.is_within_a_batch() || !self.is_behind() {
             return None;
         }
         let (last, batches) = self.next_slice();

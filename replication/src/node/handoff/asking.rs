@@ -92,7 +92,8 @@ impl Node {
             return self.asks_for_later_cut(peer);
         }
         // A slice ends by itself, and the question comes again.
-        let waits = self.handoffs.is_asking() || self.executed() < self.execution.slicing.end();
+        let is_in_slice = self.executed() < self.execution.slicing.end() && !self.execution.is_full();
+        let waits = self.handoffs.is_asking() || is_in_slice;
         if waits || !self.can_take_donor() || self.handoffs.gaps >= MAX_GAPS {
             return waits;
         }

@@ -68,7 +68,9 @@ impl Node {
         let split = self.execution.split.filter(|split| *split > self.executed())?;
         // A state that is in order may still get a donor.
         let may_be_handed = self.options.recovery.hands_over() && self.is_in_order();
-        (!may_be_handed && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(split.next()))
+        // What stands for a dead command has no keys: its batch would be done before the live ones that later batches must wait for.
+        let first = split.max(self.execution.slicing.end()).next();
+        (!may_be_handed && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(first))
     }
 
     /// Executes what can be executed of a batch; how many commands, and the bytes of the batch. `None` where it isn't here, or

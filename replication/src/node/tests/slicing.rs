@@ -6,6 +6,8 @@ use crate::node::{Passes, Touches};
 use crate::read_ahead::ReadAhead;
 use crate::recovery::RecoveryMode;
 use skink_engine::command::{Command, Put, PutMode, Transaction};
+use skink_engine::log::BodyReader;
+use skink_engine::position::Instance;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -125,6 +127,20 @@ fn a_read_whose_index_is_within_a_slice_waits_for_its_end() {
     assert!(cluster.node(1).is_in_order());
 }
 
+/// As where all were killed under load, and the end of their logs is decided when they have come back.
+#[test]
+fn what_is_behind_the_split_point_and_in_a_slice_is_not_executed_ahead_of_what_is_live() {
+    let (mut cluster, before) = killed(1, RecoveryMode::OnDemand);
+    cluster.heal();
+    into_the_slice(&mut cluster);
+    cluster.node(1).engine.install_all().unwrap();
+    cluster.node(1).execution.split = Instance::new(OLD as u64 * 6 / 10);
+    let touches = cluster.touches("none");
+    cluster.ask(1, vec![touches]);
+    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+    assert_eq!(digest(&mut cluster), before);
+}
+
 #[test]
 fn there_is_no_cut_in_a_slice_and_a_crash_in_it_loses_nothing() {
     let (mut cluster, before) = killed(1, RecoveryMode::OnDemand);
@@ -135,6 +151,33 @@ fn there_is_no_cut_in_a_slice_and_a_crash_in_it_loses_nothing() {
     cluster.heal();
     cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
     assert_eq!(digest(&mut cluster), before);
+}
+
+#[test]
+fn on_a_disk_that_is_nearly_full_a_cut_stays_possible_after_any_batch() {
+    let (mut cluster, before) = killed(1, RecoveryMode::OnDemand);
+    cluster.heal();
+    cluster.leave_free(1, 3 << 20);
+    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+    assert_eq!((digest(&mut cluster), cluster.node(1).early_counts().dead), (before, 0));
+}
+
+#[test]
+fn commands_that_were_loaded_before_a_slice_began_are_left_out_as_well() {
+    let (mut cluster, _) = killed(1, RecoveryMode::OnDemand);
+    cluster.heal();
+    let node = cluster.node(1);
+    (node.options.early_bytes, node.options.burst) = (usize::MAX, 1);
+    cluster.until("the log is read", |cluster| cluster.node(1).execution.goes_on());
+    let (engine, node) = (Arc::clone(&cluster.node(1).engine), cluster.node(1));
+    node.enter_delivered();
+    node.execution.early.load_for_reads();
+    // It would count on a key whose write before is left out.
+    let counts = Instance::new(15 * KEYS as u64 + 6).unwrap();
+    assert!(node.load(counts, &mut BodyReader::new(engine.log_files())).unwrap());
+    into_the_slice(&mut cluster);
+    let part = cluster.node(1).execution.plan.get(counts).unwrap().part.as_ref().unwrap();
+    assert!(part.loaded.is_none());
 }
 
 #[test]

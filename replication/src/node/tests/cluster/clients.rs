@@ -6,6 +6,8 @@ use crate::node::{Jump, Passes, Question, Touches, View};
 use crate::paxos::MembershipChange;
 use skink_engine::catalog::Catalog;
 use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::env::Disk;
+use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
 use skink_engine::log::{MAX_FRAME_OVERHEAD, damaged};
 use skink_engine::position::LogPosition;
@@ -55,6 +57,14 @@ impl Cluster {
     /// Moves one machine's clock on.
     pub(in crate::node::tests) fn advance_clock(&self, number: u8, ms: u64) {
         self.machines[&id(number)].clock.advance(ms);
+    }
+
+    /// From now on a machine's disk has so many bytes more than it holds.
+    pub(in crate::node::tests) fn leave_free(&self, number: u8, bytes: u64) {
+        let disk = &self.machines[&id(number)].disk;
+        disk.set_faults(Faults::default());
+        let used = Faults::default().capacity - disk.free_bytes(Path::new("/")).unwrap();
+        disk.set_faults(Faults { capacity: used + bytes, ..Faults::default() });
     }
 
     /// What a read of a key touches.

@@ -15,7 +15,7 @@ mod weight;
 pub use pattern::Pattern;
 pub use range::{Range, RangeQuery};
 pub use reply::{CommandError, Entry, Reply, TimeToLive, Versioned};
-pub use shared::share;
+pub use shared::{bytes as shared_bytes, share};
 
 use crate::position::Revision;
 use bytes::Bytes;

@@ -55,6 +55,7 @@ pub use options::{ChannelLimits, MAX_BODY_LEN, Random, TransportError, Transport
 pub use secret::Secret;
 
 use crate::paxos::{ReplicaId, SessionNumber};
+use bytes::Bytes;
 use discovery::{Discovery, Exchange};
 use host::{Agreed, Host};
 use listener::Listener;
@@ -187,10 +188,17 @@ impl Transport {
         self.peers.iter().map(|(id, peer)| (*id, peer.address.clone())).collect()
     }
 
-    /// Adds a body, these parts in a row, to what waits to be written.
-    pub fn send(&mut self, peer: ReplicaId, session: SessionNumber, channel: Channel, parts: &[&[u8]]) -> Sent {
+    /// Adds a body, these two parts in a row, to what waits to be written.
+    pub fn send(
+        &mut self,
+        peer: ReplicaId,
+        session: SessionNumber,
+        channel: Channel,
+        first: &[u8],
+        second: &Bytes,
+    ) -> Sent {
         match self.peers.get_mut(&peer).and_then(Peer::session_mut) {
-            Some(open) if open.number() == session => open.send(channel, parts, &self.host, Instant::now()),
+            Some(open) if open.number() == session => open.send(channel, first, second, &self.host, Instant::now()),
             _ => Sent::NoSession,
         }
     }

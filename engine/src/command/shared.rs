@@ -24,8 +24,11 @@ pub fn share<T>(payload: &Bytes, decode: impl FnOnce() -> T) -> T {
     decode()
 }
 
-/// Decodes bytes: a part of the payload where there is one that they are from, else a copy.
-pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+/// Decodes bytes: a part of the payload that is [shared](share), where there is one that they are from, else a copy.
+///
+/// # Errors
+/// Those of the deserializer.
+pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     deserializer.deserialize_bytes(BytesVisitor)
 }
 

@@ -1,47 +1,43 @@
-//! The digests of a batch's keys, in memory as they are encoded: 4 bytes a key, little-endian, so that both ways are a copy.
+//! The digests of a batch's keys, in memory as they are encoded: 4 bytes a key, little-endian, so that both ways are a copy at most.
 //!
 //! A replica that was away for a million commands gets as many of them before its first answer, and each is encoded for every
 //! other replica and for every log.
 
-use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
+use bytes::Bytes;
+use serde::de::{Deserialize, Deserializer, Error};
 use serde::{Serialize, Serializer};
-use skink_engine::command::Access;
+use skink_engine::command::{Access, shared_bytes};
 use std::fmt;
 
-/// Digests as bytes.
+/// Digests as bytes, which may be a part of the message that they came in.
 #[derive(Clone, PartialEq, Eq, Default)]
-struct Encoded(Box<[[u8; 4]]>);
+struct Encoded(Bytes);
+
+impl Encoded {
+    fn digests(&self) -> &[[u8; 4]] {
+        self.0.as_chunks().0
+    }
+}
 
 impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().copied().map(u32::from_le_bytes)).finish()
+        f.debug_list().entries(self.digests().iter().copied().map(u32::from_le_bytes)).finish()
     }
 }
 
 impl Serialize for Encoded {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(self.0.as_flattened())
+        serializer.serialize_bytes(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for Encoded {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Encoded, D::Error> {
-        struct Bytes;
-        impl Visitor<'_> for Bytes {
-            type Value = Encoded;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("4 bytes for each digest")
-            }
-
-            fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Encoded, E> {
-                match bytes.as_chunks() {
-                    (digests, []) => Ok(Encoded(digests.into())),
-                    _ => Err(E::invalid_value(Unexpected::Bytes(bytes), &self)),
-                }
-            }
+        let bytes = shared_bytes(deserializer)?;
+        match bytes.len() % 4 {
+            0 => Ok(Encoded(bytes)),
+            _ => Err(Error::invalid_length(bytes.len(), &"4 bytes for each digest")),
         }
-        deserializer.deserialize_bytes(Bytes)
     }
 }
 
@@ -52,25 +48,25 @@ impl<'de> Deserialize<'de> for Encoded {
 pub struct KeyDigests {
     /// How many are written.
     written: u32,
-    digests: Encoded,
+    encoded: Encoded,
 }
 
 /// What is decoded, and not yet known to be in order.
 #[derive(serde::Deserialize)]
 struct Parts {
     written: u32,
-    digests: Encoded,
+    encoded: Encoded,
 }
 
 impl TryFrom<Parts> for KeyDigests {
     type Error = &'static str;
 
-    fn try_from(Parts { written, digests }: Parts) -> Result<KeyDigests, &'static str> {
+    fn try_from(Parts { written, encoded }: Parts) -> Result<KeyDigests, &'static str> {
         let is_ascending =
             |half: &[[u8; 4]]| half.is_sorted_by(|one, next| u32::from_le_bytes(*one) < u32::from_le_bytes(*next));
-        match digests.0.split_at_checked(written as usize) {
+        match encoded.digests().split_at_checked(written as usize) {
             Some((written_ones, read)) if is_ascending(written_ones) && is_ascending(read) => {
-                Ok(KeyDigests { written, digests })
+                Ok(KeyDigests { written, encoded })
             }
             _ => Err("digests that are not in their order"),
         }
@@ -92,13 +88,13 @@ impl KeyDigests {
             half.dedup();
         }
         read.retain(|digest| written.binary_search(digest).is_err());
-        let digests = Encoded(written.iter().chain(&read).map(|digest| digest.to_le_bytes()).collect());
-        KeyDigests { written: written.len() as u32, digests }
+        let digests = written.iter().chain(&read).map(|digest| digest.to_le_bytes()).collect::<Vec<_>>();
+        KeyDigests { written: written.len() as u32, encoded: Encoded(digests.into_flattened().into()) }
     }
 
     /// How many they are.
     pub fn len(&self) -> usize {
-        self.digests.0.len()
+        self.encoded.digests().len()
     }
 
     /// Whether the batch touches no key.
@@ -108,19 +104,19 @@ impl KeyDigests {
 
     /// The number of a key, if the batch touches it.
     pub fn number(&self, digest: u32) -> Option<usize> {
-        let (written, read) = self.digests.0.split_at(self.written as usize);
+        let (written, read) = self.encoded.digests().split_at(self.written as usize);
         let search = |half: &[[u8; 4]]| half.binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok();
         search(written).or_else(|| Some(written.len() + search(read)?))
     }
 
     /// The key of a number.
     pub fn get(&self, number: usize) -> Option<u32> {
-        self.digests.0.get(number).copied().map(u32::from_le_bytes)
+        self.encoded.digests().get(number).copied().map(u32::from_le_bytes)
     }
 
     /// All of them, in the order of their numbers.
     pub fn iter(&self) -> impl Iterator<Item = u32> {
-        self.digests.0.iter().copied().map(u32::from_le_bytes)
+        self.encoded.digests().iter().copied().map(u32::from_le_bytes)
     }
 }
 

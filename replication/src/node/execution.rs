@@ -97,7 +97,11 @@ impl Execution {
     }
 
     pub(super) fn deliver(&mut self, delivered: Vec<Delivered>) {
-        self.delivered.extend(delivered);
+        // All that was missed comes at once: it is not copied.
+        match delivered.len() > self.delivered.capacity() && self.delivered.is_empty() {
+            true => self.delivered = delivered.into(),
+            false => self.delivered.extend(delivered),
+        }
     }
 
     /// So many commands of a batch were executed just now.

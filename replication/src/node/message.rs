@@ -19,9 +19,14 @@ use crate::status::ReplicaStatus;
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use skink_engine::command;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 use thiserror::Error;
+
+/// Bytes of a message of the order from which on its headers keep their digests in it: all that a replica has missed comes in one, and new
+/// memory for it would take longer than to fetch it.
+const SHARED_LEN: usize = 64 << 10;
 
 /// A message between replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,7 +184,8 @@ impl PeerMessage {
         let rest = body.slice(2..);
         Ok(match kind {
             kind::ORDER => {
-                let envelope = Envelope::decode(&rest, version);
+                let decode = || Envelope::decode(&rest, version);
+                let envelope = if rest.len() >= SHARED_LEN { command::share(&rest, decode) } else { decode() };
                 PeerMessage::Order(envelope.map_err(|error| PeerMessageError(error.to_string()))?)
             }
             kind::PROPOSE => PeerMessage::Propose(headers(&rest)?),

@@ -60,7 +60,7 @@ const MAX_PASSED_MARKERS: u32 = 4;
 enum Touches {
     /// Nothing: it is skipped, or no batch of commands.
     Nothing,
-    /// Its keys; for each, how many instances before it the last one is that touches it, too: 0 for none.
+    /// Its keys. Once the table has them: for each, how many instances before it the last one is that touches it, too; 0 for none.
     Keys(Box<[u32]>),
     /// Everything, or what comes after it must wait for it.
     Everything,
@@ -93,8 +93,7 @@ impl Planned {
         let touches = match &header.content {
             Content::Commands { digests, .. } if verdict == Verdict::Execute => match (digests, &local) {
                 (Digests::Everything, _) | (_, LocalReads::Everything) => Touches::Everything,
-                (Digests::Keys(_), LocalReads::Keys(keys)) => Touches::Keys(vec![0; keys.len()].into()),
-                (Digests::Keys(keys), LocalReads::None) => Touches::Keys(vec![0; keys.len()].into()),
+                (Digests::Keys(_), _) => Touches::Keys(Box::default()),
             },
             Content::Commands { .. } | Content::CheckpointMarker => return nothing(Touches::Nothing, time_ms),
         };
@@ -119,7 +118,12 @@ impl Planned {
             Some(keys) => keys.binary_search(&digest).ok()?,
             None => keys_of(self.header.as_ref()?)?.number(digest)?,
         };
-        links.get(at).copied()
+        Some(links.get(at).copied().unwrap_or(0))
+    }
+
+    fn key_count(&self) -> usize {
+        let in_header = || self.header.as_deref().and_then(keys_of).map_or(0, KeyDigests::len);
+        self.keys.as_ref().map_or_else(in_header, |keys| keys.len())
     }
 
     /// Its key of a number.
@@ -228,8 +232,8 @@ impl Plan {
                 return false;
             }
             let instance = self.indexed.next();
-            if let Touches::Keys(links) = &mut self.batches[at].touches {
-                let mut links = std::mem::take(links);
+            if let Touches::Keys(_) = self.batches[at].touches {
+                let mut links: Box<[u32]> = vec![0; self.batches[at].key_count()].into();
                 self.make_room(links.len(), executed);
                 keys = keys.saturating_sub(links.len());
                 let own = u32::try_from(instance.get() - self.base).unwrap_or(u32::MAX);

@@ -19,12 +19,13 @@ use rustc_hash::FxHashMap;
 use skink_engine::position::LogPosition;
 use std::collections::{BTreeMap, VecDeque};
 
-/// An entry, in which cycle's frame it is, and the length of the payloads of the kept log up to it.
+/// An entry, in which cycle's frame it is, and the length of the payloads and the number of keys of the kept log up to it.
 #[derive(Debug, Clone)]
 struct Kept {
     entry: Entry,
     cycle: CycleNumber,
     payload_bytes: u64,
+    keys: u64,
 }
 
 /// What the open cycle changed.
@@ -228,6 +229,14 @@ impl LogState {
         all - until(self.decided.min(self.entries_len())).max(dropped)
     }
 
+    /// Bytes that the kept entries from this position on take in a message, at most; without a look at each of them.
+    pub(super) fn max_encoded_len(&self, from: usize) -> u64 {
+        let at = from.saturating_sub(self.base);
+        let (Some(first), Some(last)) = (self.kept.get(at), self.kept.back()) else { return 0 };
+        let keys = last.keys - first.keys + first.entry.key_count() as u64;
+        4 * keys + Entry::MAX_FIXED_LEN * (self.kept.len() - at) as u64
+    }
+
     /// Up to here entries may be executed, served and answered (rule 7): the decided index may count a vote of this
     /// replica's own that isn't durable yet.
     pub(super) fn deliverable(&self) -> usize {
@@ -274,8 +283,9 @@ impl LogState {
     }
 
     fn push(&mut self, entry: Entry, cycle: CycleNumber) {
-        let payload_bytes = self.kept.back().map_or(0, |kept| kept.payload_bytes) + entry.payload_len();
-        self.kept.push_back(Kept { entry, cycle, payload_bytes });
+        let (bytes, keys) = self.kept.back().map_or((0, 0), |kept| (kept.payload_bytes, kept.keys));
+        let (payload_bytes, keys) = (bytes + entry.payload_len(), keys + entry.key_count() as u64);
+        self.kept.push_back(Kept { entry, cycle, payload_bytes, keys });
     }
 
     /// Drops what is after this length.
@@ -464,28 +474,4 @@ impl LogState {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::{BatchId, Configuration, DurableState, Entry, LogPosition, LogState, ReplicaId, Rules};
-    use crate::header::{Content, Digests, Header};
-    use skink_engine::position::Instance;
-
-    #[test]
-    fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
-        let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
-        let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
-        let accept = |state: &mut LogState, sequence| {
-            let (id, position) = (BatchId { proxy: 1, incarnation: 1, sequence }, LogPosition::new(sequence));
-            let content = Content::Commands { payload_len: 1, payload_crc: 0, digests: Digests::Everything };
-            state.add_payload(id, position);
-            state.append(vec![Entry::Header(Header { id, time_ms: 0, content }.into())]);
-            (state.close_cycle().unwrap().0, Some(position))
-        };
-        let (first, second) = (accept(&mut state, 1), accept(&mut state, 2));
-        state.advance_durable(second.0);
-        state.cut(0);
-        let other = accept(&mut state, 3);
-        assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), first);
-        state.advance_durable(other.0);
-        assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), other);
-    }
-}
+mod tests;

@@ -41,6 +41,9 @@ fn accepted(slots: Vec<Slot>) -> Vec<Entry> {
 /// Where a sync begins that is to have the entries from a position on, and only so many bytes of them. For the decided ones that it leaves
 /// out its receiver asks for a checkpoint, as for those that are not kept.
 fn sync_start(state: &LogState, from: usize, max_bytes: usize) -> usize {
+    if state.max_encoded_len(from) <= max_bytes as u64 {
+        return from;
+    }
     let mut bytes = 0;
     let is_too_much = |at: &usize| {
         bytes += state.entry(*at).map_or(0, |(entry, _)| entry.encoded_len());

@@ -23,6 +23,7 @@ use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
 use crate::status::Told;
 use crate::transport::{Channel, Sent, Transport, TransportEvent};
 use crate::wire::WireVersion;
+use bytes::Bytes;
 use skink_engine::error::Fault;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -331,7 +332,7 @@ impl Runner {
                     if let Some((session, version)) = self.sessions.get(&peer) {
                         let bytes = heartbeat.encode(*version);
                         // A late one is worth nothing.
-                        let _ = self.transport.send(peer, *session, Channel::Heartbeat, &[&bytes]);
+                        let _ = self.transport.send(peer, *session, Channel::Heartbeat, &bytes, &Bytes::new());
                     }
                 }
                 Output::RestartSession { peer, session, reason } => {
@@ -388,12 +389,12 @@ impl Runner {
         self.transport.flush();
     }
 
-    fn send_one(&mut self, peer: ReplicaId, session: SessionNumber, channel: NodeChannel, head: &[u8], body: &[u8]) {
+    fn send_one(&mut self, peer: ReplicaId, session: SessionNumber, channel: NodeChannel, head: &[u8], body: &Bytes) {
         let wire = match channel {
             NodeChannel::Control => Channel::Control,
             NodeChannel::Payload => Channel::Payload,
         };
-        match (self.transport.send(peer, session, wire, &[head, body]), channel) {
+        match (self.transport.send(peer, session, wire, head, body), channel) {
             (Sent::Buffered | Sent::NoSession, _) => {}
             // A payload that is missing is asked for.
             (Sent::Full, NodeChannel::Payload) => {}

@@ -1,13 +1,20 @@
 //! What a connection has yet to send: frames in a row, bounded.
 
 use super::frame;
+use bytes::{Buf, Bytes};
+use std::collections::VecDeque;
 
 /// An empty buffer that is larger is given back.
 const KEPT_CAPACITY: usize = 2 << 20;
+/// Bytes from which on a copy takes longer than a write of their own.
+const SHARED_LEN: usize = 256 << 10;
 
 /// Frames that wait to be written.
 #[derive(Debug, Default)]
 pub(super) struct Output {
+    /// These go first: long bodies, and what was before each. None is empty.
+    pieces: VecDeque<Bytes>,
+    pieces_len: usize,
     bytes: Vec<u8>,
     /// What is before was written.
     start: usize,
@@ -16,21 +23,36 @@ pub(super) struct Output {
 impl Output {
     /// Adds a frame whose body is these parts, in a row.
     pub(super) fn push(&mut self, parts: &[&[u8]]) {
-        let head = frame::head(parts);
+        self.copy(&frame::head(parts), parts);
+    }
+
+    /// The same, of two parts; the second one is not copied if it is long.
+    pub(super) fn push_shared(&mut self, first: &[u8], second: &Bytes) {
+        if second.len() < SHARED_LEN {
+            return self.push(&[first, second]);
+        }
+        self.copy(&frame::head(&[first, second]), &[first]);
+        let before = Bytes::copy_from_slice(&self.bytes[self.start..]);
+        self.pieces_len += before.len() + second.len();
+        self.pieces.extend([before, second.clone()]);
+        self.empty_buffer();
+    }
+
+    fn copy(&mut self, head: &[u8], parts: &[&[u8]]) {
         let len = head.len() + parts.iter().map(|part| part.len()).sum::<usize>();
         // Rather than grow, take the room of what was written: it is at least as much as is moved.
-        if self.bytes.len() + len > self.bytes.capacity() && self.start >= self.len() {
+        if self.bytes.len() + len > self.bytes.capacity() && 2 * self.start >= self.bytes.len() {
             self.bytes.drain(..self.start);
             self.start = 0;
         }
         self.bytes.reserve(len);
-        self.bytes.extend_from_slice(&head);
+        self.bytes.extend_from_slice(head);
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
     }
 
     /// Bytes that wait.
     pub(super) fn len(&self) -> usize {
-        self.bytes.len() - self.start
+        self.pieces_len + self.bytes.len() - self.start
     }
 
     /// Whether nothing waits.
@@ -40,25 +62,36 @@ impl Output {
 
     /// The next of them, at most so many.
     pub(super) fn front(&self, max: usize) -> &[u8] {
-        &self.bytes[self.start..self.start + max.min(self.len())]
+        let front = self.pieces.front().map_or(&self.bytes[self.start..], |piece| piece);
+        &front[..max.min(front.len())]
     }
 
-    /// So many of them were written.
+    /// So many of [those](Output::front) were written.
     pub(super) fn advance(&mut self, len: usize) {
+        if let Some(piece) = self.pieces.front_mut() {
+            piece.advance(len);
+            self.pieces_len -= len;
+            self.pieces.pop_front_if(|piece| piece.is_empty());
+            return;
+        }
         self.start += len;
         if self.is_empty() {
-            self.start = 0;
-            self.bytes.clear();
-            if self.bytes.capacity() > KEPT_CAPACITY {
-                self.bytes = Vec::new();
-            }
+            self.empty_buffer();
+        }
+    }
+
+    fn empty_buffer(&mut self) {
+        self.start = 0;
+        self.bytes.clear();
+        if self.bytes.capacity() > KEPT_CAPACITY {
+            self.bytes = Vec::new();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{KEPT_CAPACITY, Output};
+    use super::{Bytes, KEPT_CAPACITY, Output, SHARED_LEN};
     use crate::transport::frame::FrameDecoder;
 
     #[test]
@@ -77,6 +110,29 @@ mod tests {
             }
         }
         assert_eq!(bodies, [&b"hello"[..], b""]);
+    }
+
+    #[test]
+    fn a_long_body_is_not_copied_and_keeps_its_place() {
+        let (mut output, long) = (Output::default(), Bytes::from(vec![7; SHARED_LEN]));
+        let mut written = Vec::new();
+        let mut write = |output: &mut Output, most| {
+            let len = output.front(most).len();
+            written.extend_from_slice(output.front(most));
+            output.advance(len);
+        };
+        output.push(&[b"before"]);
+        write(&mut output, 3);
+        output.push_shared(b"a", &long);
+        output.push_shared(b"", &long);
+        output.push_shared(b"af", &"ter".into());
+        assert!(output.bytes.capacity() < 1000 && output.len() == 4 * 8 + 6 - 3 + 1 + 2 * SHARED_LEN + 5);
+        while !output.is_empty() {
+            write(&mut output, 100_000);
+        }
+        let (mut decoder, mut rest) = (FrameDecoder::new(2 * SHARED_LEN), &written[..]);
+        let bodies: Vec<Bytes> = std::iter::from_fn(|| decoder.decode(&mut rest).unwrap()).collect();
+        assert!(bodies == [&b"before"[..], &[b"a", &long[..]].concat(), &long, b"after"]);
     }
 
     #[test]

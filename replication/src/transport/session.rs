@@ -4,6 +4,7 @@ use super::event::{Channel, Sent, TransportEvent};
 use super::host::Host;
 use super::stream::{Stream, StreamError};
 use crate::paxos::{ReplicaId, SessionNumber};
+use bytes::Bytes;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
@@ -81,9 +82,9 @@ impl Session {
     }
 
     /// Adds a body to what waits.
-    pub(super) fn send(&mut self, channel: Channel, parts: &[&[u8]], host: &Host, now: Instant) -> Sent {
+    pub(super) fn send(&mut self, channel: Channel, first: &[u8], second: &Bytes, host: &Host, now: Instant) -> Sent {
         let limits = host.options.limits(channel);
-        let len = parts.iter().fold(0_usize, |len, part| len.saturating_add(part.len()));
+        let len = first.len() + second.len();
         if len > limits.max_body_len {
             return Sent::TooLong;
         }
@@ -91,7 +92,7 @@ impl Session {
         if stream.backlog() + len + super::frame::HEAD_LEN > limits.max_buffered_len {
             return Sent::Full;
         }
-        stream.push(parts);
+        stream.push_shared(first, second);
         if channel == Channel::Heartbeat {
             self.said = now;
         }

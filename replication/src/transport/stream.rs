@@ -159,6 +159,11 @@ impl Stream {
         self.output.push(parts);
     }
 
+    /// The same, of two parts; the second one is not copied if it is long.
+    pub(super) fn push_shared(&mut self, first: &[u8], second: &Bytes) {
+        self.output.push_shared(first, second);
+    }
+
     /// The next frame of a handshake, if all of it is there. Nothing beyond it is read: what follows may belong to a session
     /// that is not complete yet.
     pub(super) fn receive_one(&mut self, scratch: &mut [u8]) -> Result<Option<Bytes>, StreamError> {

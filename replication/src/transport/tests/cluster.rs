@@ -92,7 +92,7 @@ impl Member {
     /// Sends in the open session.
     pub(super) fn send(&mut self, to: u8, channel: Channel, body: &[u8]) {
         let session = self.session(to).unwrap();
-        assert_eq!(self.transport.send(replica(to), session, channel, &[body]), Sent::Buffered);
+        assert_eq!(self.transport.send(replica(to), session, channel, &[], &body.to_vec().into()), Sent::Buffered);
     }
 }
 

@@ -96,7 +96,7 @@ fn a_session_that_is_restarted_is_followed_by_one_with_a_higher_number() {
         let old = one.session(2).unwrap();
         let (member, peer) = if is_first { (&mut one, 2) } else { (&mut two, 1) };
         member.transport.restart_session(replica(peer), old);
-        assert_eq!(member.transport.send(replica(peer), old, Channel::Control, &[b"late"]), Sent::NoSession);
+        assert_eq!(member.transport.send(replica(peer), old, Channel::Control, b"late", &"".into()), Sent::NoSession);
         until(&mut [&mut one, &mut two], |members| {
             members[0].session(2) > Some(old) && members[0].session(2) == members[1].session(1)
         });

@@ -14,7 +14,7 @@ fn what_waits_is_bounded_and_what_is_taken_arrives() {
     let mut taken = 0_u32;
     loop {
         let body = vec![taken as u8; 30_000];
-        match two.transport.send(replica(1), session, Channel::Payload, &[&taken.to_le_bytes(), &body]) {
+        match two.transport.send(replica(1), session, Channel::Payload, &taken.to_le_bytes(), &body.into()) {
             Sent::Buffered => taken += 1,
             Sent::Full => break,
             other => panic!("{other:?}"),
@@ -41,11 +41,10 @@ fn a_body_beyond_the_limit_is_not_taken() {
     let [first, second] = [1, 2].map(|number| TransportOptions { payload: LIMITS, ..options(number) });
     let (mut one, mut two) = pair_with(first, second);
     let session = two.session(1).unwrap();
-    let parts: [&[u8]; 2] = [&[1; 20_000], &[2; 20_001]];
-    assert_eq!(two.transport.send(replica(1), session, Channel::Payload, &parts), Sent::TooLong);
-    assert_eq!(two.transport.send(replica(1), session, Channel::Payload, &[parts[0], &parts[1][1..]]), Sent::Buffered);
+    let mut send = |len| two.transport.send(replica(1), session, Channel::Payload, &[1; 20_000], &vec![2; len].into());
+    assert_eq!([send(20_001), send(20_000)], [Sent::TooLong, Sent::Buffered]);
     until(&mut [&mut one, &mut two], |members| members[0].bodies(2, Channel::Payload).len() == 1);
-    assert_eq!(two.transport.send(replica(3), session, Channel::Payload, &[]), Sent::NoSession);
+    assert_eq!(two.transport.send(replica(3), session, Channel::Payload, &[], &"".into()), Sent::NoSession);
 }
 
 #[test]

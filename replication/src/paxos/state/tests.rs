@@ -1,0 +1,43 @@
+//! The ordering state by itself.
+
+use super::{BatchId, Configuration, DurableState, Entry, LogPosition, LogState, ReplicaId, Rules};
+use crate::header::{Content, Digests, Header, KeyDigests};
+use skink_engine::command::Access;
+use skink_engine::position::Instance;
+
+#[test]
+fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
+    let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
+    let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
+    let accept = |state: &mut LogState, sequence| {
+        let (id, position) = (BatchId { proxy: 1, incarnation: 1, sequence }, LogPosition::new(sequence));
+        let content = Content::Commands { payload_len: 1, payload_crc: 0, digests: Digests::Everything };
+        state.add_payload(id, position);
+        state.append(vec![Entry::Header(Header { id, time_ms: 0, content }.into())]);
+        (state.close_cycle().unwrap().0, Some(position))
+    };
+    let (first, second) = (accept(&mut state, 1), accept(&mut state, 2));
+    state.advance_durable(second.0);
+    state.cut(0);
+    let other = accept(&mut state, 3);
+    assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), first);
+    state.advance_durable(other.0);
+    assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), other);
+}
+
+#[test]
+fn entries_are_no_longer_than_their_keys_say() {
+    let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
+    let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
+    let id = BatchId { proxy: u32::MAX, incarnation: u64::MAX, sequence: u64::MAX };
+    state.add_payload(id, LogPosition::ZERO);
+    for keys in [1 << 20, 0, 50] {
+        let digests = Digests::Keys(KeyDigests::new((0..keys).map(|digest| (digest, Access::Write))));
+        let content = Content::Commands { payload_len: u32::MAX, payload_crc: u32::MAX, digests };
+        state.append(vec![Entry::Header(Header { id, time_ms: u64::MAX, content }.into())]);
+    }
+    for from in 0..=3 {
+        let len = state.entries_from(from).map(Entry::encoded_len).sum::<usize>() as u64;
+        assert!((len..=len + 3 * Entry::MAX_FIXED_LEN).contains(&state.max_encoded_len(from)), "from {from}");
+    }
+}

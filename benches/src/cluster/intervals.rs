@@ -47,11 +47,14 @@ pub fn one(
     cluster.await_ready()?;
     let since_start = |at: Instant| at.saturating_duration_since(outcome.start);
     let window = since_start(begin)..since_start(end);
-    let stall = outcome.timeline.longest_gap(window);
+    // Answers pause without a checkpoint, too. The load's own start is left out.
+    let before = window.start.saturating_sub((end - begin).min(beside.stretch / 2))..window.start;
+    let (stall, usual) = (outcome.timeline.longest_gap(window), outcome.timeline.longest_gap(before));
     Ok(vec![
         Measurement::lower("checkpoint: duration", "s", (end - begin).as_secs_f64()),
         Measurement::lower("checkpoint: commands meanwhile (the shortest log)", "k", during as f64 / 1e3),
         Measurement::lower("checkpoint: longest time without any answer", "ms", stall.as_secs_f64() * 1e3),
+        Measurement::lower("just before it: longest time without any answer", "ms", usual.as_secs_f64() * 1e3),
     ])
 }
 

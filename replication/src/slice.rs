@@ -14,7 +14,7 @@ use hashbrown::HashTable;
 use rustc_hash::FxHashSet;
 use skink_engine::command::{Access, Command, Footprint};
 use skink_engine::evaluate::{Context, overwritten_keys};
-use std::hash::{BuildHasher, RandomState};
+use skink_engine::key::KeyHash;
 
 /// Keys that are remembered, and their bytes, at most. What is written over beyond that counts as live.
 const MAX_KEYS: usize = 1 << 19;
@@ -35,21 +35,25 @@ pub(crate) fn repeat<'a>(batches: impl Iterator<Item = &'a KeyDigests> + Clone, 
 struct Overwritten {
     start: u32,
     len: u16,
-    /// Some of its hash, so that the table grows without a look at keys.
+    /// Its digest, so that the table grows without a look at keys.
     hash: u32,
 }
 
 /// Goes through commands from the newest to the oldest.
-#[derive(Default)]
 pub(crate) struct Slicer {
     /// The keys whose present versions nothing needs, at the place that it has come to.
     overwritten: HashTable<Overwritten>,
     bytes: Vec<u8>,
-    /// Clients choose the keys.
-    hasher: RandomState,
+    /// Of the keys' hashes.
+    seed: u64,
 }
 
 impl Slicer {
+    /// One that has seen nothing, for keys that are hashed with this seed.
+    pub(crate) fn new(seed: u64) -> Slicer {
+        Slicer { overwritten: HashTable::new(), bytes: Vec::new(), seed }
+    }
+
     /// Whether the command before those that it has seen is live. `context` is that in which it is executed.
     pub(crate) fn is_live(&mut self, command: &Command, context: Context) -> bool {
         let mut is_live = false;
@@ -71,7 +75,7 @@ impl Slicer {
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
-        self.hasher.hash_one(key) as u32
+        KeyHash::of(key, self.seed).digest()
     }
 
     fn is_overwritten(&self, key: &[u8]) -> bool {
@@ -108,12 +112,13 @@ fn spread(hash: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Access, Command, Context, KeyDigests, MAX_KEYS, Slicer, repeat};
+    use super::{Access, Command, Context, KeyDigests, KeyHash, MAX_KEYS, Slicer, repeat};
     use proptest::prelude::*;
     use skink_engine::command::{Put, PutMode};
     use skink_engine::position::Revision;
     use skink_engine::testing::model::Model;
     use skink_engine::testing::strategies::{history, key, value};
+    use std::collections::HashMap;
 
     const CONTEXT: Context = Context { revision: Revision::ZERO, now_ms: 1, max_value_len: 4 };
 
@@ -122,7 +127,7 @@ mod tests {
     }
 
     fn live(commands: &[Command]) -> Vec<bool> {
-        let mut slicer = Slicer::default();
+        let mut slicer = Slicer::new(1);
         let mut live: Vec<bool> = commands.iter().rev().map(|command| slicer.is_live(command, CONTEXT)).collect();
         live.reverse();
         live
@@ -141,8 +146,17 @@ mod tests {
     }
 
     #[test]
+    fn keys_with_one_digest_do_not_write_over_each_other() {
+        let mut seen = HashMap::new();
+        let twins = (0_u32..)
+            .map(|number| number.to_string())
+            .find_map(|key| Some([seen.insert(KeyHash::of(key.as_bytes(), 1).digest(), key.clone())?, key]));
+        assert_eq!(live(&twins.unwrap().map(|key| set(&key, "1"))), [true, true]);
+    }
+
+    #[test]
     fn keys_beyond_the_bound_count_as_live() {
-        let mut slicer = Slicer::default();
+        let mut slicer = Slicer::new(1);
         let mut is_live = |number: usize| slicer.is_live(&set(&number.to_string(), "1"), CONTEXT);
         assert!((0..=MAX_KEYS).all(&mut is_live));
         assert_eq!([is_live(MAX_KEYS - 1), is_live(MAX_KEYS)], [false, true]);
@@ -171,7 +185,7 @@ mod tests {
             for (step, (key, value)) in steps.iter_mut().zip(puts).filter_map(|(step, put)| Some((step, put?))) {
                 step.command = Command::Put(Put::new(PutMode::Upsert, key, value));
             }
-            let mut slicer = Slicer::default();
+            let mut slicer = Slicer::new(1);
             let live: Vec<_> = steps.iter().rev().filter(|step| slicer.is_live(&step.command, step.context)).collect();
             let (mut whole, mut sliced) = (Model::new(), Model::new());
             steps.iter().for_each(|step| drop(whole.execute(&step.command, step.context)));

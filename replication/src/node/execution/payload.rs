@@ -17,7 +17,7 @@ impl Node {
         payload: Option<LogPosition>,
         reader: &mut BodyReader<'_>,
     ) -> Result<Option<Vec<LocalCommand>>, Fault> {
-        if let Some(nothing) = self.execution.slicing.in_place_of(instance) {
+        if let Some(nothing) = self.execution.slicing.in_place_of_each(instance) {
             return Ok(Some(nothing));
         }
         let payload = payload.filter(|_| !self.payloads.is_damaged(&header.id));

@@ -59,7 +59,6 @@ impl Old {
 type Dead = BTreeMap<Instance, Box<[bool]>>;
 
 /// The first step.
-#[derive(Default)]
 struct Search {
     /// In the order in which they are read.
     batches: Vec<Old>,
@@ -79,7 +78,7 @@ struct Search {
 }
 
 impl Search {
-    fn new(mut batches: Vec<Old>) -> Search {
+    fn new(mut batches: Vec<Old>, slicer: Slicer) -> Search {
         batches.reverse();
         let mut rest = &mut batches[..];
         while let Some(newest) = rest.first().map(|old| old.position) {
@@ -95,7 +94,8 @@ impl Search {
             piece.reverse();
             rest = older;
         }
-        Search { batches, ..Search::default() }
+        let (piece, dead) = (Vec::new(), Dead::new());
+        Search { batches, asked: 0, read: 0, piece, piece_bytes: 0, slicer, dead, commands: 0, blind: 0, live_bytes: 0 }
     }
 
     fn is_over(&self) -> bool {
@@ -166,8 +166,13 @@ impl Slicing {
         self.dead.get(&instance).is_some_and(|dead| !dead.contains(&false))
     }
 
-    /// What is executed in the place of a batch whose payload is not needed.
-    pub(in crate::node) fn in_place_of(&self, instance: Instance) -> Option<Vec<LocalCommand>> {
+    /// What is executed in the place of a batch whose payload is not needed, as a whole.
+    pub(in crate::node) fn in_place_of_all(&self, instance: Instance) -> Option<Vec<LocalCommand>> {
+        self.is_all_dead(instance).then(|| vec![nothing()])
+    }
+
+    /// The same, command by command.
+    pub(in crate::node) fn in_place_of_each(&self, instance: Instance) -> Option<Vec<LocalCommand>> {
         let dead = self.dead.get(&instance).filter(|_| self.is_all_dead(instance))?;
         Some(vec![nothing(); dead.len()])
     }
@@ -239,7 +244,7 @@ impl Node {
             return None;
         }
         self.end_read_ahead();
-        Some(Search::new(batches))
+        Some(Search::new(batches, Slicer::new(self.engine.format().shape.seed)))
     }
 
     /// The next batches, as far as they are in the log, nobody waits for their replies, and no cut is among them; and the last instance of that.

@@ -120,6 +120,11 @@ impl Early {
         }
     }
 
+    /// Whether a payload is on its way that somebody waits for.
+    pub(super) fn expects_payload(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
     /// Own batches that wait.
     pub(super) fn waiting(&self) -> usize {
         self.own.len()

@@ -215,7 +215,8 @@ impl Node {
         let arrived = self.payloads.take_arrived();
         let must_wait = self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking();
         self.read_ahead(!must_wait);
-        if must_wait {
+        // One batch installs dozens of segments, and the payload would wait for that.
+        if must_wait || !self.execution.are_installed && self.execution.early.expects_payload() {
             return Ok(());
         }
         let engine = Arc::clone(&self.engine);

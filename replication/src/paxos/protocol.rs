@@ -343,7 +343,7 @@ impl Protocol {
     // ---- what is decided ----
 
     fn deliver(&mut self) {
-        let mut delivered = Vec::new();
+        let (mut delivered, mut incomplete) = (Vec::new(), Vec::new());
         let state = self.log.lock();
         while self.delivered < state.deliverable() || self.is_next_learned(&state) {
             let instance = self.configuration.instance(self.delivered + 1);
@@ -354,7 +354,7 @@ impl Protocol {
                     if let (Some(id), None) = (id, payload)
                         && instance > self.skipped
                     {
-                        self.incomplete.insert(instance, id);
+                        incomplete.push((instance, id));
                     }
                     (DeliveredContent::Header { header: Arc::clone(header), payload }, cycle)
                 }
@@ -368,6 +368,11 @@ impl Protocol {
             delivered.push(Delivered { instance, cycle, content });
         }
         drop(state);
+        // All that was missed comes at once, and a tree is built faster than it is added to.
+        match incomplete.len() > self.incomplete.len() {
+            true => self.incomplete.append(&mut incomplete.into_iter().collect()),
+            false => self.incomplete.extend(incomplete),
+        }
         for entry in &delivered {
             if let DeliveredContent::Barrier(barrier) = entry.content {
                 self.barrier_delivered(barrier);

@@ -83,3 +83,28 @@ fn with_an_empty_disk_speedy_answers_before_the_old_commands_are_executed() {
     cluster.put(3, "of its next start");
     cluster.is_there(1, &["of the old disk", "of the new disk", "of its next start"].map(String::from));
 }
+
+#[test]
+fn until_all_segments_are_installed_nothing_is_executed_in_order_while_a_client_waits_for_a_payload() {
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    write(&mut cluster, &vec!["in its own log".into(); 50]);
+    (0..2).for_each(|_| cluster.put(3, "in its own log"));
+    cluster.kill(3);
+    write(&mut cluster, &busy(300));
+    cluster.heal();
+    let touches = cluster.touches("busy/299");
+    cluster.ask(3, vec![touches]);
+    for number in [1, 2, 3].repeat(100) {
+        if !cluster.node(3).execution.early.expects_payload() {
+            cluster.cycle(id(number));
+        }
+    }
+    cluster.node(3).execution.has_answered = true;
+    let before = cluster.node(3).executed();
+    cluster.node(3).execute_ready().unwrap();
+    assert_eq!(cluster.node(3).executed(), before);
+    cluster.node(3).execution.are_installed = true;
+    cluster.node(3).execute_ready().unwrap();
+    assert!(cluster.node(3).executed() > before);
+}

@@ -25,8 +25,6 @@ pub mod read_ahead;
 pub mod recovery;
 pub mod replica;
 pub mod scheduler;
-
-mod slice;
 pub mod status;
 pub mod transport;
 pub mod wire;
@@ -34,3 +32,4 @@ pub mod workers;
 
 mod background;
 mod progress;
+mod slice;

@@ -259,3 +259,27 @@ fn a_stop_under_load_leaves_nothing_to_replay() {
         assert_eq!(server.info("recovery_old_batches"), 0);
     }
 }
+
+#[test]
+fn after_a_kill_what_was_written_over_is_left_out_and_every_key_has_its_last_value() {
+    const KEYS: usize = 20;
+    const ROUNDS: usize = 40;
+    let _watchdog = Watchdog::minutes(5, "after_a_kill_what_was_written_over_is_left_out");
+    for workers in ["1", "3"] {
+        let mut server = Server::start(&["--workers", workers]);
+        let mut wire = server.wire();
+        for (round, key) in (0..ROUNDS).flat_map(|round| (0..KEYS).map(move |key| (round, format!("key/{key}")))) {
+            assert_eq!(wire.call(&[b"SET", key.as_bytes(), round.to_string().as_bytes()]), b"+OK\r\n");
+            assert_eq!(wire.call(&[b"INCR", key.as_bytes()]), format!(":{}\r\n", round + 1).as_bytes());
+        }
+        server.kill9();
+        server.restart();
+        server.wait_for_info("dead_commands", |dead| dead as usize == 2 * KEYS * (ROUNDS - 1));
+        let mut wire = server.wire();
+        for key in (0..KEYS).map(|key| format!("key/{key}")) {
+            assert_eq!(wire.call(&[b"INCR", key.as_bytes()]), format!(":{}\r\n", ROUNDS + 1).as_bytes());
+        }
+        server.stop();
+        server.assert_verifies();
+    }
+}

@@ -416,9 +416,9 @@ impl Node {
 
     /// Lets go of commands that were loaded long ago, where they are more than so many bytes. Only between two turns: within one, what was found to
     /// be there must stay until it is executed.
-    pub(super) fn unload_beyond(&mut self, bytes: usize) {
+    pub(super) fn unload_beyond(&mut self, most_bytes: usize) {
         let Execution { plan, early, .. } = &mut self.execution;
-        while early.loaded_bytes > bytes {
+        while early.loaded_bytes > most_bytes {
             let Some((oldest, bytes)) = early.loaded.pop_front() else { break };
             early.loaded_bytes -= bytes;
             if let Some(part) = plan.get_mut(oldest).and_then(|planned| planned.part.as_mut()) {

@@ -24,7 +24,7 @@ impl Node {
     /// Asks for payloads that are in the log alone, in the order in which they are executed. Where nothing is executed in order for now, the
     /// disk is left to those who wait for it.
     pub(super) fn read_ahead(&mut self, is_executing: bool) {
-        // It reads for that.
+        // The search for dead commands has the reader, and other numbers.
         if self.execution.is_searching() {
             return;
         }

@@ -69,6 +69,12 @@ fn into_the_slice(cluster: &mut Cluster) {
     assert!(cluster.node(1).executed().get() < OLD as u64 / 4 && !cluster.node(1).is_in_order());
 }
 
+/// A replica that is alone comes to the end of its replay, and to the state with this digest.
+fn ends_as(cluster: &mut Cluster, before: u64) {
+    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+    assert_eq!(digest(cluster), before);
+}
+
 #[test]
 fn dead_commands_are_left_out_and_the_state_is_the_same() {
     for (mode, reads_ahead) in RecoveryMode::ALL.into_iter().zip([false, true, false, true]) {
@@ -103,8 +109,7 @@ fn what_is_executed_ahead_before_and_in_a_slice_has_its_last_value() {
     into_the_slice(&mut cluster);
     read(&mut cluster, 3);
     assert!(!cluster.node(1).is_in_order());
-    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
-    assert_eq!(digest(&mut cluster), before);
+    ends_as(&mut cluster, before);
 }
 
 #[test]
@@ -137,8 +142,7 @@ fn what_is_behind_the_split_point_and_in_a_slice_is_not_executed_ahead_of_what_i
     cluster.node(1).execution.split = Instance::new(OLD as u64 * 6 / 10);
     let touches = cluster.touches("none");
     cluster.ask(1, vec![touches]);
-    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
-    assert_eq!(digest(&mut cluster), before);
+    ends_as(&mut cluster, before);
 }
 
 #[test]
@@ -149,8 +153,7 @@ fn there_is_no_cut_in_a_slice_and_a_crash_in_it_loses_nothing() {
     assert!(cluster.node(1).last_cut().is_none());
     cluster.power_cut(1);
     cluster.heal();
-    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
-    assert_eq!(digest(&mut cluster), before);
+    ends_as(&mut cluster, before);
 }
 
 #[test]

@@ -150,8 +150,7 @@ impl Cluster {
 
     /// Where clients go.
     fn addresses(&self) -> Vec<SocketAddr> {
-        let takes_requests = if self.contender.is_led_by_any() { self.replicas.len() } else { 1 };
-        self.replicas.iter().take(takes_requests).map(|replica| replica.address).collect()
+        self.replicas.iter().take(self.contender.takers()).map(|replica| replica.address).collect()
     }
 
     /// Where clients go who stay clear of a follower.
@@ -335,6 +334,10 @@ impl Cluster {
         #[cfg(feature = "etcd")]
         if !self.contender.speaks_redis() {
             return self.is_etcd_ready();
+        }
+        if self.contender == Contender::Bare {
+            // They listen when they have met.
+            return self.servers().all(|server| server.client().is_ok());
         }
         let is_led = !self.contender.is_led_by_any() || (0..self.replicas.len()).any(|replica| self.leads(replica));
         is_led && self.servers().all(|server| is_in_step(server).unwrap_or(false))

@@ -11,6 +11,7 @@ use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::contender::{CONTENDERS, Contender};
 use skink_benches::cluster::steady::{self, Scenario, updates_label};
 use skink_benches::cluster::{Cluster, ClusterError, failover, memory, outage};
+use skink_benches::peers::bare;
 use skink_benches::plot::{Chart, Curve, Scale};
 use skink_benches::report::{Goal, Measurement, Reach, Report, interleave};
 use skink_benches::workload::Workload;
@@ -40,6 +41,9 @@ struct Arguments {
     /// Also measure Skink with all commands executed one after the other, and with two threads a replica that execute them.
     #[arg(long)]
     schedulers: bool,
+    /// Also measure three servers that order and write requests and keep no state: what this machine leaves to any.
+    #[arg(long)]
+    bare: bool,
     /// Also measure three replicas of this binary of Skink, to see what a change brings.
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
@@ -58,6 +62,8 @@ struct Arguments {
     /// Folder for plots over the number of clients, as SVG and CSV; more numbers of clients are measured for them.
     #[arg(long, value_name = "FOLDER")]
     plots: Option<PathBuf>,
+    #[command(subcommand)]
+    task: Option<bare::Task>,
 }
 
 /// What is done in every round, in this order.
@@ -80,15 +86,18 @@ impl Step {
 
     fn concerns(&self, contender: Contender) -> bool {
         match self {
-            Self::Steady(_) => true,
+            Self::Steady(scenario) => contender != Contender::Bare || scenario.read_share == 0.0,
             Self::Failover => contender.is_led_by_any(),
-            Self::Outage | Self::Memory => contender.replicas() > 1,
+            Self::Outage | Self::Memory => contender.replicas() > 1 && contender != Contender::Bare,
         }
     }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
+    if let Some(task) = &arguments.task {
+        return bare::perform(task);
+    }
     let common = &arguments.common;
     let workload = common.workload();
     let mut report = Report::new("cluster");
@@ -152,6 +161,7 @@ impl Arguments {
             Contender::RedisWait | Contender::RedisAlone => self.no_redis,
             Contender::SkinkSequential | Contender::SkinkThreads => !self.schedulers,
             Contender::SkinkBaseline => self.baseline.is_none(),
+            Contender::Bare => !self.bare,
             Contender::Skink | Contender::SkinkAlone => false,
         };
         by_flag || self.without.iter().any(|name| name == contender.name())
@@ -166,10 +176,14 @@ fn start(arguments: &Arguments, workload: &Workload) -> Result<Vec<Cluster>, Box
             format!("no contender named {unknown}; there are {}", CONTENDERS.map(Contender::name).join(", ")).into()
         );
     }
-    let skink = arguments.binary.path()?;
+    let (skink, this) = (arguments.binary.path()?, std::env::current_exe()?);
     let mut clusters = Vec::new();
     for contender in CONTENDERS.into_iter().filter(|contender| !arguments.leaves_out(*contender)) {
-        let skink = arguments.baseline.as_ref().filter(|_| contender == Contender::SkinkBaseline).unwrap_or(&skink);
+        let skink = match (contender, &arguments.baseline) {
+            (Contender::SkinkBaseline, Some(baseline)) => baseline,
+            (Contender::Bare, _) => &this,
+            _ => &skink,
+        };
         if let Some(obstacle) = contender.obstacle(skink) {
             eprintln!("leaving out {}: {obstacle}", contender.name());
             continue;

@@ -11,10 +11,11 @@
 //! | `redis-wait` | 3 | the master | it is on the master's and on a replica's disk (`WAIT 1`) |
 //! | `redis-alone` | 1 | it | it is on disk |
 //! | `etcd` | 3 | all | a majority has it on disk |
+//! | `bare-three` | 3, which keep no state ([`bare`]) | all | a majority has it on disk |
 
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait};
 use crate::peers::server::ServerCommand;
-use crate::peers::{etcd_server, redis_server};
+use crate::peers::{bare, etcd_server, redis_server};
 use crate::workload::Workload;
 use std::env;
 use std::path::{Path, PathBuf};
@@ -41,10 +42,12 @@ pub enum Contender {
     RedisAlone,
     /// Three members of etcd.
     Etcd,
+    /// Three servers that order and write requests, and forget them.
+    Bare,
 }
 
 /// All, in the order in which they are reported.
-pub const CONTENDERS: [Contender; 8] = [
+pub const CONTENDERS: [Contender; 9] = [
     Contender::Skink,
     Contender::SkinkSequential,
     Contender::SkinkThreads,
@@ -53,6 +56,7 @@ pub const CONTENDERS: [Contender; 8] = [
     Contender::RedisWait,
     Contender::RedisAlone,
     Contender::Etcd,
+    Contender::Bare,
 ];
 
 /// Ports of a contender's replicas.
@@ -76,6 +80,7 @@ impl Contender {
             Self::RedisWait => "redis-wait",
             Self::RedisAlone => "redis-alone",
             Self::Etcd => etcd_server::NAME,
+            Self::Bare => bare::THREE,
         }
     }
 
@@ -87,14 +92,20 @@ impl Contender {
             | Self::SkinkSequential
             | Self::SkinkThreads
             | Self::RedisWait
-            | Self::Etcd => 3,
+            | Self::Etcd
+            | Self::Bare => 3,
             Self::SkinkAlone | Self::RedisAlone => 1,
         }
     }
 
     /// Whether any replica takes requests, and another one leads when the leader is gone.
     pub fn is_led_by_any(self) -> bool {
-        !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone)
+        !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone | Self::Bare)
+    }
+
+    /// How many of its replicas take requests: the first so many.
+    pub fn takers(self) -> usize {
+        if self == Self::RedisWait { 1 } else { self.replicas() }
     }
 
     /// Whether it speaks the Redis protocol.
@@ -106,6 +117,7 @@ impl Contender {
     pub fn obstacle(self, skink: &Path) -> Option<String> {
         let program = match self {
             Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
+            Self::Bare => return None,
             Self::RedisWait | Self::RedisAlone => Path::new(redis_server::PROGRAM),
             Self::Etcd if !cfg!(feature = "etcd") => return Some("this program was built without `etcd`".to_owned()),
             Self::Etcd => Path::new(etcd_server::PROGRAM),
@@ -113,7 +125,7 @@ impl Contender {
         (!is_there(program)).then(|| format!("{} is not there", program.display()))
     }
 
-    /// How to start replica `replica` (from 0). `skink` is Skink's binary.
+    /// How to start replica `replica` (from 0). `skink` is Skink's binary, or the program that has the bare servers.
     pub fn command(self, skink: &Path, replica: usize, ports: &Ports) -> ServerCommand {
         let skink_command = || {
             let arguments = ["serve", "--data", "{dir}", "--listen", "127.0.0.1:{port}"].map(str::to_owned);
@@ -138,6 +150,7 @@ impl Contender {
             Self::RedisWait if replica == 0 => redis_server::master_command(),
             Self::RedisWait => redis_server::replica_command(ports.clients.first().copied().unwrap_or_default()),
             Self::Etcd => etcd_server::command(replica, &ports.peers),
+            Self::Bare => bare::member_command(skink, replica, &ports.peers),
         }
     }
 

@@ -70,12 +70,11 @@ fn whole_replicas_keep_their_promises() {
     let fixed = (first..first + FIXED_SEEDS).chain(FOUND);
     let seeds: Box<dyn Iterator<Item = u64>> = if seconds.is_some() { Box::new(first..) } else { Box::new(fixed) };
     for seed in seeds.take_while(|_| seconds.is_none_or(|seconds| started.elapsed() < seconds)) {
-        let done = one_run(seed, rules, mistake).unwrap_or_else(|what| {
-            let command = "cargo test -p skink-tests --test simulator whole_replicas";
-            panic!("{what}\nreproduce: SKINK_SIM_SEED={seed} {command}");
-        });
-        assert_eq!(done.undecided, 0, "seed {seed}: histories are decided");
-        assert!(done.instances >= done.batches && done.batches > 0, "seed {seed}: something is executed");
+        let again =
+            format!("reproduce: SKINK_SIM_SEED={seed} cargo test -p skink-tests --test simulator whole_replicas");
+        let done = one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\n{again}"));
+        assert_eq!(done.undecided, 0, "histories are decided\n{again}");
+        assert!(done.instances >= done.batches && done.batches > 0, "something is executed\n{again}");
         runs += 1;
         operations += done.operations;
         changes += done.changes;

@@ -51,17 +51,18 @@ impl Plan {
             _ => 3,
         };
         let spares = if seed.is_multiple_of(6) && is_usual { 2 } else { 0 };
+        let has_lies = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
         Plan {
             seed,
             members,
             spares,
-            has_lies: seed % 8 == 3 && is_usual && members > 1 && spares == 0,
+            has_lies,
             clients: 4 + (seed / 3 % 3) as usize * 3,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             mistake,
             faulty_ms: 5_000,
-            calm_ms: [60, 150, 400, 1000][(seed % 4) as usize],
+            calm_ms: [60, 150, 400, 1000][(if has_lies { seed / 8 } else { seed } % 4) as usize],
         }
     }
 
@@ -103,7 +104,7 @@ impl Plan {
         let order = paxos::Options {
             ticks: Ticks { resend: [15, 4, 8][(self.seed / 2 % 3) as usize], ..TICKS },
             gate: self.gate,
-            kept_entries: (self.seed % 3) as usize * 6,
+            kept_entries: (if self.spares > 0 { self.seed / 6 % 5 } else { self.seed } % 3) as usize * 6,
             max_undecided: [8, 30, 200][(self.seed / 4 % 3) as usize],
             rules: self.rules,
             ..paxos::Options::default()

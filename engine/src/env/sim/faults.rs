@@ -11,10 +11,18 @@ pub struct Faults {
     pub syncs_until_full: Option<u64>,
     /// Operations that change something until the power is cut in the middle of one, if it is.
     pub changes_until_power_cut: Option<u64>,
+    /// Reads until a single one gives zeros, if any does.
+    pub reads_until_zeros: Option<u64>,
 }
 
 impl Default for Faults {
     fn default() -> Self {
-        Faults { capacity: u64::MAX, syncs_until_failure: None, syncs_until_full: None, changes_until_power_cut: None }
+        Faults {
+            capacity: u64::MAX,
+            syncs_until_failure: None,
+            syncs_until_full: None,
+            changes_until_power_cut: None,
+            reads_until_zeros: None,
+        }
     }
 }

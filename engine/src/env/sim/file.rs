@@ -32,6 +32,11 @@ impl DiskFile for SimFile {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
             content.memory.read(offset as usize, buffer);
+            let left = &mut world.faults.reads_until_zeros;
+            if *left == Some(0) {
+                buffer.fill(0);
+            }
+            *left = left.and_then(|left| left.checked_sub(1));
             Ok(())
         })
     }

@@ -3,6 +3,7 @@
 
 use super::{FrameKind, Log, LogWriter, Write, files, first, frame_of, frames_of, read_all, scan};
 use crate::env::BLOCK;
+use crate::env::sim::Faults;
 use crate::error::Fault;
 use crate::position::LogPosition;
 use rand::rngs::StdRng;
@@ -160,5 +161,26 @@ fn a_log_that_is_written_meanwhile_is_not_called_damaged() {
                 end = scan(&reader, end, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}")).end;
             }
         });
+    }
+}
+
+#[test]
+fn one_bad_read_at_a_start_cuts_nothing_off() {
+    for seed in 0..10 {
+        let mut log = Log::create(seed);
+        let mut random = StdRng::seed_from_u64(seed);
+        (0..12).for_each(|_| log.write(&frames_of(&mut random)));
+        let end = log.writer.durable();
+        log.writer.seal().unwrap();
+        let mut got_over = 0;
+        for reads in 0..100 {
+            log.disk.set_faults(Faults { reads_until_zeros: Some(reads), ..Faults::default() });
+            // To refuse the start is as safe.
+            if let Ok(scan) = scan(&log.files, first(), false) {
+                assert!(scan.end >= end, "seed {seed}, read {reads}");
+                got_over += 1;
+            }
+        }
+        assert!(got_over > 80, "seed {seed}: {got_over}");
     }
 }

@@ -11,6 +11,7 @@ mod checkpoints;
 mod clocks;
 mod courtesy;
 mod cycle;
+mod digests;
 mod early;
 mod execution;
 mod handoff;
@@ -53,6 +54,7 @@ use crate::wire::WireVersion;
 use batches::OwnBatches;
 use bytes::Bytes;
 use checkpoints::Checkpoints;
+use digests::StateDigests;
 use execution::Execution;
 use handoff::Handoffs;
 use inbox::Inbox;
@@ -147,6 +149,7 @@ pub struct Node {
     reads: WaitingReads,
     execution: Execution,
     checkpoints: Checkpoints,
+    digests: StateDigests,
     transfers: Transfers,
     handoffs: Handoffs,
     statuses: PeerStatuses,

@@ -345,7 +345,7 @@ impl Cluster {
     pub fn checkpoint(&self, replica: usize) -> u64 {
         let reply = || self.wire(replica).say("CHECKPOINT");
         wait_until("a checkpoint", || reply() == "+OK\\r\\n", || self.tell(reply()));
-        self.info(replica, "checkpoint_instance").and_then(|instance| instance.parse().ok()).expect("an instance")
+        self.info(replica, "last_checkpoint_instance").and_then(|instance| instance.parse().ok()).expect("an instance")
     }
 
     /// Checks that all states are equal, stops all replicas in order, and runs `skink verify` on all directories.

@@ -1,20 +1,17 @@
-//! Checkpoints: markers in the order, cuts at them, and digests that must be the same everywhere (S3).
+//! Checkpoints: markers in the order, and cuts at them.
 //!
 //! ```text
 //! leader: much log, or much time --> marker --> every replica cuts there --> a checkpoint in the background
-//!                                                      '--> digest --> all: does a majority have another one? stop
+//!                                                      '--> its digest, to be compared (`digests.rs`)
 //! ```
 //!
-//! Who was away at a cut, or gets there late, is told too: the last digest goes to whoever comes, and one that differs is
-//! answered with one's own.
-//!
-//! Some cuts are of one replica alone, and are compared with nobody's: of what was handed over to it, and to make room on its disk.
+//! Some cuts are of one replica alone: of what was handed over to it, and to make room on its disk.
 //!
 //! A checkpoint lets the log before it go, as far as the order allows. Its manifest says what the order needs to know
 //! of it ([`OrderingFacts`](super::OrderingFacts)).
 
-use super::message::{PeerMessage, StateDigest};
-use super::{Channel, Node, OWN_PROXY, Output};
+use super::message::StateDigest;
+use super::{Node, OWN_PROXY, Output};
 use crate::batch::LocalBatch;
 use crate::header::{BatchId, Content};
 use crate::paxos::{Event, ReplicaId};
@@ -22,12 +19,9 @@ use crate::replica::CheckpointReply;
 use crate::transport::MAX_BODY_LEN;
 use bytes::Bytes;
 use skink_engine::engine::CheckpointInfo;
-use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// Digests that are kept to be compared.
-const MAX_DIGESTS: usize = 16;
 /// Ordering frames, in eighths of what a sync can hold: so many since the last cut call for a checkpoint; with so many the leader takes
 /// no more; nor with so many since the last cut that is durable. One more eighth is for entries that are kept below that, and one for those
 /// that are under way.
@@ -58,11 +52,6 @@ pub(super) struct Checkpoints {
     log_position: LogPosition,
     /// Tick of the last cut.
     taken: u64,
-    own: BTreeMap<Instance, u64>,
-    peers: BTreeMap<Instance, BTreeMap<ReplicaId, u64>>,
-    has_news: bool,
-    /// Where and from whose digests the own one differs, and whether it was that of a majority when it was said.
-    told: BTreeSet<(Instance, ReplicaId, bool)>,
 }
 
 impl Checkpoints {
@@ -76,10 +65,6 @@ impl Checkpoints {
             last,
             log_position,
             taken: 0,
-            own: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            has_news: false,
-            told: BTreeSet::new(),
         }
     }
 
@@ -109,24 +94,6 @@ impl Checkpoints {
         for reply in waiting.chain(std::mem::take(&mut self.wanted)) {
             reply(Err(why.into()));
         }
-    }
-
-    /// A peer's digest; whether it was not known.
-    fn peer_digest(&mut self, peer: ReplicaId, digest: StateDigest) -> bool {
-        let known = self.peers.entry(digest.instance).or_default().insert(peer, digest.digest);
-        while self.peers.len() > MAX_DIGESTS {
-            self.peers.pop_first();
-        }
-        self.has_news = true;
-        known != Some(digest.digest)
-    }
-
-    fn own_digest(&mut self, digest: StateDigest) {
-        self.own.insert(digest.instance, digest.digest);
-        while self.own.len() > MAX_DIGESTS {
-            self.own.pop_first();
-        }
-        self.has_news = true;
     }
 }
 
@@ -234,12 +201,7 @@ impl Node {
     pub(super) fn cut(&mut self, instance: Instance, replies: Vec<CheckpointReply>, turn: u32) {
         let cut = self.cut_here(instance);
         let digest = cut.segments.iter().fold(0_u64, |sum, segment| sum.wrapping_add(segment.totals.digest));
-        let digest = StateDigest { instance, digest };
-        self.checkpoints.own_digest(digest);
-        let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
-        for peer in peers {
-            self.send(peer, Channel::Control, &PeerMessage::Digest(digest));
-        }
+        self.tell_digest(StateDigest { instance, digest });
         self.outputs.push(Output::Checkpoint { cut, replies, turn });
     }
 
@@ -346,64 +308,5 @@ impl Node {
             // What is there is not forgotten.
             Err(fault) => tracing::warn!(%fault, "the log's files can't be listed"),
         }
-    }
-
-    /// A peer's digest came. One that differs is answered: the peer may not have the own one. As only what is new is, two that
-    /// differ don't answer each other for ever.
-    pub(super) fn digest_heard(&mut self, peer: ReplicaId, digest: StateDigest) {
-        let (is_new, instance) = (self.checkpoints.peer_digest(peer, digest), digest.instance);
-        if let Some(own) = self.checkpoints.own.get(&instance).copied().filter(|own| is_new && *own != digest.digest) {
-            self.send(peer, Channel::Control, &PeerMessage::Digest(StateDigest { instance, digest: own }));
-        }
-    }
-
-    /// A peer is there: at the last cut it may have been away.
-    pub(super) fn send_last_digest(&mut self, peer: ReplicaId) {
-        if let Some((&instance, &digest)) = self.checkpoints.own.last_key_value() {
-            self.send(peer, Channel::Control, &PeerMessage::Digest(StateDigest { instance, digest }));
-        }
-    }
-
-    /// S3: states are equal at the same instance. Where a majority has another one than this node, it stops.
-    pub(super) fn compare_digests(&mut self) -> Result<(), Fault> {
-        if !std::mem::take(&mut self.checkpoints.has_news) {
-            return Ok(());
-        }
-        let majority = self.protocol.configuration().majority();
-        let Checkpoints { own, peers, told, .. } = &mut self.checkpoints;
-        told.retain(|(instance, ..)| own.contains_key(instance));
-        for (instance, own) in own {
-            let Some(peers) = peers.get(instance) else { continue };
-            let mut votes: BTreeMap<u64, usize> = BTreeMap::from([(*own, 1)]);
-            peers.values().for_each(|digest| *votes.entry(*digest).or_default() += 1);
-            let right = votes.iter().find(|(_, count)| **count >= majority).map(|(digest, _)| *digest);
-            if let Some(right) = right.filter(|right| right != own) {
-                return Err(Fault::Refused(format!(
-                    "this replica's state differs from that of a majority at instance {instance} ({own:016x}, theirs is \
-                     {right:016x}): it stops so that it gives no wrong answers; start it with an empty data directory to \
-                     get the state from the others, and keep this one to find out why"
-                )));
-            }
-            for (peer, digest) in peers.iter().filter(|(_, digest)| *digest != own) {
-                if !told.insert((*instance, *peer, right.is_some())) {
-                    continue;
-                }
-                match right {
-                    Some(_) => {
-                        tracing::error!(%peer, %instance, "S3: the replica's state differs from that of a majority")
-                    }
-                    None => tracing::error!(
-                        %peer,
-                        %instance,
-                        own = format!("{own:016x}"),
-                        theirs = format!("{digest:016x}"),
-                        "S3: the state here differs from the replica's, and as yet none is that of a majority; if that stays \
-                         so, stop the replicas, run `skink verify` on each data directory, and restore a backup, or start \
-                         the one that is wrong with an empty directory"
-                    ),
-                }
-            }
-        }
-        Ok(())
     }
 }

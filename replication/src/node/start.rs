@@ -3,6 +3,7 @@
 use super::checkpoints::Checkpoints;
 use super::clocks::Clocks;
 use super::courtesy::Courtesy;
+use super::digests::{self, StateDigests};
 use super::execution::Execution;
 use super::handoff::{Handoffs, Jump};
 use super::inbox::Inbox;
@@ -184,6 +185,7 @@ impl Node {
         let refused = |what: String| Fault::corrupt(&Manifest::path(&manifest_folder(&engine, &manifest)), 0, what);
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
         older_copy::check(&catalog, membership.own)?;
+        digests::check(&catalog)?;
         let jump = Jump::load(&catalog, manifest.instance).map_err(refused)?;
         let ordering = jump.as_ref().map_or(&manifest.ordering, |jump| &jump.ordering);
         let facts = OrderingFacts::decode(ordering).map_err(refused)?;
@@ -247,6 +249,7 @@ impl Node {
             log: NodeLog::new(writer, manifest.log_position, &scan, last),
             unread: is_unread.then(|| Unread::new(origin, scan)),
             checkpoints: Checkpoints::new(manifest.instance, manifest.log_position),
+            digests: StateDigests::at(&manifest),
             execution: Execution::new(progress),
             options,
             engine,

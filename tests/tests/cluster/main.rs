@@ -9,6 +9,7 @@ mod counter;
 mod cuts;
 mod damage;
 mod disks;
+mod divergence;
 mod full;
 mod hostile;
 mod kills;

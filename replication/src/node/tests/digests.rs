@@ -4,6 +4,7 @@ use super::cluster::{Cluster, id};
 use super::logged::Logged;
 use crate::node::Output;
 use crate::node::message::{PeerMessage, StateDigest};
+use crate::paxos::MembershipChange;
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Command, Put, PutMode};
@@ -78,11 +79,47 @@ fn a_replica_that_was_away_at_the_cut_is_told_when_it_is_back() {
 }
 
 #[test]
+fn a_replica_that_ended_before_it_heard_of_the_others_is_told_after_its_start() {
+    let mut cluster = cluster(3);
+    spoil(&mut cluster, 3);
+    cluster.put(1, "before-the-marker");
+    cluster.until("all have it", |cluster| cluster.node(3).executed() == cluster.node(1).executed());
+    cluster.cut_off(3);
+    let instance = cluster.node(3).executed();
+    // As at a marker, whose digests are lost on their way.
+    (1..=3).for_each(|number| cluster.node(number).cut(instance, Vec::new(), 0));
+    cluster.until("it is durable", |cluster| cluster.node(3).engine.last_checkpoint() == instance);
+    cluster.kill(3);
+    cluster.faults.insert(id(3), None);
+    cluster.start(3);
+    cluster.heal();
+    assert_stopped(&mut cluster, 3);
+}
+
+#[test]
 fn a_replica_that_has_the_right_state_is_not_stopped_by_one_that_was_away() {
     let mut cluster = cluster(3);
     cluster.cut_off(3);
     mark(&mut cluster, 1);
     cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn two_of_five_that_are_wrong_alike_stop_nobody_when_they_are_removed() {
+    let mut cluster = cluster(5);
+    mark(&mut cluster, 1);
+    cluster.check_equal(&[1, 2, 3, 4, 5]);
+    let instance = cluster.node(1).engine.last_checkpoint();
+    for wrong in [4, 5] {
+        cluster.node(1).digest_heard(id(wrong), StateDigest { instance, digest: 0 });
+    }
+    for wrong in [4, 5] {
+        assert_eq!(cluster.change(1, MembershipChange::Remove { replica: id(wrong) }), Ok(()));
+        cluster.kill(wrong);
+        cluster.run(50);
+    }
+    cluster.put(1, "after");
     cluster.check_equal(&[1, 2, 3]);
 }
 

@@ -58,8 +58,8 @@ const MAX_BURST: usize = 128;
 enum Waiting {
     /// The mailbox' next reply, in this shape; so many bytes for the request and the reply, about.
     Ordered(Shape, usize),
-    /// A read, to be executed when the mailbox' next pass comes.
-    Read(Command, Shape, usize),
+    /// A read, to be executed when the mailbox' next pass comes; and whether the state as it is will do for it.
+    Read(Command, Shape, usize, bool),
     /// Something that was answered at once, behind something that was not.
     Ready(Bytes),
 }
@@ -252,7 +252,7 @@ impl Connection {
             let bytes = match self.waiting.front() {
                 None => break,
                 Some(Waiting::Ready(bytes)) => bytes.len(),
-                Some(Waiting::Ordered(_, bytes) | Waiting::Read(_, _, bytes)) => *bytes,
+                Some(Waiting::Ordered(_, bytes) | Waiting::Read(_, _, bytes, _)) => *bytes,
             };
             let delivery = match self.waiting.front() {
                 Some(Waiting::Ready(_)) => None,
@@ -260,7 +260,7 @@ impl Connection {
                     None => return,
                     Some(Delivery::Again) => {
                         let reads = self.waiting.iter().filter_map(|waiting| match waiting {
-                            Waiting::Read(command, _, bytes) => Some((command, *bytes)),
+                            Waiting::Read(command, _, bytes, is_present) => Some((command, *bytes, *is_present)),
                             _ => None,
                         });
                         self.context.proxy.ask_again(reads, &self.mailbox);
@@ -279,11 +279,11 @@ impl Connection {
                     ReplyWriter::new(&mut self.output, self.version).error(refusal_text(&refusal));
                     self.waiting_ordered -= 1;
                 }
-                (Some(Waiting::Read(command, shape, _)), Some(Delivery::Pass(Ok(view)))) => {
+                (Some(Waiting::Read(command, shape, ..)), Some(Delivery::Pass(Ok(view)))) => {
                     self.read_now(&command, &shape);
                     drop(view);
                 }
-                (Some(Waiting::Read(_, shape, _)), Some(Delivery::Read(result, _held))) => {
+                (Some(Waiting::Read(_, shape, ..)), Some(Delivery::Read(result, _held))) => {
                     let before = self.output.len();
                     let result = result.map(|reply| encode_reply(&reply, &shape, self.version, &mut self.output));
                     self.tell_fault(result);

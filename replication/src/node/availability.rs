@@ -166,7 +166,7 @@ impl Node {
     /// Why a write is not taken: what is handed in while others have waited in vain would only wait behind them, and take memory.
     pub(super) fn write_refusal(&self) -> Option<Refusal> {
         let overload = || {
-            let why = "the replicas have too much to do: commands of before are not ordered yet; nothing of this request has happened, try \
+            let why = "the replicas have too much to do: commands of before are not executed yet; nothing of this request has happened, try \
                        again later";
             self.batches.are_given_up().then(|| Refusal::CatchingUp(why.into()))
         };

@@ -13,9 +13,13 @@ use crate::header::{BatchId, Header};
 use crate::replica::BatchReply;
 use bytes::Bytes;
 use skink_engine::env::Clock;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Bytes of batches that nobody waits for any more, and that are not executed yet, from which on no more are taken.
+const MAX_UNAWAITED: usize = 32 << 20;
 
 /// A batch that was not executed yet.
 pub(super) struct Outstanding {
@@ -30,8 +34,10 @@ pub(super) struct Outstanding {
     proposed: u64,
     /// It has its place in the order.
     is_decided: bool,
-    /// Its client was told that nobody knows what becomes of it.
+    /// Its client was told that nobody knows what becomes of it, and that is still so.
     is_given_up: bool,
+    /// What it takes of the memory, counted when nobody waits for it any more.
+    bytes: OnceCell<usize>,
 }
 
 /// Who waits for the answer to a batch that is being executed.
@@ -49,6 +55,11 @@ impl Asker {
 }
 
 impl Outstanding {
+    /// The payload may be compressed, the commands are not.
+    fn bytes(&self) -> usize {
+        *self.bytes.get_or_init(|| self.payload.len() + self.commands.iter().map(|it| it.command.size()).sum::<usize>())
+    }
+
     /// Its commands, and who waits.
     pub(super) fn into_parts(self) -> (Vec<LocalCommand>, Option<Asker>) {
         let submitted = self.submitted;
@@ -122,6 +133,7 @@ impl OwnBatches {
             proposed: now,
             is_decided: false,
             is_given_up: false,
+            bytes: OnceCell::new(),
         };
         self.outstanding.insert(id, outstanding);
         Some(id)
@@ -195,7 +207,7 @@ impl OwnBatches {
     pub(super) fn decided(&mut self, ids: impl Iterator<Item = BatchId>) {
         for id in ids {
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
-                outstanding.is_decided = true;
+                (outstanding.is_decided, outstanding.is_given_up) = (true, false);
             }
         }
     }
@@ -211,9 +223,16 @@ impl OwnBatches {
         late
     }
 
-    /// Whether there are some whose clients were told that nobody knows what becomes of them.
+    /// Whether there are some whose clients were told that nobody knows what becomes of them, or many that nobody waits for: their proxies
+    /// count them no more.
     pub(super) fn are_given_up(&self) -> bool {
-        self.outstanding.values().any(|outstanding| outstanding.is_given_up)
+        self.outstanding.values().any(|outstanding| outstanding.is_given_up) || self.unawaited().1 >= MAX_UNAWAITED
+    }
+
+    /// Batches that nobody waits for, and their bytes.
+    pub(super) fn unawaited(&self) -> (usize, usize) {
+        let unawaited = self.outstanding.values().filter(|outstanding| outstanding.reply.is_none());
+        unawaited.fold((0, 0), |(count, bytes), outstanding| (count + 1, bytes + outstanding.bytes()))
     }
 
     /// Nobody proposes them any more; those who wait are to be told.
@@ -230,9 +249,39 @@ impl OwnBatches {
 
 #[cfg(test)]
 mod tests {
-    use super::{LocalBatch, OwnBatches};
+    use super::{LocalBatch, LocalCommand, OwnBatches};
     use crate::header::{BatchId, Content, Header};
+    use skink_engine::command::{Command, Put, PutMode};
     use skink_engine::env::Environment;
+
+    #[test]
+    fn one_that_was_given_up_counts_as_such_until_it_is_decided() {
+        let mut own = OwnBatches::new(Some(4), Environment::real().clock);
+        let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
+        let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content, payload };
+        let id = own.add(7, batch, Some(Box::new(drop)), 0).unwrap();
+        assert_eq!(own.expired(5, 5).unknown.len(), 1);
+        assert!(own.are_given_up());
+        own.decided([id].into_iter());
+        own.expired(6, 5);
+        assert!(!own.are_given_up());
+    }
+
+    #[test]
+    fn decided_ones_that_nobody_waits_for_are_bounded() {
+        let mut own = OwnBatches::new(Some(4), Environment::real().clock);
+        for _ in 0..2 {
+            assert!(!own.are_given_up());
+            let put = Put::new(PutMode::Upsert, "k", vec![0; super::MAX_UNAWAITED / 2]);
+            let commands = vec![LocalCommand { command: Command::Put(put), is_ordered: true }];
+            let payload = "compressed".into();
+            let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content: Content::CheckpointMarker, payload };
+            let id = own.add(7, batch, Some(Box::new(drop)), 0);
+            own.decided(id.into_iter());
+            assert_eq!(own.expired(5, 5).decided.len(), 1);
+        }
+        assert!(own.are_given_up());
+    }
 
     #[test]
     fn batches_that_this_process_and_those_before_did_not_make_are_known_as_such() {

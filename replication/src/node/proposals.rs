@@ -13,6 +13,10 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
+/// Batches that nobody waits for, and their bytes, beside which no sweep is begun. Well below what makes the replica refuse writes.
+const MAX_SWEEPS: usize = 64;
+const MAX_SWEEP_BYTES: usize = 8 << 20;
+
 impl Node {
     pub(super) fn own_batch(&mut self, commands: Vec<Command>) -> LocalBatch {
         let commands: Vec<LocalCommand> =
@@ -24,8 +28,9 @@ impl Node {
 
     /// Removes keys that have expired; at a replica that doesn't lead, nothing.
     pub fn sweep(&mut self, keys: Vec<Bytes>) {
-        // On a full disk the same keys would come again and again.
-        let has_room = !self.lacks_room();
+        // On a full disk, or without a majority, the same keys would come again and again.
+        let (count, bytes) = self.batches.unawaited();
+        let has_room = !self.lacks_room() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
         if self.leads() && self.refusal().is_none() && has_room {
             let batch = self.own_batch(vec![Command::Sweep { keys }]);
             let _ = self.add_batch(OWN_PROXY, batch, None);

@@ -50,7 +50,11 @@ fn when_current<T: Send + 'static>(
             let _ = sender.send(result.map(|_| look()));
         }
     };
-    replica.when_current(Question { touches: vec![touches], is_present: false, tell: Arc::new(tell) });
+    match replica.keeps_clients_waiting() {
+        // Nobody takes questions from its queue.
+        Some(duration) => tell(Passes::Rest, Err(Standstill::of(duration).untouched)),
+        None => replica.when_current(Question { touches: vec![touches], is_present: false, tell: Arc::new(tell) }),
+    }
     unless_it_stands_still(replica, current)
 }
 

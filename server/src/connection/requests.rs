@@ -180,7 +180,7 @@ impl Connection {
         let bytes = command.size();
         self.waiting_bytes += bytes;
         self.context.proxy.submit_read(&command, bytes, is_present, &self.mailbox);
-        self.waiting.push_back(Waiting::Read(command, shape, bytes));
+        self.waiting.push_back(Waiting::Read(command, shape, bytes, is_present));
     }
 
     /// Answers a read from the state as it is, unless workers execute meanwhile and it saw what they have done so far.

@@ -178,20 +178,18 @@ impl Proxy {
         queue.is_listed.set(true);
         let listed = &mut self.state.borrow_mut().reads.listed;
         listed.push(Rc::clone(mailbox));
-        if listed.len() == 1 {
+        if listed.len() == 1 || queue.is_next_present() {
             self.has_pending.notify_one();
         }
     }
 
     /// Takes those of a connection's reads again that must be asked for again, out of all that it waits for.
-    pub fn ask_again<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize)>, mailbox: &Rc<Mailbox>) {
+    pub fn ask_again<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize, bool)>, mailbox: &Rc<Mailbox>) {
         let reads = reads.take(mailbox.take_again()).zip(mailbox.taken()..);
-        let unit = reads.map(|((command, bytes), place)| self.pending_read(command, bytes, false, place)).collect();
-        let again = &mut self.state.borrow_mut().reads.again;
-        again.push((Rc::clone(mailbox), unit));
-        if again.len() == 1 {
-            self.has_pending.notify_one();
-        }
+        let pending = |((command, bytes, is_present), place)| self.pending_read(command, bytes, is_present, place);
+        let unit = reads.map(pending).collect();
+        self.state.borrow_mut().reads.again.push((Rc::clone(mailbox), unit));
+        self.has_pending.notify_one();
     }
 
     /// A connection has ended: nobody waits for what it had not asked for yet.
@@ -213,8 +211,10 @@ impl Proxy {
         let (mut current, mut present) = (Units::default(), Units::default());
         // What waits for no other replica does not wait for those who do.
         let is_open = reads.unknown < MAX_QUESTIONS;
-        if is_open {
-            reads.again.drain(..).for_each(|(owner, unit)| current.add(owner, unit));
+        let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.is_present);
+        for (owner, unit) in reads.again.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
+            let units = if are_present(&unit) { &mut present } else { &mut current };
+            units.add(owner, unit);
         }
         for owner in reads.listed.extract_if(.., |owner| is_open || owner.reads.is_next_present()) {
             owner.reads.is_listed.set(false);

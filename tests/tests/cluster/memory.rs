@@ -1,9 +1,9 @@
 //! Clients that ask a replica for much and read nothing: it holds little for them, also while it comes back, when it has to
-//! execute reads where it tells that they may be.
+//! execute reads where it tells that they may be. And clients that write more than is ordered.
 
 use crate::SMALL;
 use skink_tests::cluster::others;
-use skink_tests::wire::pipeline;
+use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::io::Write;
 use std::net::Shutdown;
@@ -103,5 +103,59 @@ fn replies_that_there_is_no_room_for_come_later_and_in_order() {
         }
     }
     eprintln!("{:?} reads were early", cluster.info(late, "early_reads"));
+    cluster.finish();
+}
+
+#[test]
+fn writes_that_nobody_orders_wait_in_their_sockets_and_are_executed_afterwards() {
+    let _watchdog = Watchdog::minutes(5, "writes_that_nobody_orders_wait_in_their_sockets");
+    let cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "240000"]].concat());
+    let left = cluster.follower();
+    let before = cluster.server(left).anonymous_memory();
+    others(left).into_iter().for_each(|other| cluster.server(other).pause());
+    let write = request(&[b"SET", b"long", &[b'.'; 100_000]]);
+    let mut wires: Vec<(Wire, usize)> = (0..4).map(|_| (cluster.wire(left), 0)).collect();
+    for (wire, sent) in &mut wires {
+        // A replica that is only slow ends this early, which fails nothing.
+        wire.stream().set_write_timeout(Some(Duration::from_millis(300))).unwrap();
+        while let Ok(taken) = wire.stream().write(&write[*sent % write.len()..]) {
+            *sent += taken;
+            assert!((*sent as u64) < MOST / 4, "it takes whatever is sent");
+        }
+    }
+    assert!(cluster.server(left).anonymous_memory() < before + MOST);
+    others(left).into_iter().for_each(|other| cluster.server(other).resume());
+    for (wire, sent) in &mut wires {
+        wire.stream().set_write_timeout(None).unwrap();
+        wire.send(&write[*sent % write.len()..]);
+        (0..=*sent / write.len()).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+    }
+    cluster.finish();
+}
+
+#[test]
+fn stale_reads_whose_replies_had_no_room_need_no_majority_either() {
+    let _watchdog = Watchdog::minutes(5, "stale_reads_whose_replies_had_no_room_need_no_majority_either");
+    let mut cluster = Cluster::start(&[SMALL, &["--workers", "2", "--request-timeout-ms", "700"]].concat());
+    let left = cluster.follower();
+    let mut wire = cluster.wire(left);
+    let long = write_long(&mut wire);
+    assert_eq!(wire.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
+    others(left).into_iter().for_each(|other| cluster.kill9(other));
+    // A refusal is waited for, so that the reads behind it wait, too.
+    wire.send(&pipeline(&["CLIENT STALE-READS OFF", "GET long", "CLIENT STALE-READS ON"]));
+    wire.send(&pipeline(&["MGET long none"]).repeat(300));
+    assert_eq!([wire.reply()[0], wire.reply()[0], wire.reply()[0]], *b"+-+");
+    // So that replies pile up. Where they don't, less is tested.
+    std::thread::sleep(Duration::from_millis(500));
+    for number in 0..300 {
+        let reply = wire.reply();
+        assert!(
+            reply == [b"*2\r\n", &long[..], b"$-1\r\n"].concat(),
+            "{number}: {}",
+            reply[..reply.len().min(100)].escape_ascii()
+        );
+    }
+    others(left).into_iter().for_each(|other| cluster.restart(other));
     cluster.finish();
 }

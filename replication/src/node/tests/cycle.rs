@@ -65,3 +65,13 @@ fn a_payload_that_is_older_than_the_session_is_asked_for_at_once() {
     }
     assert!(matches!(*answer.lock(), Some(Ok(_))), "without a tick");
 }
+
+#[test]
+fn sweeps_do_not_pile_up_at_a_leader_that_is_cut_off() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    let leader = cluster.leader().unwrap();
+    cluster.cut_off(leader);
+    (0..1000).for_each(|_| cluster.node(leader).sweep(vec!["expired".into()]));
+    assert!((1..100).contains(&cluster.node(leader).outstanding()));
+}

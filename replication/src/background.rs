@@ -110,6 +110,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             relief_due: Instant::now(),
             relief_step: RELIEF_STEP,
             has_more_work: false,
+            installed: 0,
             pause: STEP,
             checkpoint_time: Duration::ZERO,
         };
@@ -143,6 +144,8 @@ struct Worker {
     /// When another checkpoint may be asked for, for the sake of room on a full disk.
     relief_due: Instant,
     relief_step: Duration,
+    /// Segments that were installed at the last look.
+    installed: usize,
     /// The last look for work found some: look again at once.
     has_more_work: bool,
     /// Else, after so long.
@@ -161,6 +164,7 @@ impl Worker {
             // What nobody needs yet, so that nobody has to wait for it. Whoever needs what is damaged is told.
             engine.install_waiting();
         }
+        self.installed = engine.installed_count();
         engine.directory().remove_put_aside(engine.environment())?;
         loop {
             let job = {
@@ -297,6 +301,11 @@ impl Worker {
 
     fn look_for_work(&mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
+        // Another replica's checkpoint took the place of the state. What is not installed is neither scrubbed nor compacted.
+        if engine.installed_count() < self.installed {
+            engine.install_waiting();
+        }
+        self.installed = engine.installed_count();
         // One piece of work, then jobs come first again.
         let had_work = self.has_more_work;
         self.has_more_work = self.tend()?;

@@ -3,9 +3,9 @@
 //! What is read are the files of segments, up to where they count, and the manifest. Images stay: a receiver indexes
 //! what it got.
 
-use super::Engine;
 use super::kept::CheckpointFolder;
 use super::source::OpenFile;
+use super::{Background, Engine};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::SegmentId;
@@ -31,8 +31,19 @@ impl Engine {
     /// # Errors
     /// Its manifest is damaged, or the disk fails.
     pub fn newest_checkpoint(&self) -> Result<PinnedCheckpoint, Fault> {
-        // Under the lock it is neither replaced nor given up.
-        let background = self.background.lock();
+        self.pin_newest(&self.background.lock())
+    }
+
+    /// The same, for a thread that must not wait: `None` while a checkpoint is put in place and older files go, which can take seconds.
+    ///
+    /// # Errors
+    /// Those of [`Engine::newest_checkpoint`].
+    pub fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
+        self.background.try_lock().map(|background| self.pin_newest(&background)).transpose()
+    }
+
+    /// Under the lock it is neither replaced nor given up.
+    fn pin_newest(&self, background: &Background) -> Result<PinnedCheckpoint, Fault> {
         let Some(newest) = background.checkpoints.last() else {
             return Err(Fault::Refused("there is no checkpoint yet".into()));
         };
@@ -83,5 +94,24 @@ impl PinnedCheckpoint {
             }
             Err(error) => Err(Fault::io("reading", &path)(error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::engine::{Engine, EngineOptions};
+    use crate::env::sim::environment;
+    use std::path::Path;
+
+    #[test]
+    fn who_must_not_wait_gets_no_checkpoint_while_another_one_is_put_in_place() {
+        let (environment, ..) = environment(1, 4 << 20);
+        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+        let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
+        let is_given = || engine.newest_checkpoint_at_once().unwrap().is_some();
+        let held = engine.background.lock();
+        assert!(!is_given());
+        drop(held);
+        assert!(is_given());
     }
 }

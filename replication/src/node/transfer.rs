@@ -31,6 +31,9 @@ const PATIENCE: u64 = 500;
 
 /// Ticks after a transfer within which the next one to the same peer is not throttled: the log did not last as long as the first took.
 const AGAIN: u64 = 6000;
+/// Ticks before another one goes to a peer that did not take the last, at first and at most.
+const FIRST_PAUSE: u64 = 10;
+const MAX_PAUSE: u64 = 500;
 
 /// How far the last checkpoint from another replica has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +56,16 @@ struct Donation {
     file: usize,
     offset: u64,
     is_throttled: bool,
+    pause: u64,
+}
+
+/// The last transfer to a peer that came to its end.
+#[derive(Clone, Copy)]
+struct Ended {
+    at: u64,
+    instance: Instance,
+    /// Ticks after which another one may be sent, if this one was in vain.
+    pause: u64,
 }
 
 /// A transfer from a peer.
@@ -79,8 +92,7 @@ pub(super) struct Transfers {
     donations: BTreeMap<ReplicaId, Donation>,
     receiving: Option<Receiving>,
     arrived: Option<Arrived>,
-    /// The ticks at which the last donations to peers ended.
-    ended: BTreeMap<ReplicaId, u64>,
+    ended: BTreeMap<ReplicaId, Ended>,
     /// Of the last one that came here, and when it began.
     report: Option<(TransferReport, Duration)>,
 }
@@ -111,7 +123,14 @@ impl Node {
             self.handoffs.save_now(self.now);
             return Ok(());
         }
-        let checkpoint = self.engine.newest_checkpoint()?;
+        let ended = self.transfers.ended.get(&peer).copied().filter(|ended| self.now < ended.at + AGAIN);
+        // Who asks again, and does not have what it was sent, could not take that: for want of room, perhaps.
+        let in_vain = ended.filter(|ended| self.statuses.of(peer).checkpoint < ended.instance);
+        if in_vain.is_some_and(|ended| self.now < ended.at + ended.pause) {
+            return Ok(());
+        }
+        // The question comes again.
+        let Some(checkpoint) = self.engine.newest_checkpoint_at_once()? else { return Ok(()) };
         // Of a configuration that is over it would help nobody.
         if checkpoint.manifest().instance < self.configuration().start() {
             return Ok(());
@@ -120,8 +139,9 @@ impl Node {
         tracing::info!(%peer, instance = checkpoint.manifest().instance.get(), "a replica gets a checkpoint from here");
         self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::Begin { manifest }));
         let files = checkpoint.files();
-        let is_throttled = self.transfers.ended.get(&peer).is_none_or(|ended| self.now >= ended + AGAIN);
-        self.transfers.donations.insert(peer, Donation { checkpoint, files, file: 0, offset: 0, is_throttled });
+        let is_throttled = ended.is_none() || in_vain.is_some();
+        let pause = in_vain.map_or(FIRST_PAUSE, |ended| (2 * ended.pause).min(MAX_PAUSE));
+        self.transfers.donations.insert(peer, Donation { checkpoint, files, file: 0, offset: 0, is_throttled, pause });
         Ok(())
     }
 
@@ -143,8 +163,8 @@ impl Node {
             let Some(donation) = self.transfers.donations.get_mut(&peer) else { return Ok(()) };
             let instance = donation.checkpoint.manifest().instance;
             let Some((segment, length)) = donation.files.get(donation.file).copied() else {
+                self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause: donation.pause });
                 self.transfers.donations.remove(&peer);
-                self.transfers.ended.insert(peer, self.now);
                 self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::End { instance }));
                 return Ok(());
             };

@@ -196,6 +196,24 @@ fn a_replica_that_is_too_far_behind_gets_a_checkpoint() {
 }
 
 #[test]
+fn segments_of_a_checkpoint_that_came_are_installed_though_nobody_asks_for_them() {
+    let _watchdog = Watchdog::minutes(5, "segments_of_a_checkpoint_that_came_are_installed");
+    let mut cluster = Cluster::start(&[SMALL, &["--recovery", "speedy"]].concat());
+    let behind = cluster.follower();
+    let other = others(behind)[0];
+    cluster.kill9(behind);
+    for round in 0..3 {
+        fill(&mut cluster.wire(other), round, 6);
+        others(behind).into_iter().for_each(|replica| _ = cluster.checkpoint(replica));
+    }
+    cluster.restart(behind);
+    let log = || cluster.server(behind).log();
+    wait_until("a checkpoint to come", || log().contains("took the place of the state"), log);
+    cluster.wait_for_info(behind, "segments_installed", |count| count == "8");
+    cluster.finish();
+}
+
+#[test]
 fn a_kill_while_a_checkpoint_arrives_loses_nothing() {
     let test = "a_kill_while_a_checkpoint_arrives_loses_nothing";
     let _watchdog = Watchdog::minutes(5, test);

@@ -93,3 +93,19 @@ fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
     let report = cluster.node(3).transfer().unwrap();
     assert!(report.bytes == (all, all) && report.installation.is_some(), "{report:?}");
 }
+
+#[test]
+fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
+    let (logged, _guard) = super::logged::Logged::start();
+    let mut cluster = stingy(RecoveryMode::Classic);
+    write(&mut cluster, &busy(1500));
+    cluster.check_equal(&[1, 2]);
+    allow(&mut cluster, 1 << 20);
+    cluster.heal();
+    cluster.leave_free(3, 1 << 20);
+    cluster.run(600);
+    let sent = logged.count(&["a checkpoint from another replica can't be taken"]);
+    assert!((3..30).contains(&sent), "{sent}");
+    cluster.leave_free(3, 1 << 30);
+    cluster.check_equal(&[1, 2, 3]);
+}

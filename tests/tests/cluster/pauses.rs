@@ -55,6 +55,8 @@ fn a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back()
         cluster.server(paused).pause();
         // What it finds when it goes on is the first that it does, as the leader that it was.
         (0..50).for_each(|number| asked.send(&request(&[b"SET", format!("asked{number}").as_bytes(), b"v"])));
+        // Less is not taken for a standstill.
+        std::thread::sleep(std::time::Duration::from_millis(600));
         let leader = cluster.leader_of(&others);
         let mut writer = cluster.wire(leader);
         let value = vec![b'v'; 500_000];

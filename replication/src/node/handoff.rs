@@ -371,12 +371,17 @@ impl Node {
         self.handoffs.jumped <= self.engine.last_checkpoint() && !self.transfers.is_receiving()
     }
 
+    /// Whether the state may cease to be that of an instance: no batch is half executed, and no read of several keys counts on it.
+    fn may_leave_order(&self) -> bool {
+        !self.execution.is_within_a_batch() && !self.execution.early.is_seen()
+    }
+
     /// A peer has a cut for this replica.
     fn pinned(&mut self, from: ReplicaId, instance: Instance, jump: Option<Box<Jump>>) {
         let base = self.executed();
-        let is_of_use = match &mut self.handoffs.receiving {
+        let is_of_use = match &self.handoffs.receiving {
             Receiving::Asking { peer, .. } => {
-                *peer == Some(from) && instance > base && !self.execution.is_within_a_batch() && !self.lacks_start()
+                *peer == Some(from) && instance > base && !self.execution.is_within_a_batch()
             }
             Receiving::Open(open) => open.donor.is_none() && instance >= open.floor,
             Receiving::Nothing => false,
@@ -398,6 +403,16 @@ impl Node {
         if why == Why::Gap {
             // The headers up to the cut would never come.
             return self.decline(from, instance, "its headers are gone, and too few others have all that is decided");
+        }
+        if self.lacks_start() {
+            return self.decline(
+                from,
+                instance,
+                "the members have changed, and too few others have all that is decided",
+            );
+        }
+        if self.handoffs.is_asking() && !self.may_leave_order() {
+            return self.decline(from, instance, "a read of several keys is under way");
         }
         let open = self.next_open(from, base, instance);
         tracing::info!(donor = %from, %instance, base = %open.base, "another replica hands over its state");

@@ -7,7 +7,7 @@
 //!
 //! A replica goes over when it has executed the stop sign, or with a checkpoint from behind it. From then on it takes no
 //! part in what was before, so that it need not remember it. One that was cut off meanwhile hears from others that they
-//! are further, and asks for a checkpoint; so does one that was added, which has nothing of before.
+//! are further, and asks for a checkpoint; so does one that was added, which has nothing of before, unless it can jump to a donor's cut.
 
 use super::message::PeerMessage;
 use super::{Channel, Node, Output};
@@ -339,7 +339,8 @@ impl Node {
 
     /// Asks for a checkpoint where the log alone leads nowhere.
     fn ask_for_state(&mut self) {
-        if self.is_removed() || self.protocol.is_silent() || self.transfers.is_receiving() {
+        let may_come = self.transfers.is_receiving() || self.handoffs.is_asking_first();
+        if self.is_removed() || self.protocol.is_silent() || may_come {
             return;
         }
         let start = self.configuration().start();

@@ -127,3 +127,29 @@ fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
     cluster.restart(1);
     [2, 3].iter().any(|replica| cluster.server(*replica).log().contains("the replica starts again"))
 }
+
+#[test]
+fn a_replica_that_was_replaced_is_handed_the_state() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_replaced_is_handed_the_state");
+    let mut cluster = Cluster::start(SMALL);
+    let (new, kept) = (3, 1);
+    write_round(&mut cluster.wire(kept), 1);
+    cluster.kill9(new);
+    for change in [format!("REPLICA REMOVE {new}"), format!("REPLICA ADD {new} {}", cluster.addresses().peer(new))] {
+        let say = || cluster.wire(kept).say(&change);
+        wait_until("a change of the members", || say() == "+OK\\r\\n", say);
+    }
+    // It gets a checkpoint where the others don't know yet of each other that they have everything.
+    let is_handed = (0..5).any(|round| {
+        if round > 0 {
+            cluster.kill9(new);
+        }
+        std::fs::remove_dir_all(cluster.server(new).data()).unwrap();
+        cluster.restart(new);
+        cluster.wait_for_info(new, "replica_state", |state| state == "serving");
+        assert_eq!(cluster.wire(new).say("GET key/7"), "$1\\r\\n1\\r\\n");
+        !row(&cluster, new, "handoff_from").is_empty()
+    });
+    assert!(is_handed);
+    cluster.finish();
+}

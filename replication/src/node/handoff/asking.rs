@@ -55,9 +55,13 @@ impl Node {
 
     /// Whether segments may come from a donor as they are needed, in place of a whole checkpoint (the paper's section V.B).
     fn can_take_donor(&self) -> bool {
+        !self.lacks_start() && self.can_jump()
+    }
+
+    /// The same where the order goes on behind the donor's cut, so that what was before these members is not needed.
+    pub(super) fn can_jump(&self) -> bool {
         !self.options.recovery.installs_first()
             && matches!(self.handoffs.receiving, Receiving::Nothing)
-            && !self.lacks_start()
             && !self.protocol.is_silent()
             && !self.transfers.is_receiving()
             && self.execution.is_in_order()
@@ -126,6 +130,7 @@ impl Node {
         let (executed, at_least) = match &self.handoffs.receiving {
             Receiving::Open(open) if why == Why::Gap => (open.base, open.floor.max(self.execution.plan.last_early())),
             Receiving::Open(open) => (open.base, open.floor),
+            _ if self.lacks_start() => (self.executed(), self.configuration().start()),
             _ => (self.executed(), Instance::ZERO),
         };
         if !self.handoffs.is_open() {

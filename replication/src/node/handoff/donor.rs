@@ -153,8 +153,8 @@ impl Node {
             let executed = self.executed();
             let missing = executed.get().saturating_sub(wish.executed.get());
             let is_again = wish.at_least > Instance::ZERO;
-            // Across a change of the members there is more to do than to take versions.
-            let is_of_one_configuration = self.configuration().start() <= wish.executed;
+            // Across a change of the members there is more to do than to take versions, unless the other one is behind it already.
+            let is_of_one_configuration = self.configuration().start() <= wish.executed.max(wish.at_least);
             if !self.may_give() || !is_of_one_configuration {
                 self.refuse(peer, &wish);
                 continue;
@@ -165,14 +165,17 @@ impl Node {
                 self.hand(peer, Channel::Control, answer);
                 continue;
             }
+            // Who was just added needs a jump, and the others may not have said yet that they have gone over.
+            let is_added = wish.executed < wish.at_least && wish.at_least == self.configuration().start();
+            let is_early = !self.can_give(wish.at_least) || is_added && self.jump_for(peer, wish.log_end).is_none();
+            if is_early && self.now.saturating_sub(wish.since) < WISH_TICKS {
+                self.handoffs.donor.wishes.insert(peer, wish);
+                continue;
+            }
             if !self.can_give(wish.at_least) {
                 let waiting = self.execution.delivered.len();
-                if self.now.saturating_sub(wish.since) < WISH_TICKS {
-                    self.handoffs.donor.wishes.insert(peer, wish);
-                } else {
-                    tracing::info!(%peer, missing, waiting, "there is too much to execute here to hand over the state");
-                    self.refuse(peer, &wish);
-                }
+                tracing::info!(%peer, missing, waiting, "there is too much to execute here to hand over the state");
+                self.refuse(peer, &wish);
                 continue;
             }
             let cut = self.engine.pin(executed, self.time_ms());

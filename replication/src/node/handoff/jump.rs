@@ -120,7 +120,7 @@ impl Node {
             None => {
                 let was_silent = self.protocol.is_silent();
                 self.protocol.handle(Event::Received { peer, envelope });
-                if was_silent && self.wants_donor() {
+                if was_silent && (self.wants_donor() || self.is_new() && self.can_jump()) {
                     self.ask_donor_first(peer);
                 }
             }
@@ -181,8 +181,7 @@ impl Node {
         if self.handoffs.jump.as_ref().is_some_and(|(_, jump)| jump.instance < self.protocol.accepted()) {
             self.read_whole_log()?;
         }
-        let is_in_the_way =
-            self.log.has_work() || self.execution.is_within_a_batch() || self.checkpoints.is_under_way();
+        let is_in_the_way = self.log.has_work() || !self.may_leave_order() || self.checkpoints.is_under_way();
         if is_in_the_way || self.handoffs.jump.is_none() {
             return Ok(());
         }

@@ -59,3 +59,21 @@ fn a_checkpoint_that_the_process_before_asked_for_is_not_taken_while_sessions_ar
     assert!(!cluster.node(3).transfers.is_receiving());
     cluster.check_equal(&[1, 2, 3]);
 }
+
+#[test]
+fn nothing_is_handed_over_while_a_read_of_several_keys_holds_its_view() {
+    use super::handoff::{busy, write};
+    let mut cluster = super::cluster::Cluster::of(3, crate::recovery::RecoveryMode::Handoff);
+    cluster.put(1, "before");
+    cluster.check_equal(&[1, 2, 3]);
+    let held = std::sync::Arc::clone(&cluster.node(3).execution.early.views);
+    cluster.cut_off(3);
+    write(&mut cluster, &busy(2000));
+    cluster.check_equal(&[1, 2]);
+    cluster.run(30);
+    cluster.heal();
+    cluster.run(15);
+    assert_eq!(cluster.node(3).handoff(), None);
+    drop(held);
+    cluster.check_equal(&[1, 2, 3]);
+}

@@ -353,3 +353,28 @@ fn a_new_disk_without_a_count_gives_no_ids_that_the_old_one_may_have_given() {
     let node = cluster.node(3);
     assert!(node.batches.incarnation() > Some(node.incarnation), "O3");
 }
+
+#[test]
+fn an_empty_disk_is_handed_the_state_also_when_members_have_changed() {
+    for stops_in_the_middle in [false, true] {
+        let (mut cluster, keys) = cluster(3);
+        assert_eq!(cluster.change(1, add(4)), Ok(()));
+        if stops_in_the_middle {
+            (1..=3).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+            (1..=3).for_each(|number| cluster.node(number).options.handoff.part = 1);
+        }
+        cluster.start_empty(4, 1);
+        cluster.until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_ready());
+        cluster.put(4, "own");
+        if stops_in_the_middle {
+            assert!(cluster.node(4).handoff().is_some_and(|report| !report.is_done));
+            cluster.power_cut(4);
+            (1..=3).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+            cluster.heal();
+        }
+        cluster.check_equal(&[1, 2, 3, 4]);
+        assert!(cluster.node(4).handoff().is_some_and(|report| report.is_done));
+        assert_eq!(cluster.node(4).transfer(), None);
+        cluster.is_there(4, &[keys, vec!["own".into()]].concat());
+    }
+}

@@ -232,6 +232,9 @@ impl World {
         }
         match outcome {
             Ok(replies) => {
+                if self.reference.executed(number).is_none() {
+                    self.look_ahead_for(at)?;
+                }
                 checkers::e1::check_replies(&self.reference, number, &replies)?;
                 checkers::acknowledged::check(self, number)?;
                 if let (Some(process), Some(known)) = (&self.machines[at].process, self.reference.executed(number)) {

@@ -84,7 +84,7 @@ impl World {
         if let Err(fault) = self.state_came(at) {
             return Ok(Err(fault));
         }
-        if let Err(fault) = self.look_at_order(at)? {
+        if let Err(fault) = self.look_at_order(at, Instance::ZERO)? {
             return Ok(Err(fault));
         }
         let machine = &mut self.machines[at];
@@ -114,15 +114,30 @@ impl World {
         }
     }
 
-    /// Compares what is decided here with what is known to be, and takes note of what is new.
-    fn look_at_order(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
+    /// A learner may answer what the leader has decided, and nobody has executed or written down as decided yet. That is looked up in the
+    /// log with the newest entries; it must be on the disks of a majority as all else.
+    pub fn look_ahead_for(&mut self, learner: usize) -> Result<(), String> {
+        let Some(learned) = self.machines[learner].process.as_ref().map(|it| it.node.last_early()) else {
+            return Ok(());
+        };
+        let running = (0..self.machines.len()).filter(|at| self.machines[*at].process.is_some());
+        let newest = running.max_by_key(|at| {
+            let log = &self.machines[*at].log;
+            (log.accepted_round, log.entries.keys().next_back().copied())
+        });
+        // Its disk's faults are met in its own cycle.
+        newest.map_or(Ok(()), |at| self.look_at_order(at, learned).map(drop))
+    }
+
+    /// Compares what is decided here, or was `learned` to be elsewhere, with what is known to be, and takes note of what is new.
+    fn look_at_order(&mut self, at: usize, learned: Instance) -> Result<Result<(), Fault>, String> {
         let Some(process) = &self.machines[at].process else { return Ok(Ok(())) };
         let executed = process.node.executed();
         let log = &self.machines[at].log;
         // A learner executes ahead of its disk, which may still have what an earlier leader proposed there: it is looked at when it is written.
         let written = log.entries.keys().next_back().copied().unwrap_or_default();
         let early = if log.accepted_round >= log.promise { process.node.last_early().min(written) } else { executed };
-        let decided = log.decided.max(executed).max(early);
+        let decided = log.decided.max(executed).max(early).max(learned.min(written));
         let mut reader = BodyReader::new(process.engine.log_files());
         let mut instance = self.machines[at].verified;
         while instance < decided {

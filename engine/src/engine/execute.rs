@@ -70,9 +70,12 @@ impl Engine {
                 }
             }
             Footprint::Everything => {
+                let needs_key_order = needs_key_order(command);
                 for index in 0..self.segments.len() {
                     let mut guard = self.lock_segment(index)?;
-                    guard.installed_mut().sort()?;
+                    if needs_key_order {
+                        guard.installed_mut().sort()?;
+                    }
                     guards.push(guard);
                 }
             }
@@ -81,16 +84,12 @@ impl Engine {
     }
 
     fn apply(&self, locked: &mut Locked<'_>, effects: &Effects, revision: Revision) -> Result<(), Fault> {
-        let effect_len = |effect: &Effect| match effect {
-            Effect::Put { key, value, .. } => record_len(key.len(), value.len()),
-            Effect::Delete { key } => record_len(key.len(), 0),
-            Effect::Flush => 0,
-        };
         let mut rest = &effects[..];
         // The one fault that can happen is met before anything changes.
         match effects.as_slice() {
             [Effect::Flush, after @ ..] => {
-                self.flush(locked, after.iter().map(effect_len).sum())?;
+                let room = room_for(locked, after);
+                self.flush(locked, &room)?;
                 self.begins_at(revision.instance());
                 rest = after;
             }
@@ -99,15 +98,7 @@ impl Engine {
                 locked.guard_mut(hash).installed_mut().reserve(effect_len(one))?;
             }
             many => {
-                // Per segment the sum: reserving is not cumulative.
-                let mut sums = vec![0_u64; locked.guards.len()];
-                for effect in many {
-                    let (Effect::Put { key, .. } | Effect::Delete { key }) = effect else { continue };
-                    let id = locked.guard(locked.hash(key)).id();
-                    if let Ok(position) = locked.guards.binary_search_by_key(&id, |guard| guard.id()) {
-                        sums[position] += effect_len(effect);
-                    }
-                }
+                let sums = room_for(locked, many);
                 for (guard, sum) in locked.guards.iter_mut().zip(sums).filter(|(_, sum)| *sum > 0) {
                     guard.installed_mut().reserve(sum)?;
                 }
@@ -128,13 +119,13 @@ impl Engine {
     }
 
     /// Empties every segment: each goes on with a new generation, whose file is made by its first write.
-    fn flush(&self, locked: &mut Locked<'_>, room_for_rest: u64) -> Result<(), Fault> {
+    fn flush(&self, locked: &mut Locked<'_>, room_for_rest: &[u64]) -> Result<(), Fault> {
         let no_cut = self.layout.lock();
         let mut new: Vec<Installed> = Vec::with_capacity(locked.guards.len());
-        for guard in &locked.guards {
+        for (guard, &len) in locked.guards.iter().zip(room_for_rest) {
             let mut installed = Installed::empty(&self.place, guard.id(), self.new_generation());
             // What follows in the same transaction must not fail either.
-            let room = if room_for_rest > 0 { installed.reserve(room_for_rest) } else { Ok(()) };
+            let room = if len > 0 { installed.reserve(len) } else { Ok(()) };
             new.push(installed);
             if let Err(fault) = room {
                 // Files of a refused flush would make a full disk fuller.
@@ -151,10 +142,41 @@ impl Engine {
             let is_pinned = self.pins.need(guard.id().index(), old);
             replaced.push(guard.replace(new, is_pinned));
             if length > 0 {
-                self.garbage.lock().push(self.place.segment_path(guard.id(), old), length);
+                let mut garbage = self.garbage.lock();
+                garbage.push(self.place.segment_path(guard.id(), old), length);
+                garbage.push(self.place.image_path(guard.id(), old), 0);
             }
         }
         drop(no_cut);
         Ok(())
     }
+}
+
+/// To sort the keys that came since the images were made reads all of them.
+fn needs_key_order(command: &Command) -> bool {
+    match command {
+        Command::Transaction(transaction) => transaction.commands.iter().any(needs_key_order),
+        _ => matches!(command, Command::ReadRange(_) | Command::CountRange(_)),
+    }
+}
+
+fn effect_len(effect: &Effect) -> u64 {
+    match effect {
+        Effect::Put { key, value, .. } => record_len(key.len(), value.len()),
+        Effect::Delete { key } => record_len(key.len(), 0),
+        Effect::Flush => 0,
+    }
+}
+
+/// Bytes that effects append to each of the locked segments: reserving is not cumulative.
+fn room_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
+    let mut sums = vec![0_u64; locked.guards.len()];
+    for effect in effects {
+        let (Effect::Put { key, .. } | Effect::Delete { key }) = effect else { continue };
+        let id = locked.guard(locked.hash(key)).id();
+        if let Ok(position) = locked.guards.binary_search_by_key(&id, |guard| guard.id()) {
+            sums[position] += effect_len(effect);
+        }
+    }
+    sums
 }

@@ -33,7 +33,7 @@ fn a_refused_flush_changes_nothing_and_leaves_no_files() {
         all_or_nothing: true,
     });
     let paths = disk.paths();
-    for free in [0, 50_000, 120_000, 300_000] {
+    for free in [0, 50_000, 100_000] {
         fill(&disk, free);
         for _ in 0..3 {
             assert!(engine.execute(&flush, context(200)).unwrap_err().is_transient());
@@ -44,6 +44,16 @@ fn a_refused_flush_changes_nothing_and_leaves_no_files() {
     disk.set_faults(Faults::default());
     assert!(!engine.execute(&flush, context(200)).unwrap().is_failure());
     assert_eq!((engine.key_count(), get(&engine, "k1"), get(&engine, "new")), (1, None, Some(vec![1; 100_000])));
+}
+
+#[test]
+fn what_follows_a_flush_needs_room_in_its_own_segment_alone() {
+    let (engine, disk) = open(64);
+    let commands = vec![Command::Flush, Command::Put(Put::new(PutMode::Upsert, "new", vec![1; 100_000]))];
+    let flush = Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
+    fill(&disk, 200_000);
+    assert!(!engine.execute(&flush, context(1)).unwrap().is_failure());
+    assert_eq!(disk.list(Path::new("/data/segments")).unwrap().len(), 1);
 }
 
 #[test]

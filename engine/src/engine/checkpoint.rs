@@ -163,10 +163,17 @@ impl Engine {
         })
     }
 
-    /// Lets go of what the checkpoints before the newest ones needed.
+    /// Lets go of what the checkpoints before the newest ones needed. The newest one counts by now: what a full disk keeps from
+    /// going is left to the next one.
     pub(super) fn drop_old_checkpoints(&self, background: &mut Background, replaced: u64) -> Result<(), Fault> {
         let keep = if self.is_short_of_space(background) { 1 } else { KEPT };
-        self.drop_old(background, keep, replaced)
+        match self.drop_old(background, keep, replaced) {
+            Err(fault) if fault.is_transient() => {
+                tracing::warn!(%fault, "not all that is older than the checkpoint could be removed");
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Makes the segment files that changed durable up to the cut; answers with the bytes that are new.

@@ -77,7 +77,11 @@ impl Engine {
             segments: Arc::new(manifest.segments.clone()),
         });
         self.last_checkpoint.store(manifest.instance.get(), Ordering::Release);
-        self.drop_old_checkpoints(&mut background, replaced)?;
+        match self.drop_old_checkpoints(&mut background, replaced) {
+            // A refusal would say that the state is as it was. The next checkpoint meets the same.
+            Err(fault @ Fault::Refused(_)) => tracing::error!(%fault, "what was here before is not removed"),
+            result => result?,
+        }
         Ok(CheckpointInfo {
             instance: manifest.instance,
             new_bytes: manifest.files().map(|(_, cut)| cut.length).sum(),

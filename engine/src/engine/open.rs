@@ -118,7 +118,7 @@ impl Engine {
         };
         directory.renew_images(&environment)?;
         directory.put_incoming_aside(&environment)?;
-        let (checkpoints, manifest) = checkpoints(&environment, &directory, &format)?;
+        let Checkpoints { kept: checkpoints, manifest, unreadable } = checkpoints(&environment, &directory, &format)?;
         let newest = checkpoints.last().map(|checkpoint| checkpoint.folder.path());
         let lent = match &newest {
             Some(newest) => lender::lent(&environment, &directory, &manifest, newest)?,
@@ -174,6 +174,10 @@ impl Engine {
             untraced: AtomicU64::new(manifest.instance.get()),
             environment,
         };
+        // What they name is written over from now on (S1): should one of them be readable again, it must not count.
+        for folder in unreadable {
+            engine.give_up(&mut engine.background.lock(), CheckpointFolder::new(folder))?;
+        }
         Ok((engine, Opened { manifest, log, writer }))
     }
 }
@@ -209,12 +213,17 @@ pub(crate) fn place(
     }
 }
 
-/// The kept checkpoints, oldest first, up to the newest good one, and that one's manifest.
-fn checkpoints(
-    environment: &Environment,
-    directory: &Directory,
-    format: &Format,
-) -> Result<(Vec<KeptCheckpoint>, Manifest), Fault> {
+/// The checkpoints that a start finds.
+struct Checkpoints {
+    /// The good ones, oldest first.
+    kept: Vec<KeptCheckpoint>,
+    /// Of the last of them.
+    manifest: Manifest,
+    /// Folders of those whose manifests are damaged.
+    unreadable: Vec<PathBuf>,
+}
+
+fn checkpoints(environment: &Environment, directory: &Directory, format: &Format) -> Result<Checkpoints, Fault> {
     let disk = environment.disk.as_ref();
     let folder = directory.checkpoints();
     restore_replaced(disk, &folder)?;
@@ -227,7 +236,7 @@ fn checkpoints(
         }
     }
     let (mut kept, mut newest): (Vec<KeptCheckpoint>, Option<Manifest>) = (Vec::new(), None);
-    let mut damage = None;
+    let (mut damage, mut unreadable) = (None, Vec::new());
     for instance in instances {
         let path = Manifest::folder(&folder, instance);
         match Manifest::read(disk, &path) {
@@ -243,16 +252,19 @@ fn checkpoints(
             Ok(_) => {
                 damage = Some(Fault::corrupt(&Manifest::path(&path), 0, "it belongs to another data directory"));
             }
-            Err(fault @ Fault::Corrupt { .. }) => damage = Some(fault),
+            Err(fault @ Fault::Corrupt { .. }) => {
+                damage = Some(fault);
+                unreadable.push(path);
+            }
             Err(fault) => return Err(fault),
         }
     }
     match (newest, damage) {
         (Some(manifest), Some(fault)) => {
             tracing::error!(%fault, instance = manifest.instance.get(), "a checkpoint is damaged; another one and the log are used");
-            Ok((kept, manifest))
+            Ok(Checkpoints { kept, manifest, unreadable })
         }
-        (Some(manifest), None) => Ok((kept, manifest)),
+        (Some(manifest), None) => Ok(Checkpoints { kept, manifest, unreadable }),
         (None, Some(fault)) => Err(fault),
         (None, None) => Err(Fault::Refused(format!(
             "{} holds no checkpoint: the data directory was deleted in part; restore it from a backup",

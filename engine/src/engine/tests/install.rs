@@ -206,6 +206,49 @@ fn a_donors_checkpoint_takes_the_place_of_the_state() {
 }
 
 #[test]
+fn a_checkpoint_is_installed_though_what_was_before_cannot_be_let_go_of() {
+    let (donor, mut receiver) = (donor(), receiver(2));
+    let stray = root().join("log/notes.txt");
+    receiver.disk.open(&stray, crate::env::Open::CreateNew).unwrap();
+    assert_eq!(receiver.follow(&donor).instance, instance(donor.done));
+    receiver.disk.remove_file(&stray).unwrap();
+    receiver.check("the donor's");
+}
+
+#[test]
+fn a_flush_leaves_no_image_behind() {
+    let mut replica = Replica::new(1);
+    replica.write(0..100, "before");
+    replica.engine.refresh_images(0).unwrap();
+    assert!(!replica.names("images").is_empty());
+    replica.execute(&Command::Flush);
+    replica.checkpoint();
+    assert_eq!(replica.names("images"), [""; 0]);
+}
+
+#[test]
+fn a_checkpoint_that_a_start_could_not_read_never_counts_again() {
+    let mut replica = Replica::new(1);
+    replica.write(0..100, "first");
+    let first = replica.checkpoint().instance;
+    let (model, done) = (replica.model.clone(), replica.done);
+    replica.write(0..100, "second");
+    let second = replica.checkpoint().instance;
+    let manifest = Manifest::path(&Manifest::folder(&root().join("checkpoints"), second));
+    replica.disk.flip_bit(&manifest, 100, 3).unwrap();
+    replica.reopen();
+    // Where the files of the second had records, others are now.
+    (replica.model, replica.done) = (model.clone(), done);
+    replica.write(50..150, "third");
+    // It was one bad read.
+    let _ = replica.disk.flip_bit(&manifest, 100, 3);
+    replica.reopen();
+    assert_eq!(replica.opened.manifest.instance, first);
+    replica.model = model;
+    replica.check("at the first");
+}
+
+#[test]
 fn a_replica_without_any_state_takes_one() {
     let donor = donor();
     let mut receiver = Replica::new(2);

@@ -30,6 +30,14 @@ const MAX_LOAD_PERCENT: usize = 85;
 /// Share that a new image starts with.
 const NEW_LOAD_PERCENT: usize = 70;
 
+/// Buckets from its home on in which a key must find a place, in an image of many keys; else that gets more buckets. Keys that
+/// are handed over come in the order of their digests: until all are here, they crowd the first ones.
+const MAX_RUN: usize = 64;
+/// Keys of an image that may be crowded, as few are soon looked through.
+const FEW_KEYS: usize = 8192;
+/// So many times the room that its keys need is the most that an image gets against crowding.
+const MAX_SPREAD: usize = 1024;
+
 /// What an image says of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageHeader {
@@ -65,6 +73,11 @@ fn units(offset: u64) -> u32 {
     let unit = offset / RECORD_ALIGN;
     assert!(offset.is_multiple_of(RECORD_ALIGN) && unit != 0 && u32::try_from(unit).is_ok(), "offset {offset}");
     unit as u32
+}
+
+/// Buckets in which a key must find a place, in an image of so many.
+fn longest_run(entries: usize) -> usize {
+    if entries > FEW_KEYS { MAX_RUN } else { usize::MAX }
 }
 
 impl Image {
@@ -160,9 +173,9 @@ impl Image {
         Ok(None)
     }
 
-    /// Puts a new key into the first free place from its home on; `None` where all of them are full.
-    fn place(&mut self, digest: u32, offset: u64) -> Option<Slot> {
-        for number in self.home(digest)..self.buckets() {
+    /// Puts a new key into the first free place from its home on; `None` where `run` buckets are full, or all that follow.
+    fn place(&mut self, digest: u32, offset: u64, run: usize) -> Option<Slot> {
+        for number in (self.home(digest)..self.buckets()).take(run) {
             let free = (0..PLACES).find(|&place| Self::place_units(self.bucket(number), place) == 0);
             if let Some(place) = free {
                 let slot = Slot((number * PLACES + place) as u32);
@@ -240,18 +253,21 @@ impl Image {
     pub fn build(entries: &[(u32, u64)]) -> Image {
         let mut room = entries.len();
         loop {
+            let run = if room < entries.len() * MAX_SPREAD { longest_run(entries.len()) } else { usize::MAX };
             let mut image = Image::with_room_for(room);
-            let slots: Option<Vec<Slot>> =
-                entries.iter().map(|&(digest, offset)| image.place(digest, offset)).collect();
-            match slots {
+            match image.place_all(entries, run) {
                 Some(slots) => {
                     image.append_sorted(slots);
                     return image;
                 }
-                // Too many in the last buckets: more buckets spread them.
+                // Too many in some buckets: more buckets spread them.
                 None => room = room * 5 / 4 + PLACES,
             }
         }
+    }
+
+    fn place_all(&mut self, entries: &[(u32, u64)], run: usize) -> Option<Vec<Slot>> {
+        entries.iter().map(|&(digest, offset)| self.place(digest, offset, run)).collect()
     }
 
     fn append_sorted(&mut self, slots: Vec<Slot>) {
@@ -271,12 +287,12 @@ impl Image {
     ) -> Result<Image, E> {
         assert!(matches!(self.bytes, PrivateBytes::Owned(_)) && positions.len() == added.len());
         let old: Vec<Slot> = (0..self.entries).map(|number| self.sorted(number)).collect();
-        if (self.entries + added.len()) * 100 <= self.home_buckets * PLACES * MAX_LOAD_PERCENT {
-            let new: Option<Vec<Slot>> = added.iter().map(|&(digest, offset)| self.place(digest, offset)).collect();
-            if let Some(new) = new {
-                self.append_sorted(merge(&old, &new, positions));
-                return Ok(self);
-            }
+        let entries = self.entries + added.len();
+        if entries * 100 <= self.home_buckets * PLACES * MAX_LOAD_PERCENT
+            && let Some(new) = self.place_all(added, longest_run(entries))
+        {
+            self.append_sorted(merge(&old, &new, positions));
+            return Ok(self);
         }
         let mut old_entries = Vec::with_capacity(old.len());
         for slot in old {

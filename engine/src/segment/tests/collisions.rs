@@ -67,3 +67,14 @@ fn an_image_finds_keys_that_crowd_the_end() {
     check(&crowd.chain((0..1000).map(|number| number << 20)).collect::<Vec<_>>());
     check(&(0..3000_u32).map(|number| number.wrapping_mul(0x9e37_79b9)).collect::<Vec<_>>());
 }
+
+/// As in a segment of which the first twentieth has been handed over.
+#[test]
+fn many_keys_of_low_digests_are_found_without_a_walk_over_most_of_them() {
+    let digest = |number: u32| KeyHash::of(&number.to_le_bytes(), SEED).digest() / 20;
+    let entries: Vec<(u32, u64)> = (1..=20_000).map(|number| (digest(number), u64::from(number) * 8)).collect();
+    let image = Image::build(&entries);
+    let looked_at: usize = (1..=100).map(|number| image.offsets_between(digest(number), 1 << 32, 1).0.len()).sum();
+    assert!(looked_at < 100 * 1000, "{looked_at} keys in 100 lookups");
+    assert!(entries.iter().all(|&(digest, offset)| all(image.find(digest, |other| Ok(other == offset))).is_some()));
+}

@@ -210,6 +210,19 @@ impl Appender {
         if end <= self.populated { Ok(()) } else { self.grow(end) }
     }
 
+    /// So many bytes are going to be appended: the file gets them in one piece.
+    ///
+    /// # Errors
+    /// Those of growing the file. Nothing has changed then.
+    pub fn allocate(&mut self, len: u64) -> io::Result<()> {
+        let wanted = (self.tail + len).next_multiple_of(GROW_MIN).min(self.shared.backing.capacity());
+        if wanted > self.allocated {
+            self.shared.file.allocate(wanted)?;
+            self.allocated = wanted;
+        }
+        Ok(())
+    }
+
     #[cold]
     fn grow(&mut self, end: u64) -> io::Result<()> {
         if end > self.allocated {

@@ -7,11 +7,11 @@
 //!
 //! What cuts name of the old file is never changed (S1): checkpoints and pinned cuts go on using it.
 
-use super::file::SegmentFile;
+use super::file::{RecordFile, SegmentFile};
 use super::image::Image;
 use super::installed::Installed;
 use super::record::Record;
-use super::refresh::SWAP_TAIL;
+use super::refresh::swap_tail;
 use super::{Generation, Segment};
 use crate::env::map::{Needed, ask_for};
 use crate::error::Fault;
@@ -88,12 +88,13 @@ pub(crate) fn compact(
     let (place, generation, snapshot) =
         (guard.installed().place.clone(), guard.installed().generation, guard.installed().length());
     let Some(file) = guard.installed().share() else { return Ok(None) };
-    let untraced = guard.installed().untraced;
+    let (untraced, live_bytes) = (guard.installed().untraced, guard.installed().totals.live_bytes);
     drop(guard);
 
     // What is live, in the order of the file.
     let mut new = Installed::empty(&place, segment.id(), new_generation);
     new.untraced = untraced;
+    new.allocate(live_bytes)?;
     let mut offset = PAGE_LEN as u64;
     let mut chunk: Vec<Record<'_>> = Vec::with_capacity(LOOKUPS_PER_LOCK);
     while offset < snapshot {
@@ -134,7 +135,7 @@ pub(crate) fn compact(
     new.image_of_delta()?;
 
     // What came meanwhile, tombstones too.
-    let mut followed = snapshot;
+    let (mut followed, mut rounds) = (snapshot, 0);
     loop {
         let Some(mut guard) = segment.lock_installed() else { return Ok(None) };
         let old = guard.installed();
@@ -144,7 +145,7 @@ pub(crate) fn compact(
         // What is copied without the lock must not change meanwhile.
         old.show();
         let tail = old.length();
-        if tail - followed <= SWAP_TAIL {
+        if tail - followed <= swap_tail(rounds) {
             new.copy_records(&file, followed, tail)?;
             assert_eq!(new.totals, old.totals, "S3: compaction keeps what is live and nothing else");
             // Always after the segment's lock: a flush holds those of all segments when it takes this one. The guard
@@ -164,11 +165,22 @@ pub(crate) fn compact(
         }
         drop(guard);
         new.copy_records(&file, followed, tail)?;
-        followed = tail;
+        pause(tail - followed);
+        (followed, rounds) = (tail, rounds + 1);
     }
 }
 
 impl Installed {
+    /// Makes its file, for so many bytes of records. One that grows step by step among others is in as many pieces on the disk, and each
+    /// takes the disk a request of its own when the file is removed.
+    fn allocate(&mut self, len: u64) -> Result<(), Fault> {
+        if len > 0 {
+            self.reserve(0)?;
+        }
+        let RecordFile::Appended(file) = &mut self.file else { return Ok(()) };
+        file.appender.allocate(len).map_err(Fault::io("extending", &file.path))
+    }
+
     /// Appends a record of another generation, its value checked.
     fn copy(&mut self, from: &SegmentFile, record: &Record<'_>) -> Result<(), Fault> {
         let stored = record.stored().map_err(|what| from.damaged(record.offset, what))?;

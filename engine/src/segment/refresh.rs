@@ -18,7 +18,15 @@ const MIN_DELTA: usize = 1024;
 /// Bytes of file after the image, at least, that make a new one worth it.
 const MIN_TAIL: u64 = 8 << 20;
 /// What is left to index when the lock is taken for the swap, in bytes: some 50 us.
-pub(super) const SWAP_TAIL: u64 = 64 << 10;
+const SWAP_TAIL: u64 = 64 << 10;
+/// Rounds of following what was appended meanwhile that usually get there.
+const USUAL_ROUNDS: u32 = 4;
+
+/// What may be left for the swap after so many rounds. It becomes more: where a long value is written again and again, every round
+/// finds another one.
+pub(super) fn swap_tail(rounds: u32) -> u64 {
+    SWAP_TAIL << rounds.saturating_sub(USUAL_ROUNDS).min(32)
+}
 
 impl Installed {
     /// Whether an image should be made: the delta passes an eighth of the segment, or much came after the image.
@@ -63,7 +71,7 @@ pub(crate) fn refresh(segment: &Segment) -> Result<bool, Fault> {
     new.file = RecordFile::Followed(file);
     new.totals = totals;
     new.use_image(image, covered)?;
-    let mut indexed = covered;
+    let (mut indexed, mut rounds) = (covered, 0);
     loop {
         let Some(mut guard) = segment.lock_installed() else { return Ok(false) };
         let old = guard.installed_mut();
@@ -73,7 +81,7 @@ pub(crate) fn refresh(segment: &Segment) -> Result<bool, Fault> {
         // What is indexed without the lock must not change meanwhile.
         old.show();
         let tail = old.length();
-        if tail - indexed <= SWAP_TAIL {
+        if tail - indexed <= swap_tail(rounds) {
             new.index_records(indexed, tail)?;
             assert_eq!(new.totals, old.totals, "S3: a new image says what the old index says");
             new.file = std::mem::take(&mut old.file);
@@ -83,7 +91,7 @@ pub(crate) fn refresh(segment: &Segment) -> Result<bool, Fault> {
         }
         drop(guard);
         new.index_records(indexed, tail)?;
-        indexed = tail;
+        (indexed, rounds) = (tail, rounds + 1);
     }
 }
 

@@ -79,14 +79,23 @@ fn a_refused_compaction_leaves_the_segment_as_it_was() {
         // Ever longer: a version of the same length would be overwritten, and nothing be there to compact.
         put(&engine, number + 1, &format!("k{}", number % 70), vec![number as u8; 99_000 + number as usize]);
     }
-    let before = engine.segment_cuts();
     // Where writes are refused, it does not even begin.
     for free in [0, 10_000, 400_000, 5_500_000] {
         fill(&disk, free);
         assert!(!engine.maintain(&|_| ()).unwrap());
     }
     fill(&disk, 20 << 20);
-    assert!(engine.maintain(&|_| fill(&disk, 0)).unwrap_err().is_transient(), "somebody else fills the disk meanwhile");
+    // A key comes meanwhile, and somebody else fills the disk.
+    let before = std::cell::OnceCell::new();
+    let meanwhile = |_| {
+        before.get_or_init(|| {
+            put(&engine, 281, "meanwhile", vec![1; 99_000]);
+            fill(&disk, 0);
+            engine.segment_cuts()
+        });
+    };
+    assert!(engine.maintain(&meanwhile).unwrap_err().is_transient());
+    let before = before.into_inner().unwrap();
     assert_eq!(engine.segment_cuts(), before);
     let refused = disk.paths().iter().filter(|path| path.starts_with("/data/segments")).count();
     assert_eq!(refused, 1, "what was begun takes room from what is tried next");

@@ -51,6 +51,11 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
+/// Bytes that compaction copies, at most, for each time that a range read has passed a tombstone: some 10 MB a second beside a client that
+/// does nothing else. And how often that may happen in any case.
+const BYTES_FOR_A_TOMBSTONE: u64 = 4;
+const FEW_TOMBSTONES: u64 = 16 << 10;
+
 /// What a segment holds, as its records say (S3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
@@ -124,6 +129,8 @@ pub(crate) struct Segment {
     digest: AtomicU64,
     /// Bytes of the present generation below never change: a cut names them (S1).
     frozen: AtomicU64,
+    /// How often range reads have passed a tombstone of the present generation.
+    tombstones_passed: AtomicU64,
     is_installed: AtomicBool,
     state: Mutex<State>,
 }
@@ -140,6 +147,7 @@ impl Segment {
             expiring_records: AtomicU64::default(),
             digest: AtomicU64::default(),
             frozen: AtomicU64::new(cut.length),
+            tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
             state: Mutex::new(State { phase: Phase::Waiting(cut), retired: Vec::new() }),
         };
@@ -181,6 +189,20 @@ impl Segment {
         let cut = self.cut();
         self.frozen.store(cut.length, Ordering::Release);
         cut
+    }
+
+    /// A range read passes a tombstone of one of its generations.
+    pub fn pass_tombstone(&self, generation: Generation) {
+        if generation.0 == self.generation.load(Ordering::Relaxed) {
+            self.tombstones_passed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether range reads have lost more time to its tombstones than it takes to compact it. Where keys come and go as in a queue, each
+    /// read of the first one passes all that are gone, however few bytes those are.
+    pub fn hinders_ranges(&self) -> bool {
+        let worth = self.live_bytes.load(Ordering::Relaxed) / BYTES_FOR_A_TOMBSTONE;
+        self.tombstones_passed.load(Ordering::Relaxed) > worth.max(FEW_TOMBSTONES)
     }
 
     /// Whether commands can be executed on it at once.
@@ -271,6 +293,7 @@ impl Held<'_> {
     pub fn wait_at(&mut self, cut: SegmentCut, keep_old: bool) -> Option<Box<Installed>> {
         let old = std::mem::replace(&mut self.state.phase, Phase::Waiting(cut));
         self.segment.is_installed.store(false, Ordering::Release);
+        self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         self.segment.publish(&cut);
         // A checkpoint names all of it.
         self.segment.frozen.store(cut.length, Ordering::Release);
@@ -297,6 +320,11 @@ impl Guard<'_> {
     /// The segment's number.
     pub fn id(&self) -> SegmentId {
         self.segment.id
+    }
+
+    /// The segment.
+    pub fn segment(&self) -> &Segment {
+        self.segment
     }
 
     /// The present generation.
@@ -354,6 +382,7 @@ impl Guard<'_> {
         if self.installed().generation() != old.generation() {
             // No cut names a new generation yet.
             self.segment.frozen.store(0, Ordering::Release);
+            self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         }
         if keep_old {
             self.state.retired.push(old);

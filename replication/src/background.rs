@@ -25,6 +25,8 @@ const MAX_TURNS: Duration = Duration::from_secs(10);
 const SWEEP_LOOK: usize = 2000;
 /// Looks at a time, where many keys have expired.
 const MAX_LOOKS: usize = 8;
+/// Looking for expired keys takes one part in so many of the time, at most.
+const SWEEP_SHARE: u32 = 3;
 /// Keys in one sweep.
 const SWEEP_KEYS: usize = 500;
 /// What an installation may have to index after a stop in order, in bytes of records.
@@ -340,10 +342,11 @@ impl Worker {
 
     fn sweep(&mut self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
-        if engine.expiring_count() == 0 || Instant::now() < self.sweep_due {
+        let begun = Instant::now();
+        // What another one finds is not asked for.
+        if engine.expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.sweep_due = Instant::now() + STEP;
         // A sweep checks each key again at its own time in the order: the clock only tells where to look.
         let now_ms = engine.environment().clock.now_ms();
         for _ in 0..MAX_LOOKS {
@@ -356,6 +359,8 @@ impl Worker {
                 break;
             }
         }
+        // Where keys come from the disk, to look would take all of it.
+        self.sweep_due = begun + STEP.max(SWEEP_SHARE * begun.elapsed());
         Ok(())
     }
 

@@ -401,7 +401,7 @@ impl Node {
 
     // ---- who leads ----
 
-    fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.protocol.leadership() == Leadership::Leads
     }
 

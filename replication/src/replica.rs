@@ -108,6 +108,8 @@ pub(crate) struct Shared {
     pub(crate) is_stalled: AtomicBool,
     /// Time of the last delivered header.
     pub(crate) time_ms: AtomicU64,
+    /// Whether this replica leads, as one that is alone does.
+    pub(crate) leads: AtomicBool,
     /// Start of the log file that will be needed next.
     pub(crate) next_log_file: AtomicU64,
     pub(crate) must_stop: AtomicBool,
@@ -136,6 +138,7 @@ impl Shared {
             is_current: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
             time_ms: AtomicU64::new(node.time_ms()),
+            leads: AtomicBool::default(),
             next_log_file: AtomicU64::new(node.next_log_file().get()),
             must_stop: AtomicBool::new(false),
             statistics: Statistics::default(),

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 const SPACE_PERCENT: u64 = 225;
 /// The same, above which only one checkpoint is kept.
 const KEEP_PERCENT: u64 = 190;
-/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned, as what that needs stays where it is
+/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned for long, as what that needs stays where it is
 /// and nothing is freed; and on a full disk, or where the file is nearly as long as one can be.
 const DEAD_EIGHTHS: u64 = 4;
 const DEAD_EIGHTHS_PINNED: u64 = 6;
@@ -76,7 +76,7 @@ impl Engine {
             let Some(guard) = segment.lock_installed() else { continue };
             let installed = guard.installed();
             let may_compact = !self.is_adopting.load(Ordering::Acquire);
-            let is_pinned = self.pins.are_there();
+            let is_pinned = self.pins.is_any_lasting();
             let eighths = match is_pinned {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_PINNED,
@@ -84,7 +84,8 @@ impl Engine {
                 false => DEAD_EIGHTHS,
             };
             let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
-            let is_early = disk_is == DiskIs::Free && !is_pinned && (is_next || guard.is_rewritten());
+            let hinders = segment.hinders_ranges() && installed.dead_bytes() > 0;
+            let is_early = disk_is == DiskIs::Free && !is_pinned && (is_next || guard.is_rewritten() || hinders);
             let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
             // One that ends without room has taken some from others meanwhile. An image only saves time later.
@@ -205,7 +206,10 @@ impl Engine {
                 return Ok(1 << 32);
             }
             let guard = self.lock_segment(index)?;
-            guard.installed().scan(digest, limit, &mut |record| {
+            let (step, file) = (guard.installed().scan_step(digest.into()..1 << 32, limit), guard.installed().share());
+            drop(guard);
+            let Some(file) = file else { return Ok(1 << 32) };
+            step.read(&file, &mut |record| {
                 *found += 1;
                 if record.head.kind == Kind::Put
                     && record.head.expires_at_ms != 0

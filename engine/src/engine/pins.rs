@@ -5,12 +5,14 @@ use crate::key::Generation;
 use crate::segment::SegmentCut;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// The pinned cuts. They change under `layout`.
 #[derive(Default)]
 pub(super) struct Pins {
     cuts: Mutex<Vec<Arc<[SegmentCut]>>>,
+    /// How many of them are [lasting](Engine::pin_lasting).
+    pub(super) lasting: AtomicUsize,
     /// Whether something may be kept for them.
     has_kept: AtomicBool,
 }
@@ -19,6 +21,11 @@ impl Pins {
     /// Whether there are any.
     pub(super) fn are_there(&self) -> bool {
         !self.cuts.lock().is_empty()
+    }
+
+    /// Whether one of them is going to stay for long.
+    pub(super) fn is_any_lasting(&self) -> bool {
+        self.lasting.load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn add(&self, cut: &Arc<[SegmentCut]>) {

@@ -13,6 +13,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Keys that are looked up in a segment at a time, at first and at most.
 const FIRST_CHUNK: usize = 4;
@@ -29,10 +30,11 @@ struct Lane {
 }
 
 /// Visits the keys of a range in order: each segment's file with the length that counts, `chunk(segment, range,
-/// limit)` gives newest offsets in key order.
+/// limit)` gives newest offsets in key order. `passes` is told the segment of each tombstone on the way.
 pub(super) fn merge(
     files: &[(Option<SegmentFile>, u64)],
     chunk: &ChunkOf<'_>,
+    passes: &dyn Fn(usize),
     range: &Range,
     visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
 ) -> Result<(), Fault> {
@@ -52,11 +54,12 @@ pub(super) fn merge(
     while let Some(Reverse((key, segment))) = heads.pop() {
         let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
         let (Some(file), Some(offset)) = (file, lane.offsets.pop_front()) else { continue };
-        if let Some(record) = file.version_at(file.record(offset)?, *length)?
-            && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
-            && visit(key, stored) == Walk::Stop
-        {
-            return Ok(());
+        if let Some(record) = file.version_at(file.record(offset)?, *length)? {
+            match record.stored().map_err(|what| file.damaged(record.offset, what))?.map(|stored| visit(key, stored)) {
+                Some(Walk::Stop) => return Ok(()),
+                Some(Walk::On) => {}
+                None => passes(segment),
+            }
         }
         if lane.offsets.is_empty() && !lane.is_exhausted {
             let rest = Range { start: Bound::Excluded(Bytes::copy_from_slice(key)), end: range.end.clone() };
@@ -85,6 +88,7 @@ pub struct PinnedCut {
     instance: Instance,
     now_ms: u64,
     segments: Arc<[SegmentCut]>,
+    is_lasting: bool,
 }
 
 impl Engine {
@@ -94,7 +98,16 @@ impl Engine {
         let segments = self.freeze().into();
         self.pins.add(&segments);
         drop(no_swap);
-        PinnedCut { engine: Arc::clone(self), instance, now_ms, segments }
+        PinnedCut { engine: Arc::clone(self), instance, now_ms, segments, is_lasting: false }
+    }
+
+    /// The same, to give all of it to somebody who waits. Meanwhile less is compacted, which would free nothing, and more may wait to be
+    /// written back. Not for reads of clients: of those there may be one at any moment.
+    pub fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        let mut cut = self.pin(instance, now_ms);
+        cut.is_lasting = true;
+        self.pins.lasting.fetch_add(1, Ordering::Relaxed);
+        cut
     }
 }
 
@@ -103,6 +116,7 @@ impl Drop for PinnedCut {
         let no_swap = self.engine.layout.lock();
         self.engine.pins.remove(&self.segments);
         drop(no_swap);
+        self.engine.pins.lasting.fetch_sub(usize::from(self.is_lasting), Ordering::Relaxed);
         self.engine.drop_retired();
     }
 }
@@ -190,23 +204,23 @@ impl View for PinnedCut {
                 installed.range_offsets(range, limit)
             })
         };
-        merge(&files, &chunk, range, visit)
+        let passes = |segment: usize| self.engine.segments[segment].pass_tombstone(self.segments[segment].generation);
+        merge(&files, &chunk, &passes, range, visit)
     }
 
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
         view::scan(cursor, limit, self.segments.len(), |segment, digest, limit, found| {
             let (file, length) = self.file(segment)?;
             let Some(file) = file else { return Ok(1 << 32) };
-            self.with(segment, |installed| {
-                installed.scan(digest, limit, &mut |record| {
-                    if let Some(record) = file.version_at(*record, length)?
-                        && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
-                    {
-                        *found += 1;
-                        visit(record.key, stored);
-                    }
-                    Ok(())
-                })
+            let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
+            step.read(&file, &mut |record| {
+                if let Some(record) = file.version_at(*record, length)?
+                    && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
+                {
+                    *found += 1;
+                    visit(record.key, stored);
+                }
+                Ok(())
             })
         })
     }

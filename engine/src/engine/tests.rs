@@ -117,7 +117,7 @@ fn compaction_keeps_what_is_live_and_a_pinned_cut_keeps_what_was() {
 
 /// What the cut needs would stay on the disk all the same.
 #[test]
-fn while_a_cut_is_pinned_only_what_is_nearly_all_dead_is_compacted() {
+fn while_a_cut_is_pinned_for_long_only_what_is_nearly_all_dead_is_compacted() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -128,11 +128,12 @@ fn while_a_cut_is_pinned_only_what_is_nearly_all_dead_is_compacted() {
         }
     };
     overwrite(0);
-    let pinned = engine.pin(Instance::new(1000).unwrap(), 1_000);
+    let pinned = engine.pin_lasting(Instance::new(1000).unwrap(), 1_000);
     (1..3).for_each(overwrite);
     assert!(!engine.maintain(&|_| ()).unwrap(), "two thirds are dead");
+    let _of_a_read = engine.pin(Instance::new(3000).unwrap(), 1_000);
     drop(pinned);
-    assert!(engine.maintain(&|_| ()).unwrap());
+    assert!(engine.maintain(&|_| ()).unwrap(), "reads may never end");
 }
 
 /// Without their tombstones, older versions that come from another replica would take their place.

@@ -57,7 +57,9 @@ impl View for Locked<'_> {
         let guards = self.all();
         let files: Vec<_> = guards.iter().map(|guard| (guard.installed().share(), u64::MAX)).collect();
         let chunk = |segment: usize, range: &Range, limit| guards[segment].installed().range_offsets(range, limit);
-        merge(&files, &chunk, range, visit)
+        let passes =
+            |segment: usize| guards[segment].segment().pass_tombstone(guards[segment].installed().generation());
+        merge(&files, &chunk, &passes, range, visit)
     }
 
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {

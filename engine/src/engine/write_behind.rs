@@ -58,7 +58,7 @@ impl WriteBehind {
             return Ok(Some(BURST_LOOK));
         }
         // So they do where it is given.
-        let is_burst = self.pace.is_log_busy() || engine.pins.are_there();
+        let is_burst = self.pace.is_log_busy() || engine.pins.is_any_lasting();
         let allowance = if is_burst { BURST * self.allowance } else { self.allowance };
         for _ in 0..MAX_STEPS {
             if !self.step(engine, allowance)? {
@@ -178,7 +178,7 @@ mod tests {
         let (engine, mut behind, ..) = filled();
         let engine = Arc::new(engine);
         behind.allowance = 3 * POPULATE_STEP;
-        let (before, pin) = (kept(&engine), engine.pin(Instance::new(KEYS).unwrap(), 0));
+        let (before, pin) = (kept(&engine), engine.pin_lasting(Instance::new(KEYS).unwrap(), 0));
         assert_eq!((behind.go_on(&engine).unwrap(), kept(&engine)), (Some(BURST_LOOK), before));
         drop(pin);
         assert_eq!(behind.go_on(&engine).unwrap(), None);

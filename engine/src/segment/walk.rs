@@ -1,5 +1,6 @@
 //! Walking a segment's keys: in key order for ranges, in digest order for scans.
 
+use super::file::SegmentFile;
 use super::installed::Installed;
 use super::record::{RECORD_HEAD_LEN, Record};
 use crate::command::Range;
@@ -99,12 +100,7 @@ impl Installed {
         reading: Reading,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
-        let Ok(from) = u32::try_from(digests.start) else { return Ok(digests.start) };
-        let (mut offsets, covered) = self.image.offsets_between(from, digests.end, limit);
-        let wanted = digests.start..covered.min(digests.end);
-        offsets.extend(
-            self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
-        );
+        let ScanStep { offsets, wanted, .. } = self.scan_step(digests, limit);
         let len = match reading {
             Reading::Heads => RECORD_HEAD_LEN as u64,
             Reading::Records => self.usual_len(),
@@ -121,5 +117,45 @@ impl Installed {
             }
         }
         Ok(wanted.end)
+    }
+
+    /// Where the records are that such a scan visits. None is read.
+    pub(crate) fn scan_step(&self, digests: ops::Range<u64>, limit: usize) -> ScanStep {
+        let (mut offsets, wanted) = match u32::try_from(digests.start) {
+            Ok(from) => {
+                let (offsets, covered) = self.image.offsets_between(from, digests.end, limit);
+                (offsets, digests.start..covered.min(digests.end))
+            }
+            Err(_) => (Vec::new(), digests.start..digests.start),
+        };
+        offsets.extend(
+            self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
+        );
+        ScanStep { offsets, wanted, seed: self.place.seed }
+    }
+}
+
+/// A step of a scan, to be read without the segment's lock: its records lie all over the file, and each may have to come from the disk.
+pub(crate) struct ScanStep {
+    /// Keys with other digests can be among them.
+    offsets: Vec<u64>,
+    wanted: ops::Range<u64>,
+    seed: u64,
+}
+
+impl ScanStep {
+    /// Visits the records; answers with the digest, up to 2^32, before which all were visited.
+    pub(crate) fn read(
+        self,
+        file: &SegmentFile,
+        visit: &mut dyn FnMut(&Record<'_>) -> Result<(), Fault>,
+    ) -> Result<u64, Fault> {
+        for offset in self.offsets {
+            let record = file.record(offset)?;
+            if self.wanted.contains(&KeyHash::of(record.key, self.seed).digest().into()) {
+                visit(&record)?;
+            }
+        }
+        Ok(self.wanted.end)
     }
 }

@@ -71,6 +71,8 @@ pub(super) struct Early {
     pub(super) reads: u64,
     /// Commands that were executed ahead since the start.
     pub(super) commands: u64,
+    /// The latest time of a batch that was planned.
+    pub(super) time_ms: u64,
     /// Ticks that a request waited at most, since the start, while there were old commands.
     pub(super) longest_wait: u64,
 }
@@ -178,6 +180,7 @@ impl Node {
                 execution.early.own.push_back(delivered.instance);
             }
         }
+        execution.early.time_ms = execution.early.time_ms.max(execution.plan.time_ms());
         let has_all = waits || !is_table_next && execution.plan.index(MAX_INDEXED, executed);
         if !has_all || execution.plan.entered() < Some(execution.delivered()) {
             self.is_stirred = true;

@@ -175,6 +175,11 @@ impl Plan {
         self.ahead.as_ref().map(|ahead| ahead.instance)
     }
 
+    /// Its time, in milliseconds since 1970; 0 where there is none.
+    pub(super) fn time_ms(&self) -> u64 {
+        self.ahead.as_ref().map_or(0, |ahead| ahead.time_ms)
+    }
+
     /// Whether it can be asked now for what touches so many keys up to an instance: the table has it, or a search takes no longer
     /// than anybody may.
     pub(super) fn can_tell(&self, keys: usize, upto: Instance) -> bool {

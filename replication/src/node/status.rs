@@ -309,6 +309,12 @@ impl Node {
         self.execution.progress.time_ms
     }
 
+    /// The same of any command that may have been executed ahead of order, or by a donor. No read is of an earlier time: it would find
+    /// keys that had expired for that command.
+    pub fn read_time_ms(&self) -> u64 {
+        self.time_ms().max(self.execution.early.time_ms)
+    }
+
     /// Commands and batches that were executed, and log writes, since the start.
     pub fn counts(&self) -> (u64, u64, u64) {
         (self.execution.commands, self.execution.batches, self.log.writes_done())

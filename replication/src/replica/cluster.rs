@@ -286,7 +286,7 @@ impl Runner {
             }
             Job::Current(question) => self.node.when_current(question),
             Job::Pin(reply) => {
-                let time_ms = self.node.time_ms().max(self.shared.engine.environment().clock.now_ms());
+                let time_ms = self.node.read_time_ms().max(self.shared.engine.environment().clock.now_ms());
                 reply(self.shared.engine.pin(self.node.executed(), time_ms));
             }
             Job::Sweep(keys) => self.node.sweep(keys),
@@ -425,7 +425,8 @@ impl Runner {
     /// What reads and people must know before anybody is answered.
     fn publish_progress(&self) {
         let shared = &self.shared;
-        shared.time_ms.store(self.node.time_ms(), Ordering::Release);
+        shared.time_ms.store(self.node.read_time_ms(), Ordering::Release);
+        shared.leads.store(self.node.leads(), Ordering::Relaxed);
         let statistics = &shared.statistics;
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);
         let (commands, batches, writes) = self.node.counts();

@@ -302,7 +302,7 @@ impl World {
     pub fn read(&mut self, at: usize, operation: u64) -> Result<(), String> {
         let command = self.clients.operations.get(&operation).and_then(|it| it.request.read().cloned());
         let (Some(command), Some(process)) = (command, &self.machines[at].process) else { return Ok(()) };
-        let now_ms = process.node.time_ms().max(process.engine.environment().clock.now_ms());
+        let now_ms = process.node.read_time_ms().max(process.engine.environment().clock.now_ms());
         let revision = process.node.executed().revision(0);
         let context = Context { revision, now_ms, max_value_len: MAX_VALUE_LEN as usize };
         match process.engine.execute(&command, context) {

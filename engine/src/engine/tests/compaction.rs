@@ -1,14 +1,17 @@
 //! When segments are compacted.
 
-use super::{options, put};
+use super::{context, get, options, put};
+use crate::command::{Command, Range as KeyRange, RangeQuery};
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
+use std::cell::Cell;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 /// An engine whose keys are written in turn, again and again.
 struct Rewritten {
-    engine: Engine,
+    engine: Arc<Engine>,
     keys: u64,
 }
 
@@ -16,7 +19,7 @@ impl Rewritten {
     fn new(segments: u16, keys: u64) -> Rewritten {
         let options = EngineOptions { segments, ..options() };
         let engine = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap().0;
-        let rewritten = Rewritten { engine, keys };
+        let rewritten = Rewritten { engine: Arc::new(engine), keys };
         rewritten.write(0..keys);
         while rewritten.engine.maintain(&|_| ()).unwrap() {}
         rewritten
@@ -64,4 +67,41 @@ fn while_the_disk_is_busy_only_what_is_half_dead_is_compacted() {
     assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 1, "it was the turn of one");
     rewritten.write(3600..4200);
     assert_eq!(rewritten.compacted(sparingly), 3);
+}
+
+#[test]
+fn a_long_value_that_is_written_all_the_time_does_not_keep_a_compaction_from_its_end() {
+    let rewritten = Rewritten::new(1, 100);
+    rewritten.write(100..400);
+    let writes = Cell::new(0);
+    let meanwhile = |_| {
+        writes.set(writes.get() + 1);
+        assert!(writes.get() < 30, "it never ends");
+        put(&rewritten.engine, 1000 + writes.get(), "hot", vec![1; 70_000 + 8 * writes.get() as usize]);
+    };
+    let before = rewritten.engine.segment_cuts()[0].generation;
+    assert!(rewritten.engine.maintain(&meanwhile).unwrap());
+    assert!(rewritten.engine.segment_cuts()[0].generation > before);
+    assert_eq!(get(&rewritten.engine, "hot").unwrap().len(), 70_000 + 8 * writes.get() as usize);
+}
+
+#[test]
+fn tombstones_that_range_reads_pass_again_and_again_are_compacted_away() {
+    let rewritten = Rewritten::new(1, 1000);
+    for number in 0..1000 {
+        let key = format!("job{number}");
+        put(&rewritten.engine, 2000 + 2 * number, &key, "v");
+        let delete = Command::Delete { key: key.into(), condition: None };
+        rewritten.engine.execute(&delete, context(2001 + 2 * number)).unwrap();
+    }
+    let first = Command::ReadRange(RangeQuery::new(KeyRange::all(), 1));
+    let pinned = rewritten.engine.pin(context(5000).revision.instance(), 1000);
+    let poll = |times| {
+        (0..times).for_each(|_| drop(rewritten.engine.execute(&first, context(5000)).unwrap()));
+        rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap())
+    };
+    assert_eq!([poll(100), poll(200), poll(1000)], [0, 1, 0]);
+    rewritten.engine.execute(&Command::Flush, context(5001)).unwrap();
+    (0..100).for_each(|_| drop(pinned.read(&first).unwrap()));
+    assert!(!rewritten.engine.maintain(&|_| ()).unwrap(), "they were of another generation");
 }

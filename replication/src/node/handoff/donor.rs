@@ -178,7 +178,7 @@ impl Node {
                 self.refuse(peer, &wish);
                 continue;
             }
-            let cut = self.engine.pin(executed, self.time_ms());
+            let cut = self.engine.pin_lasting(executed, self.time_ms());
             let floor = if wish.is_help { wish.at_least } else { executed };
             self.handoffs.donor.given.insert(peer, Given::new(cut, floor, self.now));
             if wish.is_help {

@@ -182,7 +182,7 @@ impl Engine {
     }
 
     /// Visits the keys of a segment with digests in a range, expired ones too. Of those that were written or removed behind an instance it
-    /// tells the hash alone.
+    /// tells the hash alone. It ends after about `limit` keys, and answers with the digest before which all were visited.
     ///
     /// # Errors
     /// Damage, or a failed disk.
@@ -190,9 +190,10 @@ impl Engine {
         &self,
         segment: SegmentId,
         digests: Range<u64>,
+        limit: usize,
         upto: Instance,
         visit: &mut dyn FnMut(KeyHash, Option<&[u8]>),
-    ) -> Result<(), Fault> {
+    ) -> Result<u64, Fault> {
         let guard = self.lock_segment(segment.index())?;
         let found = &mut |hash, record: &Record<'_>| {
             if record.head.revision.instance() > upto {
@@ -202,7 +203,7 @@ impl Engine {
             }
             Ok(())
         };
-        guard.installed().scan_between(digests, usize::MAX, Reading::Heads, found).map(drop)
+        guard.installed().scan_between(digests, limit, Reading::Heads, found)
     }
 
     /// The last instance in which keys may have been removed without a trace in any segment: that of the checkpoint at which

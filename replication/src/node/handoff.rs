@@ -250,13 +250,6 @@ impl Node {
             Receiving::Open(open) => {
                 open.forget_late(now);
                 open.spent = open.spent.saturating_sub(open.time_for_parts(now, self.options.handoff.taking));
-                for (hash, since) in &mut open.asked {
-                    let is_late = now.saturating_sub(*since) >= RETRY_TICKS;
-                    if open.donor.is_some() && is_late && !open.pulled.contains(hash) {
-                        *since = now;
-                        open.wanted.push(*hash);
-                    }
-                }
                 if is_full {
                     open.heard = now;
                 }
@@ -431,8 +424,6 @@ impl Node {
         };
         let mut open = Open::new(Some(donor), before.base, instance, segments, now);
         open.go_on_from(before);
-        open.wanted = before.asked.keys().copied().collect();
-        open.asked = open.wanted.iter().map(|hash| (*hash, now)).collect();
         open
     }
 

@@ -21,3 +21,4 @@ mod reads;
 mod replay;
 mod slicing;
 mod unread;
+mod wide;

@@ -24,8 +24,8 @@ const KEYS_OF_A_PART: usize = 128;
 const MAX_HASHES: usize = 4096;
 /// Answers up to this length don't wait behind parts of segments.
 const SMALL_ANSWER: usize = 128 << 10;
-/// An answer ends with the key that gets it to this length, and the next one begins.
-const LARGE_ANSWER: usize = 1 << 20;
+/// An answer ends with the key that gets it to this length, and the next one begins. With the longest value it fits a message.
+const LARGE_ANSWER: usize = 512 << 10;
 /// Bytes of the answers to one question, about: the other keys are asked for again.
 const MAX_ANSWERS: usize = 8 << 20;
 /// Parts that may be asked for at a time.

@@ -17,9 +17,8 @@ impl Node {
     pub(in crate::node) fn is_handed_over(&mut self, hash: KeyHash) -> bool {
         let Some(open) = self.handoffs.open() else { return true };
         let is_here = open.has(hash);
-        if !is_here && !open.asked.contains_key(&hash) {
-            open.asked.insert(hash, self.now);
-            open.wanted.push(hash);
+        if !is_here {
+            open.want(hash);
         }
         is_here
     }

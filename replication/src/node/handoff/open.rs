@@ -5,7 +5,7 @@ use crate::paxos::ReplicaId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// Ticks without a request of an own client after which nobody is taken to be in a hurry.
@@ -15,6 +15,11 @@ const IMPATIENT_TICKS: u64 = 450;
 
 /// Ticks that something long may take.
 const LONG_TICKS: u64 = 6000;
+
+/// Keys that are on their way at a time. The donor answers at once, and what does not fit the line would end the session.
+const MAX_ASKED: usize = 512;
+/// So few are asked for at once, up to as many again: of long values, the donor leaves most to be asked for a second time.
+const FEW_KEYS: usize = 16;
 
 /// A part of a segment that was asked for.
 pub(super) struct OnTheWay {
@@ -51,10 +56,14 @@ pub(super) struct Open {
     pub(super) left_out: FxHashSet<KeyHash>,
     /// The first batch behind the cut of which nothing was tried to be executed.
     pub(super) next: Instance,
-    /// Keys that are on their way, and since when.
-    pub(super) asked: FxHashMap<KeyHash, u64>,
-    /// Keys that somebody waits for, to be asked for.
-    pub(super) wanted: Vec<KeyHash>,
+    /// Keys that somebody waits for.
+    pub(super) wanted: FxHashSet<KeyHash>,
+    /// Those of them that are yet to be asked for, in turn.
+    unasked: VecDeque<KeyHash>,
+    /// How many of these came since some were asked for.
+    newly_wanted: usize,
+    /// Those that are on their way, and since when.
+    asked: FxHashMap<KeyHash, u64>,
     /// Tick at which a later cut was asked for, as nobody has the headers behind this one any more.
     pub(super) gap: Option<u64>,
     /// Tick at which an own client last asked for something.
@@ -81,8 +90,10 @@ impl Open {
             pulled: FxHashSet::default(),
             left_out: FxHashSet::default(),
             next: floor.next(),
+            wanted: FxHashSet::default(),
+            unasked: VecDeque::new(),
+            newly_wanted: 0,
             asked: FxHashMap::default(),
-            wanted: Vec::new(),
             gap: None,
             served: now,
             spent: Duration::ZERO,
@@ -99,6 +110,49 @@ impl Open {
             let is_whole = before.segments[segment] >= END && !partial.contains(&segment);
             *base = if is_whole { before.floor } else { before.bases[segment] };
         }
+        self.wanted.clone_from(&before.wanted);
+        self.ask_again(before.wanted.iter().copied().collect());
+    }
+
+    /// Somebody waits for a key that is not here.
+    pub(super) fn want(&mut self, hash: KeyHash) {
+        if self.wanted.insert(hash) {
+            // Who needs one key does not wait behind somebody who needs thousands.
+            self.unasked.push_front(hash);
+            self.newly_wanted += 1;
+        }
+    }
+
+    /// The keys that are asked for now.
+    pub(super) fn next_to_ask(&mut self, now: u64) -> Vec<u64> {
+        let mut hashes = Vec::new();
+        let few = Some(std::mem::take(&mut self.newly_wanted)).filter(|count| *count <= FEW_KEYS).unwrap_or(0);
+        let most = (self.asked.len() + few).clamp(MAX_ASKED, 2 * MAX_ASKED);
+        while self.asked.len() < most
+            && let Some(hash) = self.unasked.pop_front()
+        {
+            if self.has(hash) {
+                self.wanted.remove(&hash);
+            } else {
+                self.asked.insert(hash, now);
+                hashes.push(hash.get());
+            }
+        }
+        hashes
+    }
+
+    /// A key is here, ahead of its segment.
+    pub(super) fn came(&mut self, hash: KeyHash) {
+        self.wanted.remove(&hash);
+        self.asked.remove(&hash);
+        self.left_out.remove(&hash);
+        self.pulled.insert(hash);
+    }
+
+    fn ask_again(&mut self, mut hashes: Vec<KeyHash>) {
+        // In the same order in every run: they come from a map.
+        hashes.sort_unstable_by_key(|hash| hash.get());
+        self.unasked.extend(hashes);
     }
 
     pub(super) fn has(&self, hash: KeyHash) -> bool {
@@ -161,5 +215,8 @@ impl Open {
         let givers: Vec<ReplicaId> = self.on_the_way.values().filter(|way| late(way)).map(|way| way.giver).collect();
         self.on_the_way.retain(|_, way| !late(way));
         givers.into_iter().for_each(|giver| self.lose_helper(giver));
+        let late = self.asked.extract_if(|_, since| now.saturating_sub(*since) >= RETRY_TICKS);
+        let late = late.map(|(hash, _)| hash).collect();
+        self.ask_again(late);
     }
 }

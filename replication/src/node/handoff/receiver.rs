@@ -23,6 +23,9 @@ const FIRST_TICKS: u64 = 5;
 const MAX_TICKS_SPENT: u32 = 50;
 /// Keys that one message asks for.
 const MAX_KEYS: usize = 64;
+/// Keys of this replica that are looked at for one part, about: of those that were removed meanwhile the donor knows nothing, and
+/// there may be millions between two of its own. The rest of the part is asked for again.
+const MAX_LOOKED_AT: usize = 4096;
 
 impl Node {
     /// Asks for what somebody waits for, and for some of the rest.
@@ -33,13 +36,8 @@ impl Node {
         let Some(donor) = open.donor else { return };
         let instance = open.floor;
         let mut asks = Vec::new();
-        let mut wanted = std::mem::take(&mut open.wanted);
-        wanted.retain(|hash| !open.has(*hash));
-        // In the same order in every run: what is asked for again comes from a map.
-        wanted.sort_unstable_by_key(|hash| hash.get());
-        for hashes in wanted.chunks(MAX_KEYS) {
-            let hashes = hashes.iter().map(|hash| hash.get()).collect();
-            asks.push((donor, Handoff::PullKeys { instance, hashes }));
+        for hashes in open.next_to_ask(now).chunks(MAX_KEYS) {
+            asks.push((donor, Handoff::PullKeys { instance, hashes: hashes.to_vec() }));
         }
         // What is first asked for would wait for what nobody asked for, here and at the donor.
         // What came would have no room.
@@ -139,7 +137,7 @@ impl Node {
         open.heard = now;
         let hashes: FxHashSet<KeyHash> = hashes.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         // One that was asked for twice is here when the second answer comes.
-        if hashes.iter().any(|hash| !open.asked.contains_key(hash) && !open.has(*hash)) {
+        if hashes.iter().any(|hash| !open.wanted.contains(hash) && !open.has(*hash)) {
             self.distrust(from);
             return Ok(());
         }
@@ -157,12 +155,8 @@ impl Node {
             }
         }
         let Some(open) = self.handoffs.of(from, instance) else { return Ok(()) };
-        for hash in &hashes {
-            open.asked.remove(hash);
-            open.left_out.remove(hash);
-        }
         let count = hashes.len() as u64;
-        open.pulled.extend(hashes);
+        hashes.into_iter().for_each(|hash| open.came(hash));
         if let Some(report) = &mut self.handoffs.report {
             report.pulled_keys += count;
         }
@@ -218,7 +212,6 @@ impl Node {
             }
             return Ok(());
         };
-        let keys = (came.len() + part.kept.len() + left_out.len()) as u64;
         let mut known: FxHashMap<KeyHash, u64> = came;
         for hash in &part.kept {
             *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
@@ -226,7 +219,7 @@ impl Node {
         let Some(open) = self.handoffs.open() else { return Ok(()) };
         let (mut gone, mut older) = (Vec::new(), Vec::new());
         let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
-        self.engine.keys_between(segment, digests.clone(), floor, &mut |hash, key| match key {
+        let end = self.engine.keys_between(segment, digests, MAX_LOOKED_AT, floor, &mut |hash, key| match key {
             // The donor is asked for all keys of this hash.
             _ if left_out.contains(&hash) => {}
             None => drop(newer.insert(hash)),
@@ -253,17 +246,20 @@ impl Node {
         }
         let Some(open) = self.handoffs.open() else { return Ok(()) };
         if let Some(next) = open.segments.get_mut(segment.index()) {
-            *next = digests.end;
+            *next = end;
         }
         open.on_the_way.remove(&segment.0);
-        let left_out: Vec<KeyHash> = left_out.into_iter().filter(|hash| !open.pulled.contains(hash)).collect();
+        let is_covered = |hash: &&KeyHash| u64::from(hash.digest()) < end;
+        let keys = known.keys().chain(&left_out).filter(is_covered).count() as u64;
+        let left_out: Vec<KeyHash> =
+            left_out.iter().filter(is_covered).filter(|hash| !open.pulled.contains(hash)).copied().collect();
         open.left_out.extend(&left_out);
         for hash in left_out {
             let _ = self.is_handed_over(hash);
         }
         if let Some(report) = &mut self.handoffs.report {
             report.keys += keys;
-            report.segments.0 += u64::from(digests.end >= END);
+            report.segments.0 += u64::from(end >= END);
             report.helped_bytes += if is_donor { 0 } else { part.versions.len() as u64 };
         }
         self.is_stirred = true;

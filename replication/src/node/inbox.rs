@@ -9,7 +9,7 @@
 use crate::header::{BatchId, Header};
 use crate::identity::{IdWindow, Verdict};
 use crate::paxos::Ballot;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 /// Proposals that wait for each proxy, at most; what is beyond is repeated by the proxy.
@@ -31,6 +31,8 @@ pub(super) struct Inbox {
     /// What has a place.
     placed: IdWindow,
     proxies: HashMap<u32, ProxyInbox>,
+    /// The proxy that got a place last.
+    last: u32,
 }
 
 impl Inbox {
@@ -70,12 +72,13 @@ impl Inbox {
         }
     }
 
-    /// Proxies that may have something to propose, ascending.
-    pub(super) fn proxies(&self) -> Vec<u32> {
+    /// Proxies that may have something to propose, first those behind the one that got a place last: where the order has
+    /// little room, each gets its turn.
+    pub(super) fn proxies(&self) -> VecDeque<u32> {
         let mut proxies: Vec<u32> =
             self.proxies.iter().filter(|(_, inbox)| !inbox.waiting.is_empty()).map(|(proxy, _)| *proxy).collect();
-        proxies.sort_unstable();
-        proxies
+        proxies.sort_unstable_by_key(|proxy| (*proxy <= self.last, *proxy));
+        proxies.into()
     }
 
     /// What a proxy has next, if it has come.
@@ -90,6 +93,7 @@ impl Inbox {
             && let Some((_, header)) = inbox.waiting.pop_first()
         {
             self.placed.deliver(&header.id);
+            self.last = proxy;
         }
     }
 }

@@ -119,25 +119,26 @@ impl Node {
             }
             self.inbox.begin(ballot, placed);
         }
-        for proxy in self.inbox.proxies() {
-            while let Some(header) = self.inbox.next(proxy).cloned() {
-                if needs_payload(&header) && !self.store_payload(header.id)? {
-                    let from = ReplicaId::new((proxy >> 16) as u8).filter(|from| *from != self.own);
-                    if self.payloads.is_question_due(header.id, self.now, true)
-                        && let Some(from) = from
-                    {
-                        self.payloads.asks(from, header.id, self.now);
-                        let request = Request::Payload { id: header.id, instance: Instance::ZERO };
-                        self.send(from, Channel::Control, &PeerMessage::Ask(request));
-                    }
-                    break;
+        let mut in_turn = self.inbox.proxies();
+        while let Some(proxy) = in_turn.pop_front() {
+            let Some(header) = self.inbox.next(proxy).cloned() else { continue };
+            if needs_payload(&header) && !self.store_payload(header.id)? {
+                let from = ReplicaId::new((proxy >> 16) as u8).filter(|from| *from != self.own);
+                if self.payloads.is_question_due(header.id, self.now, true)
+                    && let Some(from) = from
+                {
+                    self.payloads.asks(from, header.id, self.now);
+                    let request = Request::Payload { id: header.id, instance: Instance::ZERO };
+                    self.send(from, Channel::Control, &PeerMessage::Ask(request));
                 }
-                if self.protocol.try_propose(header).is_err() {
-                    // No room: it goes on when something was decided.
-                    return Ok(());
-                }
-                self.inbox.proposed(proxy);
+                continue;
             }
+            if self.protocol.try_propose(header).is_err() {
+                // No room: it goes on when something was decided.
+                break;
+            }
+            self.inbox.proposed(proxy);
+            in_turn.push_back(proxy);
         }
         Ok(())
     }

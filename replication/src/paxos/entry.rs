@@ -28,6 +28,11 @@ impl Entry {
     /// Bytes that one takes beside the digests of its keys, at most.
     pub(super) const MAX_FIXED_LEN: u64 = 64;
 
+    /// Bytes that it takes in a message or a frame, at most.
+    pub(super) fn max_encoded_len(&self) -> u64 {
+        Entry::MAX_FIXED_LEN + 4 * self.key_count() as u64
+    }
+
     /// Bytes that it takes in a message or a frame.
     pub(super) fn encoded_len(&self) -> usize {
         match postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()) {

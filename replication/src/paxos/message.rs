@@ -314,6 +314,16 @@ impl Message {
         }
     }
 
+    /// Bytes that its entries add to a follower's frame, at most.
+    pub(super) fn accepted_len(&self) -> u64 {
+        match self {
+            Message::AcceptDecide { entries, .. } | Message::AcceptSync { sync: Sync { entries, .. }, .. } => {
+                entries.iter().map(Entry::max_encoded_len).sum()
+            }
+            _ => 0,
+        }
+    }
+
     /// Whether a member of this configuration can have sent it: tables are indexed by the ballots' replicas.
     pub(super) fn is_possible(&self, from: ReplicaId, configuration: &Configuration) -> bool {
         let sync_is_possible = |sync: &Sync| {

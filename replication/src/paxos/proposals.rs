@@ -43,7 +43,10 @@ impl Protocol {
             let bytes = state.undecided_bytes();
             // One that is larger than all room goes alone.
             let is_full = bytes > 0 && bytes + entry.payload_len() > self.options.max_undecided_bytes;
-            if undecided >= self.options.max_undecided || is_full {
+            // Many keys may have a short payload.
+            let headers = state.max_encoded_len(state.decided().min(state.open_from()));
+            let is_long = headers > 0 && headers + entry.max_encoded_len() > self.options.max_cycle_bytes;
+            if undecided >= self.options.max_undecided || is_full || is_long && entry.key_count() > 0 {
                 return Err(Refusal::Busy);
             }
         }

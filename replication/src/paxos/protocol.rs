@@ -49,6 +49,9 @@ pub struct Options {
     pub max_undecided: usize,
     /// Most bytes of their payloads.
     pub max_undecided_bytes: u64,
+    /// Most bytes of entries that are not decided, and of those that one cycle accepts, which are one frame: a leader gives no more
+    /// a place, and a follower leaves the next message to the next cycle. One entry or message that is longer goes alone.
+    pub max_cycle_bytes: u64,
     /// Most entries that a session holds in one direction; beyond that it ends, and a sync takes their place.
     pub max_held: usize,
     /// Which rules hold.
@@ -65,6 +68,7 @@ impl Default for Options {
             max_sync_bytes: usize::MAX,
             max_undecided: 1024,
             max_undecided_bytes: 64 << 20,
+            max_cycle_bytes: u64::MAX,
             max_held: 1 << 18,
             rules: Rules::default(),
         }
@@ -121,7 +125,7 @@ pub struct Protocol {
     pub(super) skipped: Instance,
     pub(super) effects: Vec<Effect>,
     leadership: Leadership,
-    is_pump_due: bool,
+    pub(super) is_pump_due: bool,
     pub(super) candidacy: Candidacy,
 }
 

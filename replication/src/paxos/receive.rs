@@ -61,6 +61,12 @@ impl Protocol {
         if self.sessions.get(peer).is_some_and(|session| !self.vouched.holds(peer, session, &message)) {
             self.effects.push(super::Effect::Forgot { peer });
         }
+        // A checkpoint may take hours to come, and would not if the session ended. With it comes another sync; should this one
+        // be of use before, the next message or probe shows that something was lost (rule 12).
+        let goes_on = matches!(message, Message::AcceptDecide { .. } | Message::Decide { .. } | Message::Probe { .. });
+        if goes_on && self.awaits_checkpoint(peer) {
+            return;
+        }
         let is_ahead = matches!(message, Message::Prepare { .. }) && rules.hold(Rule::PrepareOvertakes);
         if is_ahead {
             self.hand_over(peer, message);
@@ -102,7 +108,24 @@ impl Protocol {
             session.inbound_weight -= message.weight();
             return Some(message);
         }
-        is_free(session.inbound.front()?).then(|| session.pop_inbound())?
+        let next = session.inbound.front().filter(|next| is_free(next))?;
+        let open = state.max_encoded_len(state.open_from());
+        if open > 0 && next.accepted_len() > self.options.max_cycle_bytes.saturating_sub(open) {
+            self.is_pump_due = true;
+            return None;
+        }
+        session.pop_inbound()
+    }
+
+    /// Whether what a peer says waits behind a sync that needs a checkpoint.
+    fn awaits_checkpoint(&self, peer: ReplicaId) -> bool {
+        let Some(front @ Message::AcceptSync { .. }) = self.sessions.get(peer).and_then(|it| it.inbound.front()) else {
+            return false;
+        };
+        let state = self.log.lock();
+        let view =
+            View { role: self.role, state: &state, configuration: &self.configuration, rules: self.options.rules };
+        matches!(view.judge(front), Verdict::NeedsCheckpoint(_))
     }
 
     fn hand_over(&mut self, peer: ReplicaId, message: Message) {

@@ -237,6 +237,11 @@ impl LogState {
         4 * keys + Entry::MAX_FIXED_LEN * (self.kept.len() - at) as u64
     }
 
+    /// Where the entries begin that the open cycle has accepted.
+    pub(super) fn open_from(&self) -> usize {
+        self.open.shortest.unwrap_or(self.entries_len())
+    }
+
     /// Up to here entries may be executed, served and answered (rule 7): the decided index may count a vote of this
     /// replica's own that isn't durable yet.
     pub(super) fn deliverable(&self) -> usize {

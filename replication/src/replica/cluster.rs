@@ -58,10 +58,11 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
     let kept_entries = if options.cluster.is_some() { order.kept_entries } else { 0 };
     // A key is 4 bytes: an eighth of a sync.
     let kept_keys = (max_sync_len(log_file_len) / 32) as usize;
-    // The last eighth is for what comes in the same cycle.
+    let max_cycle_bytes = max_sync_len(log_file_len) / 16;
+    // The rest is for what else a frame has.
     let max_sync_bytes = (max_sync_len(log_file_len) / 8 * 7) as usize;
     NodeOptions {
-        order: paxos::Options { kept_entries, kept_keys, max_sync_bytes, ..order },
+        order: paxos::Options { kept_entries, kept_keys, max_sync_bytes, max_cycle_bytes, ..order },
         tick: TICK,
         checkpoint_log_bytes: options.checkpoint_log_bytes,
         checkpoint_interval: options.checkpoint_interval,

@@ -106,6 +106,7 @@ impl Plan {
             gate: self.gate,
             kept_entries: (if self.spares > 0 { self.seed / 6 % 5 } else { self.seed } % 3) as usize * 6,
             max_undecided: [8, 30, 200][(self.seed / 4 % 3) as usize],
+            max_cycle_bytes: if self.seed % 7 == 3 { 1000 } else { u64::MAX },
             rules: self.rules,
             ..paxos::Options::default()
         };

@@ -75,3 +75,13 @@ fn sweeps_do_not_pile_up_at_a_leader_that_is_cut_off() {
     (0..1000).for_each(|_| cluster.node(leader).sweep(vec!["expired".into()]));
     assert!((1..100).contains(&cluster.node(leader).outstanding()));
 }
+
+#[test]
+fn where_the_order_is_full_every_replica_gets_its_turn() {
+    let (mut cluster, _) = at_rest();
+    let many: Vec<_> = (0..3).flat_map(|_| 0..1000).map(|number| cluster.write(1, &format!("many/{number}"))).collect();
+    let one = cluster.write(3, "one");
+    cluster.until("it is answered", |_| one.lock().is_some());
+    let revision = cluster.node(3).engine.read(b"one", 0, |stored| stored.unwrap().revision).unwrap();
+    assert!(revision.instance().get() < 20, "at {} behind {} of another one", revision.instance(), many.len());
+}

@@ -47,6 +47,19 @@ fn a_sync_with_a_gap_waits_for_a_checkpoint() {
     assert_eq!(cluster.delivered(2), [5]);
 }
 
+/// The end of the session would be that of the download.
+#[test]
+fn a_checkpoint_is_waited_for_however_much_is_ordered_meanwhile() {
+    let (mut cluster, checkpoint) = one_behind(Options { max_held: 8, ..options() });
+    (6..=30).for_each(|sequence| cluster.write(0, sequence, &ALL));
+    assert!(!cluster.has_effect(2, |effect| matches!(effect, Effect::RestartSession { .. })));
+    cluster.install(2, checkpoint);
+    cluster.connect(0, 2);
+    cluster.store(2, 5);
+    cluster.settle(&ALL);
+    assert_eq!(cluster.protocol(2).decided(), at(30));
+}
+
 /// All that is missing comes in one frame, which must fit a file of the log.
 #[test]
 fn few_entries_of_many_keys_are_kept_below_a_checkpoint() {

@@ -1,6 +1,6 @@
 //! Rules 2 and 6 to 10: what waits for the log and for payloads, in both directions.
 
-use super::cluster::{Cluster, at, batch, header, replica};
+use super::cluster::{Cluster, LARGE, at, batch, header, replica};
 use crate::paxos::admission::{Role, Verdict, View};
 use crate::paxos::state::LogState;
 use crate::paxos::{
@@ -286,4 +286,44 @@ fn bytes_are_bounded_too_but_one_giant_passes() {
     let mut giant = self::cluster(Options { max_undecided_bytes: 50, ..Options::default() });
     giant.write(0, 1, &ALL);
     assert_eq!(giant.delivered(2), [1]);
+}
+
+/// A frame must fit a file of the log, and so must a sync of what is undecided.
+#[test]
+fn headers_of_many_keys_are_proposed_a_few_at_a_time() {
+    let mut cluster = cluster(Options { max_cycle_bytes: 400_000, ..Options::default() });
+    for number in 0..3 {
+        cluster.store(0, LARGE + number);
+        cluster.propose(0, LARGE + number);
+    }
+    assert_eq!(cluster.protocol(0).accepted(), at(2));
+}
+
+#[test]
+fn what_a_follower_has_held_is_accepted_in_frames_that_fit() {
+    let mut cluster = cluster(Options { max_cycle_bytes: 400_000, ..Options::default() });
+    for number in 0..6 {
+        cluster.store(0, LARGE + number);
+        cluster.store(1, LARGE + number);
+    }
+    // The payload of the first is late at the last one.
+    (1..6).for_each(|number| cluster.store(2, LARGE + number));
+    for number in 0..6 {
+        cluster.propose(0, LARGE + number);
+        cluster.settle(&[0, 1]);
+    }
+    let mut held = cluster.drop_wire(0, 2);
+    // As if none had been decided, so that each needs its payload.
+    for envelope in &mut held {
+        if let Message::AcceptDecide { decided, .. } | Message::Decide { decided, .. } = &mut envelope.message {
+            *decided = at(0);
+        }
+        cluster.say(0, 2, envelope.message.clone());
+    }
+    assert_eq!(cluster.protocol(2).accepted(), at(0));
+    cluster.store(2, LARGE);
+    (0..6).for_each(|_| cluster.take(2));
+    assert_eq!(cluster.protocol(2).accepted(), at(6));
+    let entries = cluster.frames(2).iter().filter_map(|frame| Some(frame.suffix.as_ref()?.entries.len()));
+    assert_eq!(entries.max(), Some(2));
 }

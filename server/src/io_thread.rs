@@ -90,7 +90,8 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
     };
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async move {
-        let (proxy, outcomes) = Proxy::new(proxy, Arc::clone(&server.replica), Arc::clone(&server.commands));
+        let proxies = server.config.effective_io_threads();
+        let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&server.commands));
         tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));
         let context = Rc::new(ThreadContext {
             server,

@@ -14,6 +14,7 @@
 mod askers;
 mod at_once;
 mod reads;
+mod share;
 pub mod standstill;
 
 pub use at_once::Held;
@@ -22,6 +23,7 @@ use crate::metrics::Commands;
 use askers::Askers;
 use at_once::{Taker, UnitReplies};
 use reads::{ReadQueue, Reads};
+use share::{Share, UnderWay};
 use skink_engine::command::Command;
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
@@ -38,11 +40,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
 
-/// Batches under way at the same time. All that wait for the log go out with its next write, so a low bound would leave
-/// commands behind that could go with it.
-const MAX_IN_FLIGHT: usize = 64;
-/// The same where batches go to other replicas, which costs more for each: what gathers behind these goes together.
-const MAX_IN_FLIGHT_AMONG_OTHERS: usize = 4;
 /// How often commands that wait for a slot look whether those before them are parked.
 const LOOK_FOR_SLOTS: Duration = Duration::from_millis(3);
 /// Commands in a batch, at most.
@@ -50,8 +47,6 @@ const MAX_BATCH_COMMANDS: usize = 16_384;
 /// Bytes of commands in a batch after which no more are taken. With several of them under way, one is sent while another one is
 /// written and a third executed.
 const MAX_BATCH_BYTES: usize = 256 << 10;
-/// Bytes under way up to which a full batch needs no slot: it gains nothing by waiting.
-const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
 
 /// Bytes of a batch's payload, at most, that the IO thread writes to the log itself.
 const MAX_OWN_WRITE: usize = 64 << 10;
@@ -165,6 +160,7 @@ struct InFlight {
     owners: Vec<(Rc<Mailbox>, u64)>,
     /// What its connections count for it.
     bytes: usize,
+    payload_bytes: usize,
     /// When the first of its commands came.
     since: Instant,
 }
@@ -204,20 +200,13 @@ struct State {
     turn: Option<Instant>,
 }
 
-impl State {
-    fn may_send_full_batch(&self) -> bool {
-        self.pending_bytes >= MAX_BATCH_BYTES
-            && self.in_flight.values().map(|batch| batch.bytes).sum::<usize>() < MAX_BYTES_IN_FLIGHT
-    }
-}
-
 /// The proxy of one IO thread.
 pub struct Proxy {
     id: u32,
     replica: Arc<Replica>,
     /// What fits the log; no command is longer.
     max_batch_len: usize,
-    max_in_flight: usize,
+    share: Share,
     state: RefCell<State>,
     /// Bytes of replies of reads that were executed at once.
     held: Arc<AtomicUsize>,
@@ -228,19 +217,19 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The proxy with this number, and the channel on which outcomes of its batches come; for [`Proxy::run`].
+    /// The proxy with this number, one of so many, and the channel on which outcomes of its batches come; for [`Proxy::run`].
     pub fn new(
         id: u32,
+        proxies: usize,
         replica: Arc<Replica>,
         commands: Arc<Commands>,
     ) -> (Rc<Proxy>, mpsc::UnboundedReceiver<Outcome>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
         let max_batch_len = replica.max_batch_len();
-        let max_in_flight = if replica.is_among_others() { MAX_IN_FLIGHT_AMONG_OTHERS } else { MAX_IN_FLIGHT };
+        let share = if replica.is_among_others() { Share::among_others(proxies) } else { Share::ALONE };
         let (state, has_pending) = (RefCell::default(), Notify::new());
         let (held, askers) = (Arc::default(), Cell::default());
-        let proxy =
-            Proxy { id, replica, max_batch_len, max_in_flight, state, held, has_pending, outcomes, askers, commands };
+        let proxy = Proxy { id, replica, max_batch_len, share, state, held, has_pending, outcomes, askers, commands };
         (Rc::new(proxy), receiver)
     }
 
@@ -274,15 +263,18 @@ impl Proxy {
         self.state.borrow().bytes + self.held.load(Ordering::Relaxed)
     }
 
-    /// Batches that may be under way now. Those that wait for old commands, at a replica that comes back, hold up no others.
-    fn slots(&self) -> usize {
+    /// Whether another batch may go out now.
+    fn has_room(&self, state: &State) -> bool {
         let parked = self.replica.statistics().parked_batches.load(Ordering::Relaxed) as usize;
-        self.max_in_flight.saturating_add(parked).min(MAX_IN_FLIGHT)
+        let bytes = state.in_flight.values().map(|batch| batch.bytes).sum();
+        let payload_bytes = state.in_flight.values().map(|batch| batch.payload_bytes).sum();
+        let under_way = UnderWay { batches: state.in_flight.len(), bytes, payload_bytes };
+        self.share.has_room(under_way, parked, state.pending_bytes >= MAX_BATCH_BYTES)
     }
 
     /// Whether commands wait for a slot that may be free without any outcome.
     fn may_be_parked(&self) -> bool {
-        self.max_in_flight < MAX_IN_FLIGHT && !self.state.borrow().pending.is_empty()
+        self.replica.is_among_others() && !self.state.borrow().pending.is_empty()
     }
 
     fn flush(&self) {
@@ -291,7 +283,7 @@ impl Proxy {
         self.flush_reads();
         let mut state = self.state.borrow_mut();
         state.turn = None;
-        while !state.pending.is_empty() && (state.in_flight.len() < self.slots() || state.may_send_full_batch()) {
+        while !state.pending.is_empty() && self.has_room(&state) {
             let count = state.pending.len().min(MAX_BATCH_COMMANDS);
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);
@@ -319,7 +311,7 @@ impl Proxy {
                 && state.in_flight.is_empty()
                 && payload.len() <= MAX_OWN_WRITE
                 && !matches!(content, Content::Commands { digests: Digests::Everything, .. });
-            state.in_flight.insert(number, InFlight { owners, bytes, since });
+            state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since });
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, time_ms, commands, content, payload };
             let reply = Box::new(move |outcome| drop(outcomes.send(Outcome::Batch(number, outcome))));
@@ -341,7 +333,7 @@ impl Proxy {
     /// doesn't.
     fn complete(&self, number: u64, outcome: BatchOutcome) {
         let state = &mut *self.state.borrow_mut();
-        let Some(InFlight { owners, bytes, since }) = state.in_flight.remove(&number) else { return };
+        let Some(InFlight { owners, bytes, since, .. }) = state.in_flight.remove(&number) else { return };
         state.bytes -= bytes;
         match outcome {
             Ok(replies) => {

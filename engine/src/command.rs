@@ -30,6 +30,9 @@ pub const MAX_KEYS_PER_COMMAND: usize = 65_536;
 /// Bytes of values after which a command fails in place of being answered ([`CommandError::ReplyTooLong`]), unless one
 /// value may be longer.
 pub const MAX_REPLY_LEN: usize = 64 << 20;
+/// Bytes of values that the commands of a transaction may make out of present ones, or of nothing, in all
+/// ([`CommandError::TooMuchRewritten`]), unless one value may be longer. Every replica holds them in memory, also when it executes its log again.
+pub const MAX_REWRITTEN_LEN: usize = 256 << 20;
 /// Most entries that one range read returns; a longer one is continued.
 pub const MAX_RANGE_LIMIT: u32 = 65_536;
 

@@ -25,7 +25,7 @@ mod turns;
 pub use turns::{Glance, Turns};
 
 use crate::batch::LocalCommand;
-use crate::executor::{self, Executor, execute_in_order};
+use crate::executor::{self, Executor, ReplyRoom, execute_in_order};
 use crate::scheduler::{Finder, Footprints, Kind, build};
 use hub::Hub;
 use skink_engine::command::Reply;
@@ -88,6 +88,7 @@ struct Batch {
     indexes: Option<Vec<u16>>,
     /// A place for each command's reply; one that has it was executed.
     replies: Vec<OnceLock<Reply>>,
+    room: ReplyRoom,
 }
 
 impl Batch {
@@ -96,7 +97,7 @@ impl Batch {
         let mut replies: Vec<OnceLock<Reply>> = executed.into_iter().map(OnceLock::from).collect();
         replies.resize_with(work.commands.len(), OnceLock::new);
         let indexes = work.commands.iter().any(|local| !local.is_ordered).then(|| revision_indexes(&work.commands));
-        Batch { work, indexes, replies }
+        Batch { work, indexes, replies, room: ReplyRoom::default() }
     }
 
     /// Executes a command, unless it was executed.
@@ -107,7 +108,7 @@ impl Batch {
         let index = self.indexes.as_ref().map_or(number as u16, |indexes| indexes[number]);
         let revision = self.work.instance.revision(index);
         let reply = executor.execute(&self.work.commands[number].command, revision, self.work.time_ms)?;
-        assert!(self.replies[number].set(reply).is_ok(), "E1: a command is executed once");
+        assert!(self.replies[number].set(self.room.keep(reply)).is_ok(), "E1: a command is executed once");
         Ok(())
     }
 

@@ -161,6 +161,20 @@ pub enum CommandError {
         /// The limit.
         max: usize,
     },
+    /// A transaction would make more bytes of values out of present ones than one may.
+    #[error(
+        "the transaction would write more than {max} bytes, as APPEND, SETRANGE and EXPIRE each write the whole value anew; \
+         nothing of it has happened: send it in parts"
+    )]
+    TooMuchRewritten {
+        /// The limit.
+        max: usize,
+    },
+    /// In place of a reply for which there is no room among those of its batch.
+    #[error(
+        "the command was executed, and its reply is lost: values are much longer than this replica knew when it came"
+    )]
+    ReplyLost,
     /// A transaction that is whole or nothing would be answered with a part of what it reads.
     #[error("there are more rows than one reply holds: add LIMIT {count}, and read on with AND KEY > the last one")]
     TooManyRows {

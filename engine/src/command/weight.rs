@@ -53,6 +53,30 @@ impl Command {
         }
     }
 
+    /// The key whose whole value the command writes anew without carrying it; none of a transaction.
+    pub fn rewritten_key(&self) -> Option<&Bytes> {
+        match self {
+            Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Bytes of values that the command writes without carrying them, about, where `len_of` tells how long a key's value is now.
+    pub fn rewritten_len(&self, len_of: &impl Fn(&[u8]) -> usize) -> u64 {
+        match self {
+            Command::Transaction(transaction) => {
+                transaction.commands.iter().map(|command| command.rewritten_len(len_of)).fold(0, u64::saturating_add)
+            }
+            Command::WritePart { key, offset, .. } => (len_of(key) as u64).max(*offset),
+            _ => self.rewritten_key().map_or(0, |key| len_of(key) as u64),
+        }
+    }
+
+    /// Whether it walks over keys that it does not name; not of a transaction.
+    pub fn is_over_ranges(&self) -> bool {
+        matches!(self, Command::ReadRange(_) | Command::CountRange(_) | Command::Scan { .. })
+    }
+
     /// Bytes by which a value may become longer through the command, at most.
     pub fn growth(&self) -> u64 {
         match self {
@@ -108,6 +132,8 @@ mod tests {
         assert!((1000..1100).contains(&swap.growth()));
         let long = Command::WritePart { key: "k".into(), offset: 1 << 20, bytes: "x".into() };
         assert_eq!(long.growth(), (1 << 20) + 1);
+        assert_eq!([0, 1 << 21].map(|len| long.rewritten_len(&|_| len)), [1 << 20, 1 << 21]);
+        assert_eq!(swap.rewritten_len(&|_| 5), 0);
         let endless = Command::WritePart { key: "k".into(), offset: u64::MAX, bytes: "x".into() };
         let commands = vec![many, swap, long, endless];
         let all = Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: true });

@@ -9,6 +9,7 @@ use crate::key::SegmentId;
 use crate::position::Revision;
 use crate::segment::{Content, Installed, record_len};
 use smallvec::SmallVec;
+use std::cell::RefCell;
 
 impl Engine {
     /// Executes a command: wholly, or, where it answers with a fault, not at all.
@@ -41,6 +42,13 @@ impl Engine {
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let stored = guard.installed().stored(hash, key)?;
         Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
+    }
+
+    /// Bytes of a key's value, expired or not, which is not read; 0 where there is none, or it can't be told.
+    pub fn value_len(&self, key: &[u8]) -> usize {
+        let hash = self.hash(key);
+        let Ok(guard) = self.lock_segment(hash.segment(self.place.segments).index()) else { return 0 };
+        guard.installed().newest(hash, key).ok().flatten().map_or(0, |record| record.head.value_len as usize)
     }
 
     fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
@@ -80,7 +88,7 @@ impl Engine {
                 }
             }
         }
-        Ok(Locked { guards, seed: self.place.seed, segments: self.place.segments })
+        Ok(Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() })
     }
 
     fn apply(&self, locked: &mut Locked<'_>, effects: &Effects, revision: Revision) -> Result<(), Fault> {

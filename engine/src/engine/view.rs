@@ -7,12 +7,19 @@ use crate::evaluate::{Stored, View, Walk};
 use crate::key::{KeyHash, SegmentId};
 use crate::segment::Guard;
 use smallvec::SmallVec;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+/// Bytes of a value from which on a command checks it only once, however often it names its key.
+const LONG_VALUE: u32 = 4 << 10;
 
 /// Locked segments, in ascending order of their numbers, so that two commands can't wait for each other.
 pub(super) struct Locked<'s> {
     pub(super) guards: SmallVec<[Guard<'s>; 1]>,
     pub(super) seed: u64,
     pub(super) segments: u16,
+    /// Where the long values are that were checked.
+    pub(super) checked: RefCell<BTreeSet<(SegmentId, u64)>>,
 }
 
 impl<'s> Locked<'s> {
@@ -50,7 +57,11 @@ impl View for Locked<'_> {
 
     fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
         let hash = self.hash(key);
-        self.guard(hash).installed().stored(hash, key)
+        let guard = self.guard(hash);
+        // A check that fails ends the command.
+        guard.installed().stored_unless(hash, key, |record| {
+            record.head.value_len >= LONG_VALUE && !self.checked.borrow_mut().insert((guard.id(), record.offset))
+        })
     }
 
     fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {

@@ -1,7 +1,7 @@
 //! Transactions: commands evaluated one after the other over a view that shows what the earlier ones did.
 
 use super::{Context, Effect, Effects, Evaluation, Outcome, Stored, View, Walk, evaluate_single, oversized_value};
-use crate::command::{Command, CommandError, Range, Reply, Transaction};
+use crate::command::{Command, CommandError, MAX_REWRITTEN_LEN, Range, Reply, Transaction};
 use crate::position::Revision;
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -18,7 +18,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
     }
     let mut overlay = Overlay::new(view, context.revision);
     let mut replies = Vec::with_capacity(transaction.commands.len());
-    let mut replies_len = 0;
+    let (mut replies_len, mut rewritten) = (0, 0);
     for (index, command) in transaction.commands.iter().enumerate() {
         let outcome = match oversized_value(command, context) {
             Some(error) => Outcome::fail(error),
@@ -44,6 +44,13 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
                     return Ok(Outcome::fail(CommandError::ReplyTooLong { max }));
                 }
                 replies.push(reply);
+            }
+        }
+        if let (Some(_), [Effect::Put { value, .. }]) = (command.rewritten_key(), &outcome.effects[..]) {
+            rewritten += value.len();
+            let max = MAX_REWRITTEN_LEN.max(context.max_value_len);
+            if rewritten > max {
+                return Ok(Outcome::fail(CommandError::TooMuchRewritten { max }));
             }
         }
         overlay.apply(outcome.effects)?;

@@ -216,7 +216,19 @@ impl Installed {
     /// A key's present version.
     #[inline]
     pub fn stored(&self, hash: KeyHash, key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
+        self.stored_unless(hash, key, |_| false)
+    }
+
+    /// The same; its value is not checked where `is_checked` says of its record that it was.
+    #[inline]
+    pub(crate) fn stored_unless(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        is_checked: impl FnOnce(&Record<'_>) -> bool,
+    ) -> Result<Option<Stored<'_>>, Fault> {
         match self.find(hash, key, 0)? {
+            Some((_, record)) if is_checked(&record) => Ok(record.stored_again()),
             Some((_, record)) => self.stored_of(&record),
             None => Ok(None),
         }

@@ -259,14 +259,17 @@ impl<'a> Record<'a> {
     /// What is wrong with it.
     #[inline]
     pub fn stored(&self) -> Result<Option<Stored<'a>>, &'static str> {
-        Ok(match self.head.kind {
-            Kind::Tombstone => None,
-            Kind::Put => Some(Stored {
-                value: self.value()?,
-                revision: self.head.revision,
-                expires_at_ms: self.head.expires_at_ms,
-            }),
-        })
+        if self.head.kind == Kind::Put {
+            self.value()?;
+        }
+        Ok(self.stored_again())
+    }
+
+    /// The same, for whoever has checked it a moment ago.
+    #[inline]
+    pub fn stored_again(&self) -> Option<Stored<'a>> {
+        let Head { kind, revision, expires_at_ms, .. } = self.head;
+        (kind == Kind::Put).then_some(Stored { value: self.unchecked_value, revision, expires_at_ms })
     }
 
     /// Where the next record starts.

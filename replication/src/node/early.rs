@@ -26,7 +26,7 @@ use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
 use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 /// Headers that are entered into the plan in one cycle: some milliseconds. Nobody is answered before all are.
@@ -35,7 +35,9 @@ const MAX_ENTERED: usize = 32 << 10;
 const MAX_INDEXED: usize = 40 << 10;
 /// Batches whose payloads are read in one cycle to execute commands ahead: the rest waits for the next.
 const MAX_LOADS: usize = 64;
-/// Of these, at least so many are for reads, however many writes wait.
+/// A batch counts once more for every so many bytes of its commands, but never for all.
+const BYTES_OF_A_LOAD: usize = 512 << 10;
+/// Of the loads, at least so many are for reads, however many writes wait.
 const LOADS_FOR_READS: usize = 32;
 /// Old batches on a key from which on they are remembered: to look for them in each cycle would take longer than to execute them.
 const LONG_CHAIN: usize = 4 * MAX_LOADS;
@@ -301,11 +303,12 @@ impl Node {
     fn settle(&mut self, goals: &[Goal], reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         let mut heap: BinaryHeap<Goal> = goals.iter().copied().collect();
         let mut seen: FxHashSet<Goal> = goals.iter().copied().collect();
-        let mut commands: Vec<(Instance, usize)> = Vec::new();
+        let mut commands: BTreeSet<(Instance, usize)> = BTreeSet::new();
+        let most = MAX_CLOSURE.max(2 * goals.len());
         let mut keys: Vec<KeyHash> = Vec::new();
         let mut is_complete = true;
         while let Some((instance, digest)) = heap.pop() {
-            if seen.len() > MAX_CLOSURE.max(2 * goals.len()) {
+            if seen.len() > most {
                 return Ok(false);
             }
             if !self.load(instance, reader)? {
@@ -318,8 +321,11 @@ impl Node {
                 return Ok(false);
             };
             for number in loaded.touching(digest).filter(|number| !part.is_done(*number)) {
-                commands.push((instance, number));
-                let Some(touches) = loaded.touches(number) else { return Ok(false) };
+                // A command is met once for each of its keys.
+                if !commands.insert((instance, number)) {
+                    continue;
+                }
+                let Some(touches) = loaded.touches(number).filter(|keys| keys.len() <= most) else { return Ok(false) };
                 if !loaded.is_blind(number) {
                     keys.extend_from_slice(touches);
                 }
@@ -340,8 +346,6 @@ impl Node {
         if !is_complete || missing > 0 {
             return Ok(false);
         }
-        commands.sort_unstable();
-        commands.dedup();
         for (instance, number) in commands {
             if !self.execute_one(instance, number)? {
                 return Ok(false);
@@ -406,9 +410,9 @@ impl Node {
         };
         let loaded = Loaded::new(commands, |key| self.engine.hash(key));
         let Execution { plan, early, .. } = &mut self.execution;
-        early.loads_left -= 1;
-        early.asked.remove(&header.id);
         let bytes = loaded.bytes();
+        early.loads_left = early.loads_left.saturating_sub((1 + bytes / BYTES_OF_A_LOAD).min(MAX_LOADS / 4));
+        early.asked.remove(&header.id);
         if let Some(planned) = plan.get_mut(instance) {
             planned.part.get_or_insert_with(|| Box::new(Part::default())).load(loaded, is_own);
         }

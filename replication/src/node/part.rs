@@ -1,7 +1,7 @@
 //! A batch of which some commands are executed before all that is before it.
 
 use crate::batch::LocalCommand;
-use crate::executor::{Executor, Work};
+use crate::executor::{Executor, ReplyRoom, Work};
 use skink_engine::command::{Command, Footprint, Reply};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
@@ -39,15 +39,26 @@ pub(super) struct Loaded {
     commands: Vec<LocalCommand>,
     /// For each, how many before it are in the payload, which its revision is made of.
     indexes: Vec<u16>,
-    /// Keys; `None` for everything.
+    /// Keys, each once; `None` for everything.
     touches: Vec<Option<SmallVec<[KeyHash; 1]>>>,
+    /// The digests of those keys, each with the number of its command, ascending.
+    touchers: Vec<(u32, u32)>,
     /// Bytes that it counts for.
     bytes: usize,
 }
 
 impl Loaded {
     pub(super) fn new(commands: Vec<LocalCommand>, hash: impl Fn(&[u8]) -> KeyHash) -> Loaded {
-        let touches = commands.iter().map(|local| touches_of(&local.command, &hash)).collect();
+        let mut touches: Vec<_> = commands.iter().map(|local| touches_of(&local.command, &hash)).collect();
+        let mut touchers = Vec::with_capacity(touches.len());
+        for (keys, number) in touches.iter_mut().zip(0..) {
+            let Some(keys) = keys else { continue };
+            keys.sort_unstable_by_key(|key| key.get());
+            keys.dedup();
+            touchers.extend(keys.iter().map(|key| (key.digest(), number)));
+        }
+        touchers.sort_unstable();
+        touchers.dedup();
         let bytes = commands.iter().map(|local| local.command.size() + size_of::<LocalCommand>()).sum();
         let mut ordered = 0_u16;
         let indexes = commands.iter().map(|local| {
@@ -56,7 +67,7 @@ impl Loaded {
             index
         });
         let indexes = indexes.collect();
-        Loaded { commands, indexes, touches, bytes }
+        Loaded { commands, indexes, touches, touchers, bytes }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -69,12 +80,8 @@ impl Loaded {
 
     /// The commands that touch a key.
     pub(super) fn touching(&self, digest: u32) -> impl Iterator<Item = usize> {
-        let touches = self.touches.iter().enumerate();
-        touches
-            .filter(move |(_, touches)| {
-                touches.as_ref().is_some_and(|keys| keys.iter().any(|key| key.digest() == digest))
-            })
-            .map(|(number, _)| number)
+        let first = self.touchers.partition_point(|(other, _)| *other < digest);
+        self.touchers[first..].iter().take_while(move |(other, _)| *other == digest).map(|(_, number)| *number as usize)
     }
 
     /// What a command touches; `None` for everything.
@@ -89,13 +96,9 @@ impl Loaded {
 
     /// All that its commands touch, each once; `None` if one of them touches everything.
     pub(super) fn all_touches(&self) -> Option<Vec<u32>> {
-        let mut digests = Vec::new();
-        for touches in &self.touches {
-            digests.extend(touches.as_ref()?.iter().map(|key| key.digest()));
-        }
-        digests.sort_unstable();
+        let mut digests: Vec<u32> = self.touchers.iter().map(|(digest, _)| *digest).collect();
         digests.dedup();
-        Some(digests)
+        self.touches.iter().all(Option::is_some).then_some(digests)
     }
 }
 
@@ -118,6 +121,7 @@ pub(super) struct Part {
     pub(super) loaded: Option<Loaded>,
     /// The replies that somebody here waits for.
     replies: Option<Vec<Option<Reply>>>,
+    room: ReplyRoom,
 }
 
 impl Part {
@@ -171,7 +175,7 @@ impl Part {
         let Some(local) = loaded.commands.get(number) else { return Ok(()) };
         let reply = executor.execute(&local.command, work.instance.revision(loaded.indexes[number]), work.time_ms)?;
         if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
-            *slot = Some(reply);
+            *slot = Some(self.room.keep(reply));
         }
         self.done[number] = true;
         self.left -= 1;

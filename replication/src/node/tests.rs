@@ -1,5 +1,6 @@
 //! Nodes on simulated disks, in one thread: nothing happens but what a test lets happen.
 
+mod ahead;
 mod alone;
 mod checkpoints;
 mod clocks;

@@ -35,9 +35,11 @@ pub(super) enum OperationResult {
 }
 
 /// Waits until the state is as new as all that was acknowledged by now, and looks at it there, in the thread that works for the replica.
+/// With `is_present` the state will do that there is between two batches.
 fn when_current<T: Send + 'static>(
     replica: Arc<Replica>,
     touches: Touches,
+    is_present: bool,
     look: impl Fn() -> T + Send + Sync + 'static,
 ) -> impl Future<Output = Result<Result<T, Refusal>, RecvError>> {
     let (sender, current) = oneshot::channel();
@@ -53,7 +55,7 @@ fn when_current<T: Send + 'static>(
     match replica.keeps_clients_waiting() {
         // Nobody takes questions from its queue.
         Some(duration) => tell(Passes::Rest, Err(Standstill::of(duration).untouched)),
-        None => replica.when_current(Question { touches: vec![touches], is_present: false, tell: Arc::new(tell) }),
+        None => replica.when_current(Question { touches: vec![touches], is_present, tell: Arc::new(tell) }),
     }
     unless_it_stands_still(replica, current)
 }
@@ -79,7 +81,7 @@ pub(super) fn watch(replica: &Arc<Replica>, keys: Vec<Bytes>) -> Operation {
     let there = Arc::clone(replica);
     // EXEC looks at them again: each may be of another moment.
     let touches = Touches::keys(keys.iter().map(|key| replica.engine().hash(key)));
-    let current = when_current(Arc::clone(replica), touches, move || preconditions(&there, &keys));
+    let current = when_current(Arc::clone(replica), touches, false, move || preconditions(&there, &keys));
     Box::pin(async move {
         match current.await {
             Ok(result) => OperationResult::Watch(result),
@@ -108,12 +110,15 @@ pub(super) fn read_at_pin(replica: &Arc<Replica>, command: Command, shape: Shape
     Box::pin(async move {
         let cut = if is_stale || replica.is_current() {
             let (sender, pinned) = oneshot::channel();
-            replica.pin(move |cut| drop(sender.send(cut)));
-            pinned.await.map(Ok)
+            match replica.keeps_clients_waiting() {
+                Some(duration) => drop(sender.send(Err(Standstill::of(duration).untouched))),
+                None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
+            }
+            unless_it_stands_still(replica, pinned).await
         } else {
             // Where the replica tells that it may be read, as later something may be executed ahead of order.
             let pins = Arc::clone(&replica);
-            when_current(replica, Touches::Everything, move || pins.pin_here()).await
+            when_current(replica, Touches::Everything, false, move || pins.pin_here()).await
         };
         let cut = match cut {
             Ok(Ok(cut)) => cut,
@@ -123,6 +128,20 @@ pub(super) fn read_at_pin(replica: &Arc<Replica>, command: Command, shape: Shape
         match tokio::task::spawn_blocking(move || cut.read(&command)).await {
             Ok(result) => OperationResult::Reply(result, shape),
             Err(error) => OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
+        }
+    })
+}
+
+/// Counts the keys between two batches: one after the other, segments would show half of a command.
+pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Operation {
+    let there = Arc::clone(replica);
+    let count = move || Reply::Integer(i64::try_from(there.engine().key_count()).unwrap_or(i64::MAX));
+    let counted = when_current(Arc::clone(replica), Touches::Everything, is_stale || replica.is_current(), count);
+    Box::pin(async move {
+        match counted.await {
+            Ok(Ok(count)) => OperationResult::Reply(Ok(count), shape),
+            Ok(Err(refusal)) => OperationResult::Refused(refusal),
+            Err(_) => OperationResult::Close,
         }
     })
 }

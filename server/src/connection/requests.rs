@@ -10,7 +10,9 @@ use crate::redis::{
 };
 use crate::resp::{Frame, ReplyWriter};
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError, Footprint, MAX_KEY_LEN, MAX_REPLY_LEN, Precondition};
+use skink_engine::command::{
+    Command, CommandError, Footprint, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition,
+};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::position::{Instance, Revision};
@@ -20,6 +22,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Longest that `WAIT` waits, in milliseconds.
 const MAX_WAIT_MS: u64 = 60_000;
+
+/// Most commands of a transaction that walk over keys. Each replica does nothing else meanwhile, and holds all that they find.
+const MAX_WALKS: usize = 32;
 
 impl Connection {
     /// Answers what is no command, or not with so many arguments: that spoils a transaction.
@@ -97,6 +102,14 @@ impl Connection {
     }
 
     pub(super) fn begin_command(&mut self, command: Command, shape: Shape) {
+        if let Command::Transaction(transaction) = &command
+            && transaction.commands.iter().filter(|command| command.is_over_ranges()).count() > MAX_WALKS
+        {
+            let error = format!(
+                "ERR a transaction has at most {MAX_WALKS} of SCAN, KEYS, READ WHERE and COUNT; nothing of it has happened"
+            );
+            return self.reply(|writer| writer.error(error));
+        }
         if command.is_read_only() {
             return self.begin_read(command, shape);
         }
@@ -113,6 +126,13 @@ impl Connection {
             let error = format!("ERR the command takes {size} bytes in the log; at most {max} are allowed");
             return self.reply(|writer| writer.error(error));
         }
+        // It would fail in the same way everywhere, with a header of megabytes.
+        let mut keys = 0;
+        command.footprint(&mut |_, _| keys += 1);
+        if keys > MAX_KEYS_PER_COMMAND {
+            let error = CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND };
+            return self.reply(|writer| writer.error(format!("ERR {error}")));
+        }
         if let Err(refusal) = self.context.server.replica.admit(command.only_deletes()) {
             return self.reply(|writer| writer.error(refusal_text(&refusal)));
         }
@@ -121,7 +141,10 @@ impl Connection {
 
     /// Sends a command through the proxy, behind the connection's earlier ones.
     fn submit(&mut self, command: Command, shape: Shape, is_ordered: bool) {
-        let bytes = command.size().saturating_add(self.reply_bytes(&command));
+        // What is under way is bounded by what it makes every replica write, however short it is itself.
+        let engine = self.context.server.replica.engine();
+        let rewritten = command.rewritten_len(&|key| engine.value_len(key)).min(MAX_REWRITTEN_LEN as u64) as usize;
+        let bytes = command.size().saturating_add(rewritten).saturating_add(self.reply_bytes(&command));
         self.waiting_growth = self.waiting_growth.saturating_add(command.growth());
         self.waiting_bytes += bytes;
         self.waiting_ordered += 1;
@@ -134,34 +157,30 @@ impl Connection {
         let engine = self.context.server.replica.engine();
         let mut bytes = 0_usize;
         command.answered_keys(&mut |key| {
-            let len = engine.read(key, 0, |stored| stored.map_or(0, |stored| stored.value.len()));
             let growth = usize::try_from(self.waiting_growth).unwrap_or(usize::MAX);
-            bytes = bytes.saturating_add(len.unwrap_or(0)).saturating_add(growth);
+            bytes = bytes.saturating_add(engine.value_len(key)).saturating_add(growth);
         });
         bytes.min(MAX_REPLY_LEN)
     }
 
     fn begin_read(&mut self, command: Command, shape: Shape) {
-        let is_over_ranges = matches!(command, Command::ReadRange(_) | Command::CountRange(_) | Command::Scan { .. });
-        if is_over_ranges {
+        if command.is_over_ranges() || command == Command::Count {
             if !self.waiting.is_empty() {
                 self.held = Some(Request::Execute { command, shape });
                 return;
             }
-            let is_stale = self.session.reads_stale();
-            self.operation = Some(operation::read_at_pin(&self.context.server.replica, command, shape, is_stale));
+            let (replica, is_stale) = (&self.context.server.replica, self.session.reads_stale());
+            self.operation = Some(match command {
+                Command::Count => operation::count(replica, shape, is_stale),
+                command => operation::read_at_pin(replica, command, shape, is_stale),
+            });
             return;
         }
         if self.waiting_ordered > 0 {
-            if command == Command::Count {
-                // In a batch, it would keep back all other clients' commands at a replica that comes back.
-                self.held = Some(Request::Execute { command, shape });
-                return;
-            }
             return self.submit(command, shape, false);
         }
         // Over everything, but inside a transaction: no command may be in flight.
-        if command.footprint(&mut |_, _| ()) == Footprint::Everything && command != Command::Count {
+        if command.footprint(&mut |_, _| ()) == Footprint::Everything {
             if !self.waiting.is_empty() {
                 self.held = Some(Request::Execute { command, shape });
                 return;

@@ -28,7 +28,7 @@ impl Connection {
                     writer.error("ERR several statements in one text must all be on keys; send this one by itself");
                 });
             }
-            let ranges = |statement: &Statement| matches!(statement, Statement::Command { command, .. } if is_over_ranges(command));
+            let ranges = |statement: &Statement| matches!(statement, Statement::Command { command, .. } if command.is_over_ranges());
             if statements.iter().any(ranges) {
                 return self.reply(|writer| {
                     writer.error("ERR READ WHERE and COUNT must be sent in a text of their own");
@@ -63,7 +63,7 @@ impl Connection {
         let request = || Request::Connection(ConnectionRequest::Statement { text, rows });
         let can_begin = match &statement {
             Statement::Command { command, is_stale, .. } => {
-                !*is_stale && !is_over_ranges(command) || self.is_drained(request)
+                !*is_stale && !command.is_over_ranges() || self.is_drained(request)
             }
             // How a replica stands is of most interest while it can't be used yet.
             Statement::Show(_) if self.waiting.is_empty() => true,
@@ -120,10 +120,6 @@ impl Connection {
     fn begin_backup(&mut self, folder: std::path::PathBuf) {
         self.operation = Some(super::operation::backup(&self.context.server.replica, folder));
     }
-}
-
-fn is_over_ranges(command: &Command) -> bool {
-    matches!(command, Command::ReadRange(_) | Command::CountRange(_))
 }
 
 /// One line of a text of several, the interesting one first.

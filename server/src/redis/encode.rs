@@ -153,6 +153,8 @@ fn code(error: &CommandError) -> &'static str {
         | CommandError::ValueTooLong { .. }
         | CommandError::TooManyKeys { .. }
         | CommandError::ReplyTooLong { .. }
+        | CommandError::TooMuchRewritten { .. }
+        | CommandError::ReplyLost
         | CommandError::TooManyRows { .. }
         | CommandError::InvalidExpiry
         | CommandError::NestedTransaction => "ERR",

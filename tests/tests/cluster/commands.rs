@@ -232,3 +232,25 @@ fn a_value_of_the_longest_kind_gets_everywhere() {
     }
     cluster.finish();
 }
+
+#[test]
+fn keys_are_not_counted_in_the_middle_of_a_command() {
+    let _watchdog = Watchdog::minutes(5, "keys_are_not_counted_in_the_middle_of_a_command");
+    let cluster = Cluster::start(&["--log-file-mb", "2", "--max-value-mb", "1"]);
+    let all = |name: &str, value: &str| (0..500).fold(name.to_string(), |all, key| all + &format!(" {key}{value}"));
+    let (mut writer, mut counter) = (cluster.wire(1), cluster.wire(1));
+    // So that it is asked as often as can be.
+    assert_eq!(counter.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
+    std::thread::scope(|scope| {
+        let in_turn = [all("MSET", " v"), all("DEL", "")];
+        let writing =
+            scope.spawn(move || (0..400).for_each(|at| assert!(!writer.say(&in_turn[at % 2]).starts_with('-'))));
+        while !writing.is_finished() {
+            counter.send(&pipeline(&["DBSIZE"]).repeat(50));
+            for count in (0..50).map(|_| String::from_utf8(counter.reply()).unwrap()) {
+                assert!([":0\r\n", ":500\r\n"].contains(&count.as_str()), "{count}");
+            }
+        }
+    });
+    cluster.finish();
+}

@@ -2,6 +2,7 @@
 //! all of them that remember what they were told.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
+mod amplifying;
 mod client;
 mod commands;
 mod configuration;

@@ -38,6 +38,12 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
             let reply = cluster.wire(STALLED).say(words);
             assert!(is_refused(&reply), "{words}: {reply}");
         }
+        let mut stale = cluster.wire(STALLED);
+        assert_eq!(stale.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
+        for words in ["SCAN 0", "DBSIZE"] {
+            let reply = stale.say(words);
+            assert!(is_refused(&reply), "stale {words}: {reply}");
+        }
         assert_eq!(cluster.info(STALLED, "ready").as_deref(), Some("0"));
         cluster.leader_of(&others(STALLED));
         assert_eq!(cluster.wire(others(STALLED)[0]).say("SET k after"), "+OK\\r\\n");

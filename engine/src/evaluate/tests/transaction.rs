@@ -2,8 +2,8 @@
 
 use super::{Session, put, read};
 use crate::command::{
-    Command, CommandError, Expiry, MAX_RANGE_LIMIT, MAX_REPLY_LEN, Precondition, Put, PutMode, Range, RangeQuery,
-    Reply, Transaction, Versioned,
+    Command, CommandError, Expiry, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition, Put, PutMode,
+    Range, RangeQuery, Reply, Transaction, Versioned,
 };
 use crate::evaluate::{Effect, Outcome};
 use crate::position::Revision;
@@ -232,4 +232,17 @@ fn what_would_be_answered_with_too_much_has_no_effect() {
     session.run(Command::Put(Put::new(PutMode::Upsert, "a", vec![b'x'; MAX_REPLY_LEN + 1])));
     assert!(matches!(session.run(reads(1)), Reply::Values(_)));
     assert!(session.run(reads(2)).is_failure());
+}
+
+#[test]
+fn what_would_make_gigabytes_out_of_a_few_bytes_has_no_effect() {
+    let mut session = Session::new();
+    let len = MAX_REWRITTEN_LEN / 16;
+    session.context.max_value_len = len;
+    let long =
+        |number| Command::WritePart { key: format!("k{number}").into(), offset: len as u64 - 1, bytes: "x".into() };
+    let too_much = Reply::Failed(CommandError::TooMuchRewritten { max: MAX_REWRITTEN_LEN });
+    assert_eq!(session.run(transaction((0..17).map(long).collect())), too_much);
+    assert_eq!(session.value("k0"), None);
+    assert_eq!(replies(session.run(transaction(vec![long(0); 16]))).len(), 16);
 }

@@ -1,0 +1,70 @@
+//! Execution ahead of order, of what is far from usual: very many keys, large batches, a clock that is ahead.
+
+use super::cluster::{Cluster, id};
+use super::handoff::{busy, write};
+use crate::batch::LocalCommand;
+use skink_engine::command::{Command, Expiry, Put, PutMode, Reply};
+
+/// Replica 3 is away, and executes nothing in order when it is back.
+fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    for number in 1..=2 {
+        cluster.node(number).options.checkpoint_log_bytes = u64::MAX;
+    }
+    write(&mut cluster, &busy(100));
+    meanwhile(&mut cluster);
+    cluster.heal();
+    cluster.node(3).options.burst = 0;
+    cluster
+}
+
+fn replies(cluster: &mut Cluster, number: u8, commands: Vec<Command>) -> Vec<Reply> {
+    let answer = cluster
+        .submit(number, commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect());
+    cluster.until("it is answered", |_| answer.lock().is_some());
+    answer.lock().take().unwrap().unwrap()
+}
+
+/// Each key of it once for each of its keys would be gigabytes.
+#[test]
+fn a_command_of_very_many_keys_is_looked_at_once() {
+    let mut cluster = back_after(|_| ());
+    let keys = (0..20_000).map(|number| format!("busy/{number}").into()).collect();
+    assert_eq!(replies(&mut cluster, 3, vec![Command::DeleteMany { keys }]), [Reply::Integer(100)]);
+    assert_eq!(cluster.node(3).early_counts().commands, 101);
+}
+
+#[test]
+fn fewer_batches_are_loaded_in_a_cycle_where_they_are_large() {
+    let put = Command::Put(Put::new(PutMode::Upsert, "hot", vec![1; 1000]));
+    let mut cluster = back_after(|cluster| (0..60).for_each(|_| drop(replies(cluster, 1, vec![put.clone(); 1100]))));
+    let answer = cluster.write(3, "hot");
+    let mut most = 0;
+    cluster.until("it is answered", |cluster| {
+        for number in [1, 2, 3].repeat(30) {
+            let before = cluster.node(3).early_counts().commands;
+            cluster.cycle(id(number));
+            most = most.max((cluster.node(3).early_counts().commands - before) / 1100);
+        }
+        answer.lock().is_some()
+    });
+    assert!((1..=44).contains(&most), "{most} batches of more than a megabyte");
+}
+
+#[test]
+fn a_key_that_had_expired_for_a_command_that_was_executed_ahead_is_not_read() {
+    let mut cluster = back_after(|cluster| {
+        let put = Put { expiry: Expiry::InMs(1000), ..Put::new(PutMode::Upsert, "brief", "v") };
+        replies(cluster, 1, vec![Command::Put(put)]);
+        cluster.advance_clock(1, 3000);
+        cluster.put(1, "by a clock that is ahead");
+    });
+    let delete = Command::Delete { key: "brief".into(), condition: None };
+    assert_eq!(replies(&mut cluster, 3, vec![delete]), [Reply::Integer(0)]);
+    let node = cluster.node(3);
+    let is_read = |time_ms: u64| node.engine.read(b"brief", time_ms.max(node.machine_ms()), |it| it.is_some()).unwrap();
+    assert!(is_read(node.time_ms()), "in order it has not expired yet");
+    assert!(!is_read(node.read_time_ms()));
+}

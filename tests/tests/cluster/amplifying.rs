@@ -1,0 +1,63 @@
+//! Short requests that would make every replica hold or write very much, and again at each start, once they are in the log.
+
+use crate::SMALL;
+use skink_tests::cluster::others;
+use skink_tests::wire::pipeline;
+use skink_tests::{Cluster, Watchdog, Wire};
+
+fn transaction(wire: &mut Wire, commands: impl Iterator<Item = String>) -> String {
+    assert_eq!(wire.say("MULTI"), "+OK\\r\\n");
+    commands.for_each(|command| assert_eq!(wire.say(&command), "+QUEUED\\r\\n"));
+    wire.say("EXEC")
+}
+
+#[test]
+fn transactions_that_would_take_all_memory_are_refused() {
+    let _watchdog = Watchdog::minutes(5, "transactions_that_would_take_all_memory_are_refused");
+    let cluster = Cluster::start(SMALL);
+    let mut wire = cluster.wire(cluster.follower());
+    let refused = transaction(&mut wire, (0..300).map(|key| format!("SETRANGE k{key} 1000000 x")));
+    assert!(refused.starts_with("-ERR the transaction would write more than"), "{refused}");
+    let scans = |count| std::iter::repeat_n("SCAN 0".to_string(), count).chain(["SET after 1".to_string()]);
+    let refused = transaction(&mut wire, scans(33));
+    assert!(refused.starts_with("-ERR a transaction has at most 32 of SCAN"), "{refused}");
+    assert_eq!(wire.say("DBSIZE"), ":0\\r\\n");
+    assert!(transaction(&mut wire, scans(32)).starts_with("*33"));
+    cluster.finish();
+}
+
+#[test]
+fn short_commands_that_write_long_values_go_out_like_long_ones() {
+    let _watchdog = Watchdog::minutes(5, "short_commands_that_write_long_values_go_out_like_long_ones");
+    let cluster = Cluster::start(SMALL);
+    let replica = cluster.follower();
+    let mut wire = cluster.wire(replica);
+    let batches = || cluster.info(replica, "ordered_batches").unwrap().parse::<u64>().unwrap();
+    for command in ["SETRANGE long 1000000 x", "APPEND long x", "EXPIRE long 1000"] {
+        let before = batches();
+        wire.send(&pipeline(&[command]).repeat(10));
+        (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
+        assert!(batches() >= before + 10, "{command}: {} batches", batches() - before);
+    }
+    cluster.finish();
+}
+
+#[test]
+fn many_commands_of_the_most_keys_at_once_fit_the_log() {
+    let _watchdog = Watchdog::minutes(5, "many_commands_of_the_most_keys_at_once_fit_the_log");
+    let mut cluster = Cluster::start(&[SMALL, &["--io-threads", "4", "--request-timeout-ms", "240000"]].concat());
+    let delete = |count: usize| (0..count).fold("DEL".to_string(), |all, key| all + &format!(" {key}"));
+    let leader = cluster.leader();
+    assert!(cluster.wire(leader).say(&delete(65_537)).starts_with("-ERR the command names more than"));
+    // So that they gather at the leader, and come to the others in one sync.
+    others(leader).into_iter().for_each(|other| cluster.server(other).pause());
+    let mut wires: Vec<Wire> = (0..16).map(|_| cluster.wire(leader)).collect();
+    let request = pipeline(&[&delete(65_536)]);
+    wires.iter_mut().for_each(|wire| wire.send(&request));
+    // Where they don't gather, less is tested.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    others(leader).into_iter().for_each(|other| cluster.kill9(other));
+    others(leader).into_iter().for_each(|other| cluster.restart(other));
+    wires.iter_mut().for_each(|wire| assert_eq!(wire.reply(), b":0\r\n"));
+    cluster.finish();
+}

@@ -128,7 +128,7 @@ fn read_frame(frame: &Frame, checkpoint: Instance, found: &mut BTreeMap<Instance
         add(instance, header.as_deref());
     }
     // What was behind them no longer counts.
-    found.retain(|other, _| *other <= instance);
+    drop(found.split_off(&instance.next()));
     Ok(())
 }
 

@@ -68,6 +68,11 @@ fn is_not_ready(error: &str) -> bool {
     ["LOADING", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| error.starts_with(code))
 }
 
+/// Whether the error says that a write took too long, and has happened or may yet.
+fn is_late(error: &str) -> bool {
+    ["its reply is lost", "it may still be executed"].iter().any(|words| error.contains(words))
+}
+
 fn verify(name: &str, data: &Path) -> Result<(), DemoError> {
     let mut found = skink_engine::verify::verify(&Environment::real(), data).map_err(DemoError::Verify)?;
     if !found.damage.is_empty() {
@@ -85,7 +90,7 @@ fn interrupted(signal: &AtomicUsize) -> Result<(), DemoError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{client_keys, is_not_ready};
+    use super::{client_keys, is_late, is_not_ready};
 
     #[test]
     fn every_key_has_one_client() {
@@ -98,6 +103,7 @@ mod tests {
     fn a_server_that_recovers_is_waited_for() {
         assert!(is_not_ready("TRYAGAIN the key is being recovered"));
         assert!(is_not_ready("CLUSTERDOWN no majority"));
-        assert!(!is_not_ready("ERR unknown command"));
+        assert!(!is_not_ready("ERR unknown command") && !is_late("ERR unknown command"));
+        assert!(is_late("ERR this replica is catching up: it will be executed, and its reply is lost"));
     }
 }

@@ -153,3 +153,44 @@ fn a_replica_that_was_replaced_is_handed_the_state() {
     assert!(is_handed);
     cluster.finish();
 }
+
+#[test]
+fn what_a_replica_has_to_make_up_for_can_be_seen() {
+    let _watchdog = Watchdog::minutes(5, "what_a_replica_has_to_make_up_for_can_be_seen");
+    let mut cluster = Cluster::start(&[SMALL, &["--recovery", "on-demand"]].concat());
+    let late = cluster.follower();
+    let checkpoint = cluster.checkpoint(late);
+    write_round(&mut cluster.wire(late), 1);
+    cluster.kill9(late);
+    let data = cluster.server(late).data().to_str().unwrap();
+    let shown = skink_tests::server::run(["inspect", "deplog", data]);
+    assert_eq!(shown.code, Some(0), "{}", shown.text);
+    let number = |name: &str| shown.text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok());
+    assert_eq!(number("newest checkpoint"), Some(checkpoint as usize), "{}", shown.text);
+    assert!(number("old batches") >= Some(KEYS + KEYS / 10), "{}", shown.text);
+    // Two keys may have one digest.
+    assert!((KEYS..=KEYS + KEYS / 10).contains(&number("keys, told apart by digests").unwrap()), "{}", shown.text);
+
+    // A busy machine may let this thread look too late.
+    assert!((0..5).any(|_| is_seen_catching_up(&mut cluster, late)), "{}", cluster.server(late).log());
+    cluster.wait_for_info(late, "async_loading", |it| it == "0");
+    assert_eq!(cluster.wire(late).say("GET key/0"), "$1\\r\\n1\\r\\n");
+    cluster.finish();
+}
+
+/// A replica misses so much that it takes most of a second; whether `INFO` told of that while it answered.
+fn is_seen_catching_up(cluster: &mut Cluster, late: usize) -> bool {
+    if cluster.server_mut(late).is_alive() {
+        cluster.kill9(late);
+    }
+    let (mut wire, value) = (cluster.wire(others(late)[0]), "v".repeat(64 << 10));
+    (0..1500).for_each(|key| assert_eq!(wire.say(&format!("SET long/{} {value}", key % 50)), "+OK\\r\\n"));
+    cluster.restart(late);
+    while row(cluster, late, "state") != "up to date" {
+        assert_eq!(cluster.info(late, "loading").as_deref(), Some("0"));
+        if cluster.info(late, "async_loading").as_deref() == Some("1") {
+            return true;
+        }
+    }
+    false
+}

@@ -7,7 +7,7 @@ use super::members::{MEMBERS, TIMEOUTS};
 use super::pace::Pace;
 use crate::client::{Client, ClientError, Reply};
 use crate::demo::ledger::Ledger;
-use crate::demo::{DemoError, is_not_ready};
+use crate::demo::{DemoError, is_late, is_not_ready};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -194,7 +194,7 @@ impl Connection<'_> {
                     }
                     return Ok(Outcome::Acknowledged { was_in_doubt });
                 }
-                Ok(Reply::Error(error)) if is_not_ready(&error) => last = error,
+                Ok(Reply::Error(error)) if is_not_ready(&error) || is_late(&error) => last = error,
                 Ok(reply) => return Err(DemoError::Unexpected { request: "SET", reply: format!("{reply:?}") }),
                 Err(error @ (ClientError::Garbled { .. } | ClientError::Refused { .. })) => return Err(error.into()),
                 Err(error) => last = error.to_string(),

@@ -8,7 +8,7 @@ use super::pace::Pauses;
 use super::screen::Screen;
 use crate::client::{Client, Reply};
 use crate::demo::report::ms;
-use crate::demo::{self, DemoError, interrupted, is_not_ready};
+use crate::demo::{self, DemoError, interrupted, is_late, is_not_ready};
 use crate::numbers::thousands;
 use crate::recovery;
 use std::fmt;
@@ -117,7 +117,7 @@ fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -
         match client.request(&[b"SET", PROBE, value])? {
             Reply::Status(status) if status == "OK" => Ok(true),
             // The same value again: it does not matter which of them happened.
-            Reply::Error(error) if is_not_ready(&error) => Ok(false),
+            Reply::Error(error) if is_not_ready(&error) || is_late(&error) => Ok(false),
             reply => Err(DemoError::Unexpected { request: "SET", reply: format!("{reply:?}") }),
         }
     })

@@ -110,7 +110,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         for (index, step) in steps.iter().enumerate() {
             eprintln!("round {round}: {}", step.label());
             let first_version = ((round * steps.len() + index + 1) as u64) << 40;
-            let in_turn: Vec<usize> = (0..clusters.len()).map(|turn| (round + turn) % clusters.len()).collect();
+            let mut in_turn: Vec<usize> = (0..clusters.len()).map(|turn| (round + turn) % clusters.len()).collect();
+            // Or what one leaves to do in the background would always fall to the same other one.
+            if round % 2 == 1 {
+                in_turn.reverse();
+            }
             interleave(&in_turn, 1, |number, _| {
                 let cluster = &mut clusters[*number];
                 for measurement in perform(step, cluster, &arguments, &workload, first_version)? {

@@ -1,5 +1,5 @@
-//! The replica's own clients: reads of a key and writes of one, or of several at once, in turns, each as soon as the one before is answered and a
-//! short pause is over.
+//! The replica's own clients: reads of a key and writes of one, or of several at once, in turns, by the clock. An answer's latency counts from
+//! when its request was due: clients that only ask again when they are answered would meet a long stall once, and a good time often.
 
 use super::progress::{self, Course};
 use super::{ClusterError, LIMIT, Updates};
@@ -15,22 +15,22 @@ use std::time::{Duration, Instant};
 /// Whether a refusal says that it took too long.
 fn is_late(refusal: &[u8]) -> bool {
     let text = String::from_utf8_lossy(refusal);
-    text.starts_with("TRYAGAIN") || text.contains("is catching up")
+    text.starts_with("TRYAGAIN") || text.contains("its reply is lost") || text.contains("it may still be executed")
 }
 
 /// How many there are.
-const CLIENTS: u64 = 4;
-/// Between an answer and the next request.
-const PAUSE: Duration = Duration::from_millis(1);
+const CLIENTS: u64 = 16;
+/// Between two requests of one of them; far longer than an answer takes.
+const PERIOD: Duration = Duration::from_millis(32);
 
 /// An answer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Own {
     /// When, since the clients or the replica's process began.
     pub at: Duration,
-    /// After which time.
+    /// How long after its request was due.
     pub latency: Duration,
-    /// It is no refusal.
+    /// It is no refusal, and the request was sent before the clients ended.
     pub is_served: bool,
 }
 
@@ -59,7 +59,8 @@ impl OwnClients<'_> {
         self.while_they_run(begin, &must_stop, || thread::sleep(time)).map(|(all, ())| all)
     }
 
-    /// Waits for the first answers, and lets them run from then until the replica is up to date, and a while more.
+    /// Waits for the first answers, and lets them run until the replica is up to date, and a while more. Their requests are due
+    /// from `begin` on.
     pub fn run_until_up_to_date<T>(
         &self,
         begin: Instant,
@@ -108,18 +109,22 @@ impl OwnClients<'_> {
         };
         let mut answers = Vec::new();
         for number in 0_u64.. {
-            if must_stop.load(Ordering::Relaxed) {
+            let due = begin + PERIOD / CLIENTS as u32 * (number * CLIENTS + client) as u32;
+            let is_over = must_stop.load(Ordering::Relaxed);
+            if is_over && due > Instant::now() {
                 break;
             }
-            let sent = Instant::now();
-            let is_served = if number % 2 == 0 {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            let is_served = if is_over {
+                false
+            } else if (number + client).is_multiple_of(2) {
                 self.read(&mut connection, pick())?
             } else {
                 let keys: Vec<u64> = std::iter::repeat_with(&mut pick).take(self.updates.keys_of_write).collect();
                 self.write(&mut connection, &keys, self.first_version + (1 << 39) + (client << 32) + number)?
             };
-            answers.push(Own { latency: sent.elapsed(), at: begin.elapsed(), is_served });
-            thread::sleep(PAUSE);
+            let now = Instant::now();
+            answers.push(Own { latency: now - due, at: now - begin, is_served });
         }
         Ok(answers)
     }

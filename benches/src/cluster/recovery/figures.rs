@@ -44,8 +44,7 @@ pub(super) fn of(seen: &Seen, load: &Outcome, least: Duration) -> Vec<Measuremen
     let served =
         |answers: &[Own], within| answers.iter().filter(|it| it.is_served && it.latency <= within).count() as f64;
     let prompt = |answers: &[Own]| served(answers, PROMPT) * 100.0 / answers.len().max(1) as f64;
-    let rate = |answers: &[Own], time: Duration| served(answers, Duration::MAX) / time.as_secs_f64().max(1e-3);
-    let own_normal = rate(&seen.normal, seen.up.end - seen.up.start);
+    let own_normal = served(&seen.normal, Duration::MAX) / (seen.up.end - seen.up.start).as_secs_f64().max(1e-3);
     // Every other request of the own clients is a write.
     let all_normal = normal + own_normal / 2.0;
     let last = course.steps.iter().rfind(|step| step.old_left > 0.0);
@@ -62,11 +61,6 @@ pub(super) fn of(seen: &Seen, load: &Outcome, least: Duration) -> Vec<Measuremen
         Measurement::lower(UP_TO_DATE, "ms", ms(course.up_to_date)),
         Measurement::higher("throughput, normal", "k/s", all_normal / 1e3),
         Measurement::higher("new commands that it executes until the last old one / normal", "x", new / all_normal),
-        Measurement::higher(
-            "own clients, until up to date / before",
-            "x",
-            rate(&own, course.up_to_date) / own_normal.max(1.0),
-        ),
         Measurement::higher("own clients, before: within 10 ms", "%", prompt(&seen.normal)),
         Measurement::higher("own clients, until up to date: within 10 ms", "%", prompt(&own)),
         Measurement::lower("own clients, until up to date: p50", "ms", quantile(&own, 0.5)),

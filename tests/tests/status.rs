@@ -44,7 +44,11 @@ fn the_status_of_a_cluster_has_a_row_for_each_replica_and_fails_where_one_is_awa
     let status = || run(["status", "--connect", &addresses.join(",")]);
     // What the others have said to the one that is asked may be a moment old.
     let seen = |code: i32, says: &[&str]| {
-        let is_seen = |ended: &Ended| ended.code == Some(code) && says.iter().all(|it| ended.text.contains(it));
+        // So one that has lost an election may still be shown as a leader.
+        let is_settled = |ended: &Ended| ended.text.matches("┆ leader ").count() <= 1;
+        let is_seen = |ended: &Ended| {
+            ended.code == Some(code) && is_settled(ended) && says.iter().all(|it| ended.text.contains(it))
+        };
         let ended = RefCell::new(status());
         let look = || {
             *ended.borrow_mut() = status();
@@ -55,7 +59,6 @@ fn the_status_of_a_cluster_has_a_row_for_each_replica_and_fails_where_one_is_awa
     };
     let ended = seen(0, &["┆ leader ", &format!("\n3 of 3 replicas serve, says {}\n", addresses[0])]);
     assert_eq!(states(&ended.text), ["serving"; 3], "{}", ended.text);
-    assert_eq!(ended.text.matches("┆ leader ").count(), 1, "{}", ended.text);
     for replica in REPLICAS {
         assert!(ended.text.contains(&format!("│       {replica} ┆ ")), "{}", ended.text);
     }

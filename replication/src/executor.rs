@@ -46,6 +46,11 @@ impl ReplyRoom {
     /// Bytes of the others. Far more than a proxy means them to take: one at a replica that comes back does not know how long values are.
     const ALL: usize = 512 << 20;
 
+    /// For a batch whose replies somebody waits for, or nobody.
+    pub(crate) fn new(is_awaited: bool) -> ReplyRoom {
+        ReplyRoom { taken: if is_awaited { 0 } else { Self::ALL }.into() }
+    }
+
     /// The reply, or what stands for it where those before have taken all room.
     #[inline]
     pub(crate) fn keep(&self, reply: Reply) -> Reply {

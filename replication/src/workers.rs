@@ -69,6 +69,8 @@ pub struct Work {
     pub time_ms: u64,
     /// Its commands.
     pub commands: Vec<LocalCommand>,
+    /// Whether somebody waits for their replies. Else long ones are not kept: those of all batches of a turn are there at once.
+    pub is_awaited: bool,
 }
 
 /// A batch that is executed.
@@ -97,7 +99,7 @@ impl Batch {
         let mut replies: Vec<OnceLock<Reply>> = executed.into_iter().map(OnceLock::from).collect();
         replies.resize_with(work.commands.len(), OnceLock::new);
         let indexes = work.commands.iter().any(|local| !local.is_ordered).then(|| revision_indexes(&work.commands));
-        Batch { work, indexes, replies, room: ReplyRoom::default() }
+        Batch { room: ReplyRoom::new(work.is_awaited), work, indexes, replies }
     }
 
     /// Executes a command, unless it was executed.
@@ -294,12 +296,16 @@ impl Pool {
 
     /// Executes a batch in this thread.
     fn execute(&mut self, work: &Work, replies: &mut Vec<Reply>) -> Result<(), Fault> {
-        let Work { instance, time_ms, commands } = work;
+        let Work { instance, time_ms, commands, is_awaited } = work;
         let view = executor::Work { instance: *instance, time_ms: *time_ms, commands };
         let is_sample = self.inline_batches.is_multiple_of(SAMPLE_INTERVAL);
         self.inline_batches += 1;
         let begin = is_sample.then(sync::now_ns);
         execute_in_order(&view, &*self.executor, replies)?;
+        if !is_awaited {
+            let no_room = ReplyRoom::new(false);
+            *replies = std::mem::take(replies).into_iter().map(|reply| no_room.keep(reply)).collect();
+        }
         if let Some(begin) = begin {
             self.cost_ns = learn_cost(self.cost_ns, sync::now_ns() - begin, commands.len());
         }

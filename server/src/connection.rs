@@ -85,6 +85,8 @@ pub(crate) struct Connection {
     waiting_bytes: usize,
     /// Bytes that values may have become longer by writes that wait, or did when last something waited.
     waiting_growth: u64,
+    /// The same, by one of them.
+    most_growth: u64,
     /// Statements of a text that are still to begin.
     script: VecDeque<(Command, Shape)>,
     /// A request that must not begin before all waiting ones are answered.
@@ -131,6 +133,7 @@ impl Connection {
             waiting_ordered: 0,
             waiting_bytes: 0,
             waiting_growth: 0,
+            most_growth: 0,
             script: VecDeque::new(),
             held: None,
             operation: None,
@@ -297,7 +300,7 @@ impl Connection {
             self.waiting_bytes -= bytes;
         }
         if self.waiting.is_empty() {
-            self.waiting_growth = 0;
+            (self.waiting_growth, self.most_growth) = (0, 0);
         }
     }
 

@@ -100,7 +100,7 @@ fn works(mix: Mix, batches: u64, seed: u64) -> Vec<Work> {
     (1..=batches)
         .filter_map(|number| {
             let commands = (0..super::batches::COMMANDS).map(|_| command()).collect();
-            Some(Work { instance: Instance::new(number)?, time_ms: 0, commands })
+            Some(Work { instance: Instance::new(number)?, time_ms: 0, commands, is_awaited: true })
         })
         .collect()
 }

@@ -18,7 +18,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
     }
     let mut overlay = Overlay::new(view, context.revision);
     let mut replies = Vec::with_capacity(transaction.commands.len());
-    let (mut replies_len, mut rewritten) = (0, 0);
+    let (mut replies_len, mut rewritten, mut scanned) = (0, 0, 0);
     for (index, command) in transaction.commands.iter().enumerate() {
         let outcome = match oversized_value(command, context) {
             Some(error) => Outcome::fail(error),
@@ -36,6 +36,13 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
         };
         match (error, outcome.reply) {
             (Some(error), _) => return Ok(Outcome::read(Reply::RolledBack { index, error })),
+            // What scans find differs among replicas, so that it decides nothing (E2).
+            (None, reply @ Reply::Scanned { .. }) => {
+                let has_room = scanned < context.max_reply_len();
+                scanned += reply.size();
+                let too_long = || Reply::Failed(CommandError::ReplyTooLong { max: context.max_reply_len() });
+                replies.push(if has_room { reply } else { too_long() });
+            }
             (None, reply) => {
                 // Neither mode lets the other commands stand: without its replies nobody knows what a transaction did.
                 replies_len += reply.values_len();

@@ -213,6 +213,10 @@ fn unmet_condition(condition: Option<&Condition>, stored: Option<&Stored<'_>>) -
 
 /// A decimal 64-bit integer as Redis takes it: an optional minus, no plus, no blanks, no leading zeros.
 fn parse_integer(text: &[u8]) -> Option<i64> {
+    // As long as the lowest one is. A value may have megabytes.
+    if text.len() > 20 {
+        return None;
+    }
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     // The round trip refuses "+1", "-0" and "007".
     (number.to_string().as_bytes() == text).then_some(number)

@@ -148,9 +148,10 @@ impl Node {
                 let (time_ms, _) = ahead.deliver(instance, &header);
                 commands += local.len() as u64;
                 bytes += payload_len as usize;
+                let is_awaited = asker.is_some();
                 let in_flight = InFlight { instance, header, commands: local.len(), asker };
                 self.execution.parallel.in_flight.push_back(in_flight);
-                crew.submit(Work { instance, time_ms, commands: local });
+                crew.submit(Work { instance, time_ms, commands: local, is_awaited });
             }
         }
         if self.execution.parallel.in_flight.is_empty() {

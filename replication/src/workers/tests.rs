@@ -96,7 +96,7 @@ fn command(random: &mut StdRng) -> LocalCommand {
 }
 
 fn work(instance: u64, commands: Vec<LocalCommand>) -> Work {
-    Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands }
+    Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true }
 }
 
 fn hash(key: &[u8]) -> KeyHash {
@@ -318,4 +318,19 @@ fn the_first_commands_tell_what_commands_take() {
 fn the_faster_a_turn_the_more_is_given_for_the_next_one() {
     assert_eq!(breadth(0), 1, "nothing is known yet");
     assert_eq!([10_000, 600, 500, 300, 200, 120, 1].map(breadth), [1, 1, 2, 2, 4, 8, 8]);
+}
+
+#[test]
+fn long_replies_that_nobody_waits_for_are_not_kept() {
+    let commands = (0..100).map(put).collect();
+    let long =
+        ordered([Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })]);
+    // By workers, and in the owner's thread.
+    for workers in [2, 1] {
+        let mut bench = start(workers, Kind::Table, 0);
+        bench.submit(1, long.clone());
+        bench.pool.submit(Work { is_awaited: false, ..work(2, long.clone()) }, hash);
+        let are_lost: Vec<bool> = bench.join().0.iter().map(|done| done.replies[0].is_failure()).collect();
+        assert_eq!((are_lost, bench.map.executed.load(Ordering::SeqCst)), (vec![false, true], 2));
+    }
 }

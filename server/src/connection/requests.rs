@@ -143,9 +143,12 @@ impl Connection {
     fn submit(&mut self, command: Command, shape: Shape, is_ordered: bool) {
         // What is under way is bounded by what it makes every replica write, however short it is itself.
         let engine = self.context.server.replica.engine();
-        let rewritten = command.rewritten_len(&|key| engine.value_len(key)).min(MAX_REWRITTEN_LEN as u64) as usize;
+        let len_of = |key: &[u8]| engine.value_len(key).max(usize::try_from(self.most_growth).unwrap_or(usize::MAX));
+        let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
         let bytes = command.size().saturating_add(rewritten).saturating_add(self.reply_bytes(&command));
-        self.waiting_growth = self.waiting_growth.saturating_add(command.growth());
+        let growth = command.growth();
+        self.waiting_growth = self.waiting_growth.saturating_add(growth);
+        self.most_growth = self.most_growth.max(growth);
         self.waiting_bytes += bytes;
         self.waiting_ordered += 1;
         self.waiting.push_back(Waiting::Ordered(shape, bytes));

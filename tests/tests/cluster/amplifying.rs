@@ -39,6 +39,11 @@ fn short_commands_that_write_long_values_go_out_like_long_ones() {
         (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
         assert!(batches() >= before + 10, "{command}: {} batches", batches() - before);
     }
+    // Also where the value is not long yet.
+    let before = batches();
+    wire.send(&[pipeline(&["SETRANGE new 1000000 x"]), pipeline(&["APPEND new x"]).repeat(9)].concat());
+    (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
+    assert!(batches() >= before + 10, "{} batches", batches() - before);
     cluster.finish();
 }
 

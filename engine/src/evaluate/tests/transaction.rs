@@ -246,3 +246,16 @@ fn what_would_make_gigabytes_out_of_a_few_bytes_has_no_effect() {
     assert_eq!(session.value("k0"), None);
     assert_eq!(replies(session.run(transaction(vec![long(0); 16]))).len(), 16);
 }
+
+#[test]
+fn scans_that_find_too_much_fail_by_themselves() {
+    let mut session = Session::new();
+    for number in 0..MAX_REPLY_LEN / 8 / 4000 {
+        session.run(Command::Put(Put::new(PutMode::Upsert, format!("{number:04000}"), "")));
+    }
+    let mut commands = vec![Command::Scan { cursor: 0, limit: MAX_RANGE_LIMIT, pattern: None }; 10];
+    commands.push(put("done", "1", Expiry::Never));
+    let have_failed: Vec<bool> = replies(session.run(transaction(commands))).iter().map(Reply::is_failure).collect();
+    assert_eq!(have_failed, [&[false; 8][..], &[true, true, false]].concat());
+    assert_eq!(session.value("done"), Some(&b"1"[..]));
+}

@@ -140,7 +140,9 @@ fn connections_that_break_again_and_again_lose_and_repeat_nothing() {
 fn a_replica_that_was_cut_off_tells_of_its_recovery_as_one_that_starts_does() {
     let _watchdog = Watchdog::minutes(5, "a_replica_that_was_cut_off_tells_of_its_recovery");
     let cluster = Cluster::start_with_network(SMALL);
-    let (leader, away) = (cluster.leader(), cluster.follower());
+    // Asked once: in a cluster that was just founded, another one may lead a moment later.
+    let leader = cluster.leader();
+    let away = others(leader)[0];
     cluster.wait_for_info(away, "recovery_state", |state| state == "up to date");
     cluster.network().cut_off(away);
     let mut writer = cluster.wire(leader);

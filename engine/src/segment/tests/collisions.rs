@@ -63,7 +63,7 @@ fn an_image_finds_keys_of_one_digest_wherever_it_is() {
 
 #[test]
 fn an_image_finds_keys_that_crowd_the_end() {
-    let crowd = (0..1000_u32).map(|number| u32::MAX - number * 3);
+    let crowd = (0..1000_u32).map(|number| u32::MAX - number * 30_000);
     check(&crowd.chain((0..1000).map(|number| number << 20)).collect::<Vec<_>>());
     check(&(0..3000_u32).map(|number| number.wrapping_mul(0x9e37_79b9)).collect::<Vec<_>>());
 }

@@ -50,6 +50,9 @@ struct Arguments {
     /// The load, as a share of its peak.
     #[arg(long, default_value_t = 0.4)]
     share: f64,
+    /// Nothing of the replica's files is in memory when it starts, as after a reboot of its machine.
+    #[arg(long)]
+    cold: bool,
 }
 
 /// What differs from the base.
@@ -173,7 +176,7 @@ fn measure(
         None => *peak.insert(recovery::peak(&mut cluster, updates, None, &workload)?.best),
     };
     let rate = best * arguments.share;
-    let absence = Absence { updates, rate, missing, mode, loses_disk: false };
+    let absence = Absence { updates, rate, missing, mode, loses_disk: false, is_cold: arguments.cold };
     for measurement in recovery::measure(&mut cluster, absence, &workload, (round as u64 + 1) << 40)?.measurements {
         report.add(&format!("{}, {mode}", point.name()), round, measurement);
     }

@@ -58,6 +58,9 @@ struct Arguments {
     /// The replica comes back without its data, as the paper's do.
     #[arg(long)]
     empty_disk: bool,
+    /// Nothing of the replica's files is in memory when it starts, as after a reboot of its machine.
+    #[arg(long)]
+    cold: bool,
 }
 
 /// A way of recovery with a dependency.
@@ -148,6 +151,7 @@ fn one_round(arguments: &Arguments, cases: &[Case], round: usize, report: &mut R
             missing: arguments.missing.unwrap_or(interval),
             mode: &case.mode,
             loses_disk: arguments.empty_disk,
+            is_cold: arguments.cold,
         };
         let recovery = recovery::measure(&mut cluster(arguments)?, absence, &workload, (round as u64 + 1) << 40)?;
         if let Some(out) = common.out.as_deref().filter(|_| round == 0) {

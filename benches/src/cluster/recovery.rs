@@ -26,6 +26,7 @@ use crate::workload::Workload;
 use clients::{Answers, Own, OwnClients};
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -72,6 +73,8 @@ pub struct Absence<'a> {
     pub mode: &'a str,
     /// Whether it has no checkpoint of its own, as the paper's replicas.
     pub loses_disk: bool,
+    /// Whether nothing of its files is in memory when it starts, as after a reboot of its machine.
+    pub is_cold: bool,
 }
 
 /// What came of it.
@@ -147,6 +150,9 @@ pub fn measure(
         if absence.loses_disk {
             std::fs::remove_dir_all(cluster.replicas[follower].folder.join("data"))?;
         }
+        if absence.is_cold {
+            evict(&cluster.replicas[follower].folder)?;
+        }
         let before = control.answered();
         // Nothing is measured while it is away: only the last stretch of that keeps the pace.
         let paced = (absence.rate * updates.stretch.as_secs_f64()) as u64;
@@ -177,6 +183,22 @@ pub fn measure(
     cluster.await_ready()?;
     let measurements = figures::of(&seen, &outcome, updates.stretch / 3);
     Ok(Recovery { measurements, steps: seen.answers.course.steps, old_commands: seen.old_commands })
+}
+
+/// Takes all files in a folder, which nobody has mapped, out of the system's cache.
+fn evict(folder: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            evict(&path)?;
+            continue;
+        }
+        let file = std::fs::File::open(&path)?;
+        // Only what is written can go.
+        file.sync_data()?;
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    }
+    Ok(())
 }
 
 /// What was seen while the load ran.

@@ -38,6 +38,7 @@ mod unfit;
 mod unread;
 
 pub(crate) use checkpoints::max_sync_len;
+pub(crate) use handoff::PartReader;
 pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
 pub use members::ChangeReply;
 pub use output::{Channel, Output, Passes, Question, TellReads, Touches, View};

@@ -36,7 +36,7 @@ use crate::background;
 use crate::batch::{LocalBatch, Refusal};
 use crate::crew::{OnEngine, Workers};
 use crate::log_preparation::LogPreparation;
-use crate::node::{Node, Passes, Question};
+use crate::node::{Node, PartReader, Passes, Question};
 use crate::payload_reader::PayloadReader;
 use crate::read_ahead::ReadAhead;
 use crate::recovery::{RecoveryMode, RecoveryReport};
@@ -277,7 +277,9 @@ impl Replica {
         node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
         let wakes = waker.clone();
         // Else the next tick does.
-        node.set_payload_reader(PayloadReader::new(Arc::clone(engine.log_files()), move || drop(wakes.wake())));
+        let wake = move || drop(wakes.wake());
+        node.set_payload_reader(PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
+        node.set_part_reader(PartReader::new(wake));
         if let Some(crew) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_crew(crew);
         }

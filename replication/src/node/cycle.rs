@@ -29,7 +29,8 @@ impl Node {
             self.protocol.handle(Event::ReadArrived { read });
         }
         self.propose_waiting()?;
-        self.perform_all()
+        self.perform_all()?;
+        self.give_before_write()
     }
 
     /// Executes and answers what does not need this cycle's log write. Under load the news that a batch is decided comes together with

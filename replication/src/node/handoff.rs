@@ -27,6 +27,7 @@ mod meanwhile;
 pub mod message;
 mod open;
 mod options;
+mod parts;
 mod receiver;
 
 use super::message::PeerMessage;
@@ -40,6 +41,7 @@ pub use jump::Jump;
 use message::Handoff;
 use open::Open;
 pub use options::HandoffOptions;
+pub(crate) use parts::PartReader;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
@@ -314,6 +316,7 @@ impl Node {
             }
             Handoff::Helps { floor, instance } => self.is_helped(from, floor, instance),
             Handoff::PullKeys { instance, hashes } => self.give_keys(from, instance, hashes)?,
+            Handoff::PullRange { segment, .. } if usize::from(segment) >= self.engine.segment_count() => {}
             Handoff::PullRange { instance, base, segment, from: digest } => {
                 if !self.handoffs.donor.pulled(from, instance, base, segment, digest, self.now) {
                     self.hand(from, Channel::Control, Handoff::Refused);

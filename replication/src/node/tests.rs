@@ -17,6 +17,7 @@ mod jumps;
 mod learner;
 pub(in crate::node) mod logged;
 mod members;
+mod parts;
 mod questions;
 mod reads;
 mod replay;

@@ -1,23 +1,23 @@
 //! The giving end: a cut is pinned for a replica that comes back, and read as it asks.
 //!
-//! What somebody there waits for is answered at once. Of segments, one part is read in a cycle, so that this replica's own
-//! clients wait no longer than for a batch.
+//! What somebody there waits for is answered at once. Parts of segments are read by another thread ([`parts`](super::parts)); where there is none, one
+//! in a cycle.
 
 use super::message::{Handoff, Part, VersionsWriter};
+use super::parts::{Asked, PartReader};
 use super::{Channel, Node};
 use crate::paxos::ReplicaId;
-use skink_engine::engine::{Found, PinnedCut};
+use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
-use skink_engine::key::{KeyHash, SegmentId};
-use skink_engine::position::{Instance, Revision};
+use skink_engine::key::KeyHash;
+use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 /// Ticks without a question after which a cut is let go.
 const PATIENCE: u64 = 500;
 /// Ticks in which a donor that has something left to execute may get to the end of it.
 const WISH_TICKS: u64 = 15;
-/// Keys that one part of a segment has, at least and at most, about.
-const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
 /// To look at so many keys, here and at the other end, counts as a whole part: it takes about as long, though nothing but hashes is sent.
 const KEYS_OF_A_PART: usize = 128;
 /// Hashes that one question may have.
@@ -30,20 +30,23 @@ const LARGE_ANSWER: usize = 512 << 10;
 const MAX_ANSWERS: usize = 8 << 20;
 /// Parts that may be asked for at a time.
 const MAX_PARTS: usize = 64;
+/// Parts that are being read at a time: they count against what a tick may give only when they are there.
+const MAX_BEGUN: usize = 2;
 
-/// A part of a segment that was asked for.
-struct Asked {
+/// A part of a segment that a peer waits for.
+struct Awaited {
     base: Instance,
     segment: u16,
     from: u32,
+    is_begun: bool,
 }
 
 /// A cut that is held for a peer.
 struct Given {
-    cut: PinnedCut,
+    cut: Arc<PinnedCut>,
     /// Only what was written up to here is given: the cut itself is that of another donor, if it is older than this one.
     floor: Instance,
-    parts: VecDeque<Asked>,
+    parts: VecDeque<Awaited>,
     heard: u64,
     /// Tick in which something was last asked for, and not only that the cut be held.
     taken: u64,
@@ -51,7 +54,7 @@ struct Given {
 
 impl Given {
     fn new(cut: PinnedCut, floor: Instance, now: u64) -> Given {
-        Given { cut, floor, parts: VecDeque::new(), heard: now, taken: now }
+        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), heard: now, taken: now }
     }
 }
 
@@ -72,6 +75,9 @@ pub(in crate::node) struct Donor {
     wishes: BTreeMap<ReplicaId, Wish>,
     /// Something that was to be given is damaged.
     is_damaged: bool,
+    reader: Option<PartReader>,
+    /// For whom a part was begun last.
+    last: Option<ReplicaId>,
 }
 
 impl Donor {
@@ -95,9 +101,24 @@ impl Donor {
         (given.heard, given.taken) = (now, now);
         let is_new = !given.parts.iter().any(|part| (part.segment, part.from) == (segment, from));
         if is_new && given.parts.len() < MAX_PARTS {
-            given.parts.push_back(Asked { base, segment, from });
+            given.parts.push_back(Awaited { base, segment, from, is_begun: false });
         }
         true
+    }
+
+    /// Those who have a cut, first the one whose turn it is.
+    fn in_turn(&self) -> Vec<ReplicaId> {
+        let mut peers: Vec<ReplicaId> = self.given.keys().copied().collect();
+        peers.sort_by_key(|peer| Some(*peer) <= self.last);
+        peers
+    }
+
+    /// The next part that a peer waits for, with so many bytes.
+    fn begin_part(&mut self, peer: ReplicaId, bytes: usize) -> Option<Asked> {
+        let Given { cut, floor, parts, .. } = self.given.get_mut(&peer)?;
+        let Awaited { base, segment, from, is_begun } = parts.iter_mut().find(|part| !part.is_begun)?;
+        (*is_begun, self.last) = (true, Some(peer));
+        Some(Asked { peer, cut: Arc::clone(cut), base: *base, floor: *floor, segment: *segment, from: *from, bytes })
     }
 
     pub(super) fn done(&mut self, peer: ReplicaId, instance: Instance) {
@@ -189,12 +210,7 @@ impl Node {
             let jump = self.jump_for(peer, wish.log_end).map(Box::new);
             self.hand(peer, Channel::Control, Handoff::Pinned { instance: executed, jump });
         }
-        let peers: Vec<ReplicaId> = self.handoffs.donor.given.keys().copied().collect();
-        for peer in peers {
-            let result = self.give_part(peer);
-            self.damage_matters_here(peer, result)?;
-        }
-        Ok(())
+        self.give_parts()
     }
 
     /// Where what a peer needs is damaged, it gets it from another one. This replica stops when the others can do without it.
@@ -214,65 +230,70 @@ impl Node {
         }
     }
 
-    /// Whether somebody waits for a part of a segment.
-    pub(in crate::node) fn gives(&self) -> bool {
-        let donor = &self.handoffs.donor;
-        self.courtesy.has_room() && donor.given.values().any(|given| !given.parts.is_empty())
+    /// From now on parts of segments are read by another thread.
+    pub(crate) fn set_part_reader(&mut self, reader: PartReader) {
+        self.handoffs.donor.reader = Some(reader);
     }
 
-    fn give_part(&mut self, peer: ReplicaId) -> Result<(), Fault> {
-        let part_bytes = self.options.handoff.part as u64;
-        let segments = self.engine.segment_count();
-        if !self.courtesy.has_room() {
-            return Ok(());
+    /// Parts that the other thread was given, and that were not taken from it.
+    pub(in crate::node) fn parts_under_way(&self) -> usize {
+        self.handoffs.donor.reader.as_ref().map_or(0, PartReader::under_way)
+    }
+
+    /// Whether a part of a segment is to be begun.
+    pub(in crate::node) fn gives(&self) -> bool {
+        let is_asked = |given: &Given| given.parts.iter().any(|part| !part.is_begun);
+        self.may_begin_part() && self.handoffs.donor.given.values().any(is_asked)
+    }
+
+    fn may_begin_part(&self) -> bool {
+        self.courtesy.has_room() && self.parts_under_way() < MAX_BEGUN
+    }
+
+    /// Where another thread reads parts, it does so while the log is written.
+    pub(in crate::node) fn give_before_write(&mut self) -> Result<(), Fault> {
+        if self.handoffs.donor.reader.is_some() { self.give_parts() } else { Ok(()) }
+    }
+
+    /// Sends the parts that are read, and begins the next one of each peer.
+    fn give_parts(&mut self) -> Result<(), Fault> {
+        while let Some((asked, part)) = self.handoffs.donor.reader.as_mut().and_then(PartReader::take) {
+            self.give_part(&asked, part)?;
         }
-        let Some(given) = self.handoffs.donor.given.get_mut(&peer) else { return Ok(()) };
-        let Some(Asked { base, segment, from }) = given.parts.pop_front() else { return Ok(()) };
-        if usize::from(segment) >= segments {
-            return Ok(());
-        }
-        let id = SegmentId(segment);
-        let mean = given.cut.mean_version_len(id).max(1);
-        let limit = (part_bytes / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
-        let (instance, floor) = (given.cut.instance(), given.floor);
-        let (mut kept, mut left_out, mut versions) =
-            (Vec::new(), Vec::new(), VersionsWriter::with_capacity((part_bytes + mean) as usize));
-        let (mut to, mut seen) = (u64::from(from), 0);
-        if floor < instance && given.cut.untraced(id).is_ok_and(|untraced| untraced > floor) {
-            // What is not here may have been there.
-            let part = Part { segment, from, to, ..Part::default() };
-            self.hand(peer, Channel::Control, Handoff::Range { instance, part });
-            return Ok(());
-        }
-        // Of what the other one has, only hashes are given: a part has more keys then. For the last of its room, more would be looked at than given.
-        while let Some(start) = u32::try_from(to).ok().filter(|_| 2 * versions.len() < self.options.handoff.part) {
-            let bounds = (limit, self.options.handoff.part - versions.len());
-            let is_unneeded = |revision: Revision| !(base.next()..=floor).contains(&revision.instance());
-            let read = given.cut.versions(id, start, bounds, &is_unneeded, &mut |hash, revision, found| match found {
-                _ if revision.instance() > floor => left_out.push(hash.get()),
-                Found::Unread => kept.push(hash.get()),
-                Found::Version(version) => versions.add(&version),
-                Found::Removed => {}
-            });
-            match read {
-                Ok(next) => to = next,
-                // Another state took the place of the one that it is of.
-                Err(Fault::Refused(_)) => {
-                    self.handoffs.donor.given.remove(&peer);
-                    return Ok(());
-                }
-                Err(fault) => return Err(fault),
-            }
-            seen += limit;
-            if seen >= *KEYS.end() as usize {
-                break;
+        for peer in self.handoffs.donor.in_turn() {
+            let bytes = self.options.handoff.part;
+            let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes));
+            let Some(asked) = next.flatten() else { continue };
+            if !self.handoffs.donor.reader.as_mut().is_some_and(|reader| reader.begin(&asked)) {
+                self.give_part(&asked, asked.read())?;
             }
         }
-        let versions = versions.finish();
-        let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
-        self.courtesy.give(versions.len() + (kept.len() + left_out.len()) * look);
-        let part = Part { segment, from, to, kept, left_out, versions };
-        self.hand(peer, Channel::Payload, Handoff::Range { instance, part });
+        Ok(())
+    }
+
+    fn give_part(&mut self, asked: &Asked, part: Result<Part, Fault>) -> Result<(), Fault> {
+        let (peer, instance) = (asked.peer, asked.cut.instance());
+        let part = match part {
+            Ok(part) => Some(part),
+            // Another state took the place of the one that it is of.
+            Err(Fault::Refused(_)) => None,
+            Err(fault) => return self.damage_matters_here(peer, Err(fault)),
+        };
+        if let Some(part) = part.as_ref().filter(|part| part.to > u64::from(part.from)) {
+            let look = (asked.bytes / KEYS_OF_A_PART).max(size_of::<u64>());
+            self.courtesy.give(part.versions.len() + (part.kept.len() + part.left_out.len()) * look);
+        }
+        // The peer may have gone, or got another cut, while it was read.
+        let given = self.handoffs.donor.given.get_mut(&peer);
+        let Some(given) = given.filter(|given| Arc::ptr_eq(&given.cut, &asked.cut)) else { return Ok(()) };
+        given.parts.retain(|part| (part.segment, part.from) != (asked.segment, asked.from));
+        match part {
+            Some(part) => {
+                let channel = if part.to > u64::from(part.from) { Channel::Payload } else { Channel::Control };
+                self.hand(peer, channel, Handoff::Range { instance, part });
+            }
+            None => drop(self.handoffs.donor.given.remove(&peer)),
+        }
         Ok(())
     }
 

@@ -16,6 +16,7 @@ mod donor;
 mod execute;
 mod foresight;
 mod handover;
+mod images;
 mod incoming;
 mod install;
 mod kept;
@@ -59,6 +60,7 @@ use crate::segment::{Guard, Place, Segment, SegmentCut};
 use kept::{CheckpointFolder, KeptCheckpoint};
 use parking_lot::Mutex;
 use pins::Pins;
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -80,6 +82,8 @@ pub struct Engine {
     /// Held while a checkpoint is made or installed, before `background`.
     checkpointing: Mutex<()>,
     background: Mutex<Background>,
+    /// Held while the file of a segment's image is written anew, before the segment's lock.
+    imaging: Mutex<()>,
     /// The last checkpoint's instance.
     last_checkpoint: AtomicU64,
     /// Segment files that a checkpoint or the present state no longer names.
@@ -100,12 +104,16 @@ pub struct Engine {
 struct PendingCut {
     instance: Instance,
     segments: Vec<SegmentCut>,
+    /// Segments that were compacted since, and whose old image it can use.
+    left_images: BTreeSet<usize>,
 }
 
 /// What checkpoints know of one another. One at a time is made.
 struct Background {
     /// The kept checkpoints, oldest first.
     checkpoints: Vec<KeptCheckpoint>,
+    /// Folders of those that the start could not read, until it is known to do without them.
+    unreadable: Vec<PathBuf>,
     /// Folders of those that are kept no more, while they are read.
     given_up: Vec<Arc<CheckpointFolder>>,
     /// How many there have been.

@@ -41,7 +41,7 @@ pub(crate) use install::Place;
 pub(crate) use installed::Installed;
 pub(crate) use lent::Lent;
 pub(crate) use record::{Content, Kind, Record, record_len};
-pub(crate) use refresh::refresh;
+pub(crate) use refresh::{NextImage, refresh_at};
 
 use crate::command::Access;
 use crate::env::map::Needed;
@@ -50,6 +50,7 @@ use crate::key::{Generation, KeyHash, SegmentId};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Bytes that compaction copies, at most, for each time that a range read has passed a tombstone: some 10 MB a second beside a client that
 /// does nothing else. And how often that may happen in any case.
@@ -81,6 +82,16 @@ impl Totals {
                 expiring_records: u64::from(head.expires_at_ms != 0),
                 digest: head.content_digest(hash.get()),
             },
+        }
+    }
+
+    /// Both together.
+    fn plus(self, other: Totals) -> Totals {
+        Totals {
+            live_records: self.live_records + other.live_records,
+            live_bytes: self.live_bytes + other.live_bytes,
+            expiring_records: self.expiring_records + other.expiring_records,
+            digest: self.digest.wrapping_add(other.digest),
         }
     }
 
@@ -132,6 +143,7 @@ pub(crate) struct Segment {
     /// How often range reads have passed a tombstone of the present generation.
     tombstones_passed: AtomicU64,
     is_installed: AtomicBool,
+    installation_us: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -149,6 +161,7 @@ impl Segment {
             frozen: AtomicU64::new(cut.length),
             tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
+            installation_us: AtomicU64::default(),
             state: Mutex::new(State { phase: Phase::Waiting(cut), retired: Vec::new() }),
         };
         segment.publish(&cut);
@@ -211,6 +224,11 @@ impl Segment {
         self.is_installed.load(Ordering::Acquire)
     }
 
+    /// How long it took to install it, if it is installed.
+    pub fn installation(&self) -> Option<Duration> {
+        self.is_installed().then(|| Duration::from_micros(self.installation_us.load(Ordering::Relaxed)))
+    }
+
     /// Locks it, installing it first where it waits.
     ///
     /// # Errors
@@ -219,7 +237,10 @@ impl Segment {
     pub fn lock(&self, place: &Place) -> Result<Guard<'_>, Fault> {
         let mut state = self.state.lock();
         if let Phase::Waiting(cut) = &state.phase {
+            let began = place.environment.clock.elapsed();
             let installed = install::install(place, self.id, cut)?;
+            let took = place.environment.clock.elapsed().saturating_sub(began);
+            self.installation_us.store(took.as_micros() as u64, Ordering::Relaxed);
             state.phase = Phase::Installed(Box::new(installed));
             self.is_installed.store(true, Ordering::Release);
         }

@@ -112,7 +112,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             relief_due: Instant::now(),
             relief_step: RELIEF_STEP,
             has_more_work: false,
-            installed: 0,
+            uninstallable: 0,
             pause: STEP,
             checkpoint_time: Duration::ZERO,
         };
@@ -146,8 +146,8 @@ struct Worker {
     /// When another checkpoint may be asked for, for the sake of room on a full disk.
     relief_due: Instant,
     relief_step: Duration,
-    /// Segments that were installed at the last look.
-    installed: usize,
+    /// Segments that could not be installed when that was last tried.
+    uninstallable: usize,
     /// The last look for work found some: look again at once.
     has_more_work: bool,
     /// Else, after so long.
@@ -160,13 +160,10 @@ struct Worker {
 impl Worker {
     fn run(mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
-        // What a backup lends is brought one by one, which takes long.
         if engine.lent_count() == 0 {
             self.let_others_go_first();
-            // What nobody needs yet, so that nobody has to wait for it. Whoever needs what is damaged is told.
-            engine.install_waiting();
         }
-        self.installed = engine.installed_count();
+        self.has_more_work = !self.install_waiting();
         engine.directory().remove_put_aside(engine.environment())?;
         loop {
             let job = {
@@ -213,6 +210,30 @@ impl Worker {
         let end = Instant::now() + HEAD_START;
         let mut state = self.common.state.lock();
         while !state.is_closed && state.jobs.is_empty() && !self.common.wake.wait_until(&mut state, end).timed_out() {}
+    }
+
+    /// Installs what nobody needs yet, so that nobody has to wait for it: after a start, and when another replica's checkpoint has taken the place of
+    /// the state. Whether it got to the end: from a cold disk that can take minutes, and a job or a stop comes first.
+    fn install_waiting(&mut self) -> bool {
+        let engine = &self.shared.engine;
+        // What a backup lends is brought one by one.
+        if engine.lent_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
+            return true;
+        }
+        self.uninstallable = 0;
+        for segment in 0..engine.segment_count() {
+            let state = self.common.state.lock();
+            if state.is_closed || !state.jobs.is_empty() {
+                return false;
+            }
+            drop(state);
+            // Whoever needs what is damaged is told.
+            if let Err(fault) = engine.install_segment(segment) {
+                tracing::warn!(segment, %fault, "a segment can't be installed");
+                self.uninstallable += 1;
+            }
+        }
+        true
     }
 
     /// Copies what is still in a backup alone, which a checkpoint needs.
@@ -303,11 +324,11 @@ impl Worker {
 
     fn look_for_work(&mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
-        // Another replica's checkpoint took the place of the state. What is not installed is neither scrubbed nor compacted.
-        if engine.installed_count() < self.installed {
-            engine.install_waiting();
+        // What is not installed is neither scrubbed nor compacted.
+        if !self.install_waiting() {
+            self.has_more_work = true;
+            return Ok(());
         }
-        self.installed = engine.installed_count();
         // One piece of work, then jobs come first again.
         let had_work = self.has_more_work;
         self.has_more_work = self.tend()?;

@@ -287,6 +287,7 @@ impl Node {
 
     /// A batch of this replica's clients. Batches of one proxy are executed in the order in which they are handed in.
     pub fn submit(&mut self, proxy: u16, batch: LocalBatch, reply: BatchReply) {
+        self.execution.rest.asked(self.now);
         match self.write_refusal() {
             Some(refusal) => self.outputs.push(Output::Answer(reply, Err(refusal))),
             None => drop(self.add_batch(proxy, batch, Some(reply))),

@@ -10,8 +10,8 @@ use crate::key::{Generation, SegmentId};
 use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Place, SegmentCut};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -77,7 +77,11 @@ impl Engine {
         let no_swap = self.layout.lock();
         let segments = self.freeze();
         let replaced = self.garbage.lock().pushed();
-        self.pending_cuts.lock().push(PendingCut { instance, segments: segments.clone() });
+        self.pending_cuts.lock().push(PendingCut {
+            instance,
+            segments: segments.clone(),
+            left_images: BTreeSet::new(),
+        });
         drop(no_swap);
         Cut { instance, time_ms, log_position, proxies, ordering, segments, replaced }
     }
@@ -183,6 +187,7 @@ impl Engine {
         let clock = &self.environment.clock;
         let mut synced = clock.elapsed();
         for (number, segment) in cut.segments.iter().enumerate() {
+            self.image_cut(number, segment)?;
             let old = before.and_then(|before| before.get(number)).copied().unwrap_or_default();
             if segment.length == 0 || (old.generation, old.length) == (segment.generation, segment.length) {
                 continue;
@@ -254,54 +259,22 @@ impl Engine {
         files::remove_folder(disk, &new_folder)?;
         let result = (|| {
             disk.create_folder(&new_folder).map_err(Fault::io("creating", &new_folder))?;
-            // A checkpoint is durable as a whole: a backup of it must not hold half an image.
-            let mut images = SyncGroup::new(disk);
             for (id, cut) in manifest.files() {
                 let name = Place::segment_name(id, cut.generation);
                 let from = self.place.folder.join(&name);
                 disk.hard_link(&from, &new_folder.join(&name)).map_err(Fault::io("linking", &from))?;
-                if let Some(image) = self.link_image(id, &cut, &new_folder, previous)? {
-                    images.open(image, Open::Read)?;
-                }
-                if images.is_full() {
-                    images.sync()?;
-                }
             }
-            images.sync()?;
+            let images = self.link_images(manifest, &new_folder, previous)?;
             let path = Manifest::path(&new_folder);
             files::write_atomically(disk, &path, &manifest.encode())?;
-            self.put_in_place(background, &new_folder, folder, manifest.instance)
+            self.put_in_place(background, &new_folder, folder, manifest.instance)?;
+            self.images_are_kept(&images);
+            Ok(())
         })();
         if result.is_err() {
             // Best effort: the next start removes it, too.
             let _ = files::remove_folder(disk, &new_folder);
         }
         result
-    }
-
-    /// Links the image that covers the most of the cut and no more. An image is a help: without one, installing
-    /// the segment takes longer. Answers with the link, which is yet to be synced.
-    fn link_image(
-        &self,
-        id: SegmentId,
-        cut: &SegmentCut,
-        folder: &Path,
-        previous: Option<&Path>,
-    ) -> Result<Option<PathBuf>, Fault> {
-        let name = Place::image_name(id, cut.generation);
-        let from_images = match self.segments[id.index()].lock_installed() {
-            Some(mut guard) => guard.installed_mut().has_image_for(cut)?,
-            None => false,
-        };
-        let sources = [from_images.then(|| self.place.images.join(&name)), previous.map(|folder| folder.join(&name))];
-        for source in sources.into_iter().flatten() {
-            let link = folder.join(&name);
-            match self.environment.disk.hard_link(&source, &link) {
-                Ok(()) => return Ok(Some(link)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(Fault::io("linking", &source)(error)),
-            }
-        }
-        Ok(None)
     }
 }

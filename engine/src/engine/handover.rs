@@ -82,13 +82,12 @@ impl PinnedCut {
         let (file, length) = self.file(segment.index())?;
         let Some(file) = file else { return Ok(1 << 32) };
         let mut found = Vec::new();
-        let covered = self.with(segment.index(), |installed| {
-            installed.scan_between(from.into()..1 << 32, limit, Reading::Records, &mut |hash, record| {
-                if let Some(record) = file.version_at(*record, length)? {
-                    found.push((hash, record.offset));
-                }
-                Ok(())
-            })
+        let step = self.with(segment.index(), |installed| Ok(installed.scan_step(from.into()..1 << 32, limit)))?;
+        let covered = step.read(&file, &mut |hash, record| {
+            if let Some(record) = file.version_at(*record, length)? {
+                found.push((hash, record.offset));
+            }
+            Ok(())
         })?;
         found.sort_unstable_by_key(|(hash, _)| hash.digest());
         let (mut bytes, mut last) = (0, None);

@@ -3,10 +3,11 @@
 use super::{Background, Engine};
 use crate::error::Fault;
 use crate::files;
-use crate::segment::{Kind, Replaced, SegmentCut, compact, refresh};
+use crate::segment::{Kind, Replaced, Segment, SegmentCut, compact};
 use bytes::Bytes;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Segment files on the disk, in percent of what is live, above which a checkpoint is taken to let go of replaced ones.
 const SPACE_PERCENT: u64 = 225;
@@ -90,13 +91,17 @@ impl Engine {
             let compaction = may_compact && wants;
             // One that ends without room has taken some from others meanwhile. An image only saves time later.
             let compaction = compaction && self.has_room_to_compact(installed.cut().totals.live_bytes);
-            let image = installed.wants_image() && !is_full;
+            let (image, imaged, can_wait) =
+                (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());
             drop(guard);
+            let awaited = (image && can_wait).then(|| self.awaited_cut(index)).flatten();
+            let image = image && awaited.is_none_or(|cut| cut.length > imaged);
             if !compaction && !image {
                 continue;
             }
             self.background.lock().next_segment = index + 1;
             if compaction {
+                self.prepare_image_of_old(index)?;
                 // A replica to which a state is handed over since this began needs the tombstones that were left out.
                 let may_replace = || !self.is_adopting.load(Ordering::Acquire);
                 let keep_old = || may_replace().then(|| self.pins.need(index, segment.cut().generation));
@@ -112,7 +117,7 @@ impl Engine {
                     }
                 }
             } else {
-                refresh(segment)?;
+                self.refresh(index, awaited.as_ref())?;
             }
             return Ok(true);
         }
@@ -147,6 +152,7 @@ impl Engine {
         };
         let disk = self.environment.disk.as_ref();
         if is_needed {
+            self.leave_image(index, &replaced);
             let shortened = files::shorten_gently(disk, &file, replaced.frozen);
             let length = if let Ok(true) = shortened { replaced.frozen } else { replaced.length };
             let mut garbage = self.garbage.lock();
@@ -161,13 +167,19 @@ impl Engine {
         files::remove_gently(disk, &image)
     }
 
-    /// Installs segments that wait for it, as far as they can be.
-    pub fn install_waiting(&self) {
-        for segment in 0..self.segments.len() {
-            if let Err(fault) = self.lock_segment(segment) {
-                tracing::warn!(segment, %fault, "a segment can't be installed");
-            }
-        }
+    /// Installs a segment, if it waits for that.
+    ///
+    /// # Errors
+    /// Damage, or a failed disk.
+    pub fn install_segment(&self, segment: usize) -> Result<(), Fault> {
+        self.lock_segment(segment).map(drop)
+    }
+
+    /// How long it took on average to install the segments that are installed.
+    pub fn usual_installation(&self) -> Duration {
+        let times = self.segments.iter().filter_map(Segment::installation);
+        let (sum, count) = times.fold((Duration::ZERO, 0), |(sum, count), took| (sum + took, count + 1));
+        sum / count.max(1)
     }
 
     /// Installs all segments that wait for it.
@@ -175,21 +187,7 @@ impl Engine {
     /// # Errors
     /// Damage, or a failed disk.
     pub fn install_all(&self) -> Result<(), Fault> {
-        (0..self.segments.len()).try_for_each(|segment| self.lock_segment(segment).map(drop))
-    }
-
-    /// Makes images where installing would have to index more than `tail` bytes, so that the next start is quick.
-    ///
-    /// # Errors
-    /// Faults of the disk, damage.
-    pub fn refresh_images(&self, tail: u64) -> Result<(), Fault> {
-        for segment in &self.segments {
-            let wants = segment.lock_installed().is_some_and(|guard| guard.installed().tail_after_image() > tail);
-            if wants {
-                refresh(segment)?;
-            }
-        }
-        Ok(())
+        (0..self.segments.len()).try_for_each(|segment| self.install_segment(segment))
     }
 
     /// Looks for keys that have expired, from a cursor on (0 first), among some `limit` keys of segments that have keys
@@ -209,7 +207,7 @@ impl Engine {
             let (step, file) = (guard.installed().scan_step(digest.into()..1 << 32, limit), guard.installed().share());
             drop(guard);
             let Some(file) = file else { return Ok(1 << 32) };
-            step.read(&file, &mut |record| {
+            step.read(&file, &mut |_, record| {
                 *found += 1;
                 if record.head.kind == Kind::Put
                     && record.head.expires_at_ms != 0
@@ -223,22 +221,15 @@ impl Engine {
         Ok((keys, next))
     }
 
-    /// Checks the checksums of everything in a segment up to where it stands. It holds no lock.
+    /// Checks the checksums of everything in a segment up to where it stands, and its totals (S3). It holds no lock.
     ///
     /// # Errors
     /// Damage.
     pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
         let Some(guard) = self.segments[segment].lock_installed() else { return Ok(()) };
-        let (file, length) = (guard.installed().share(), guard.installed().length());
+        let (file, cut) = (guard.installed().share(), guard.installed().cut());
         drop(guard);
-        let Some(file) = file else { return Ok(()) };
-        let mut offset = crate::page::PAGE_LEN as u64;
-        while offset < length {
-            let record = file.record(offset)?;
-            record.stored().map_err(|what| file.damaged(offset, what))?;
-            offset = record.end();
-        }
-        Ok(())
+        file.map_or(Ok(()), |file| file.scrub(&cut, self.place.seed))
     }
 
     /// What the state takes on the disk.

@@ -82,11 +82,15 @@ impl Engine {
     /// # Errors
     /// The directory can't be used, is damaged, or the disk fails.
     pub fn open(environment: Environment, root: &Path, options: EngineOptions) -> Result<(Engine, Opened), Fault> {
-        Engine::open_at_tail(environment, root, options, None)
+        let (engine, opened) = Engine::open_at_tail(environment, root, options, None)?;
+        engine.give_up_unreadable()?;
+        Ok((engine, opened))
     }
 
     /// The same; with a number, only about so many of the log's last writes are read where they can be found. Who needs the rest
     /// [extends](LogScan::extend_back) them to the manifest's position.
+    ///
+    /// Before anything is written, the caller calls [`Engine::give_up_unreadable`].
     ///
     /// # Errors
     /// Those of [`Engine::open`].
@@ -133,6 +137,8 @@ impl Engine {
             directory.remove_put_aside(&environment)?;
         }
         let from = manifest.log_position;
+        // Whether the log makes up for a checkpoint that can't be read is to be known before that is given up.
+        let writes = writes.filter(|_| unreadable.is_empty());
         let log = match writes.and_then(|writes| LogScan::of_tail(&log_files, from, writes)) {
             Some(tail) => tail,
             None => crate::log::scan_with(&log_files, from, manifest.is_clean_stop, &log_files.outline_from(from))?,
@@ -159,8 +165,10 @@ impl Engine {
             next_generation: AtomicU32::new(highest.next().0),
             log_files,
             checkpointing: Mutex::default(),
+            imaging: Mutex::default(),
             background: Mutex::new(Background {
                 checkpoints,
+                unreadable,
                 given_up: Vec::new(),
                 given_up_count: 0,
                 next_segment: 0,
@@ -174,11 +182,20 @@ impl Engine {
             untraced: AtomicU64::new(manifest.instance.get()),
             environment,
         };
-        // What they name is written over from now on (S1): should one of them be readable again, it must not count.
-        for folder in unreadable {
-            engine.give_up(&mut engine.background.lock(), CheckpointFolder::new(folder))?;
-        }
         Ok((engine, Opened { manifest, log, writer }))
+    }
+
+    /// It is certain that this start goes on without the checkpoints that it could not read. What they name is written over from now on (S1): should
+    /// one of them be readable again, it must not count. Until then they stay, for a start that fails may be followed by one that can read them.
+    ///
+    /// # Errors
+    /// Faults of the disk.
+    pub fn give_up_unreadable(&self) -> Result<(), Fault> {
+        let mut background = self.background.lock();
+        for folder in std::mem::take(&mut background.unreadable) {
+            self.give_up(&mut background, CheckpointFolder::new(folder))?;
+        }
+        Ok(())
     }
 }
 

@@ -213,7 +213,7 @@ impl View for PinnedCut {
             let (file, length) = self.file(segment)?;
             let Some(file) = file else { return Ok(1 << 32) };
             let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
-            step.read(&file, &mut |record| {
+            step.read(&file, &mut |_, record| {
                 if let Some(record) = file.version_at(*record, length)?
                     && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
                 {

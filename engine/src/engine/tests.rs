@@ -3,6 +3,7 @@
 mod checkpoints;
 mod compaction;
 mod full_disk;
+mod images;
 mod install;
 mod model;
 mod restore;

@@ -84,6 +84,12 @@ impl Reader {
         // refuses it, `append` starts at the tail. Only an appender without readers lowers `shown`.
         Some(unsafe { self.shared.bytes(offset, len) })
     }
+
+    /// Bytes that are going to be read, if all of them were shown.
+    #[inline]
+    pub fn needed(&self, offset: u64, len: u64) -> Option<Needed> {
+        self.get(offset, len as usize).map(|bytes| Needed { address: bytes.as_ptr(), len: bytes.len() })
+    }
 }
 
 /// How far files are grown ahead of the tail, and in what steps pages are made present.

@@ -118,12 +118,7 @@ pub(crate) fn check_open_file(
         *known = (offset, adds);
         offset = record.end();
     }
-    let totals = newest.values().fold(Totals::default(), |sum, (_, adds)| Totals {
-        live_records: sum.live_records + adds.live_records,
-        live_bytes: sum.live_bytes + adds.live_bytes,
-        expiring_records: sum.expiring_records + adds.expiring_records,
-        digest: sum.digest.wrapping_add(adds.digest),
-    });
+    let totals = newest.values().fold(Totals::default(), |sum, (_, adds)| sum.plus(*adds));
     if offset != cut.length || totals != cut.totals {
         let what = format!("S3: its records say {totals:?} up to {offset}, the checkpoint says {cut:?}");
         return Err(Fault::corrupt(path, cut.length, what));

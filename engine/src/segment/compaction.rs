@@ -59,6 +59,8 @@ pub(crate) struct Replaced {
     pub(crate) length: u64,
     /// The part of the file that cuts can name.
     pub(crate) frozen: u64,
+    /// How much of it the image covers that the folder of images has, if that is right as it is.
+    pub(crate) covered: Option<u64>,
     old: Option<Installed>,
 }
 
@@ -147,7 +149,10 @@ pub(crate) fn compact(
         let tail = old.length();
         if tail - followed <= swap_tail(rounds) {
             new.copy_records(&file, followed, tail)?;
-            assert_eq!(new.totals, old.totals, "S3: compaction keeps what is live and nothing else");
+            if new.totals != old.totals {
+                let what = format!("S3: its records say {:?}, its totals {:?}", new.totals, old.totals);
+                return Err(file.damaged(tail, &what));
+            }
             // Always after the segment's lock: a flush holds those of all segments when it takes this one. The guard
             // publishes where the segment stands when it goes, so it goes first.
             let no_cut = layout.lock();
@@ -156,12 +161,12 @@ pub(crate) fn compact(
                 drop(no_cut);
                 return Ok(None);
             };
-            let frozen = guard.frozen();
+            let (frozen, covered) = (guard.frozen(), guard.installed().covered_in_images());
             let old = guard.replace(new, is_kept);
             drop(guard);
             drop(no_cut);
             drop(file);
-            return Ok(Some(Replaced { generation, length: tail, frozen, old }));
+            return Ok(Some(Replaced { generation, length: tail, frozen, covered, old }));
         }
         drop(guard);
         new.copy_records(&file, followed, tail)?;

@@ -4,8 +4,11 @@
 //! [`SegmentFile`], which reaches what was written by then; as long as there is one, nothing of that is overwritten.
 
 use super::record::Record;
+use super::{SegmentCut, Totals};
 use crate::env::map::{Appender, Reader};
 use crate::error::Fault;
+use crate::key::KeyHash;
+use crate::page::PAGE_LEN;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -23,6 +26,14 @@ impl SegmentFile {
         Record::read(|at, len| self.reader.get(at, len), offset).map_err(|what| self.damaged(offset, what))
     }
 
+    /// Asks for the memory of a record that is going to be read.
+    #[inline]
+    pub(super) fn ask(&self, offset: u64, len: u64) {
+        if let Some(needed) = self.reader.needed(offset, len) {
+            needed.ask();
+        }
+    }
+
     /// The version of a record's key in the file's first `length` bytes: back along the chain of versions.
     pub(crate) fn version_at<'a>(&'a self, mut record: Record<'a>, length: u64) -> Result<Option<Record<'a>>, Fault> {
         while record.offset >= length {
@@ -36,6 +47,26 @@ impl SegmentFile {
             record = self.record(previous)?;
         }
         Ok(Some(record))
+    }
+
+    /// Checks all records of a cut, and that they add up to its totals (S3): what has its checksum may still be from before a write that
+    /// the disk lost.
+    pub(crate) fn scrub(&self, cut: &SegmentCut, seed: u64) -> Result<(), Fault> {
+        let (mut offset, mut all, mut replaced) = (PAGE_LEN as u64, Totals::default(), Totals::default());
+        while offset < cut.length {
+            let record = self.record(offset)?;
+            record.stored().map_err(|what| self.damaged(offset, what))?;
+            let hash = KeyHash::of(record.key, seed);
+            all = all.plus(Totals::of(&record.head, hash));
+            if let Some(previous) = self.version_at(record, offset)? {
+                replaced = replaced.plus(Totals::of(&previous.head, hash));
+            }
+            offset = record.end();
+        }
+        if all != replaced.plus(cut.totals) {
+            return Err(self.damaged(cut.length, &format!("S3: its records do not add up to {:?}", cut.totals)));
+        }
+        Ok(())
     }
 
     #[cold]

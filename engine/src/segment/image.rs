@@ -249,6 +249,17 @@ impl Image {
         }
     }
 
+    /// Gives each key the offset that `other` tells for the one that it has.
+    pub fn move_offsets<E>(&mut self, mut other: impl FnMut(u64) -> Result<u64, E>) -> Result<(), E> {
+        for slot in (0..self.buckets() * PLACES).map(|slot| Slot(slot as u32)) {
+            let offset = self.offset(slot);
+            if offset != 0 {
+                self.set(slot, other(offset)?);
+            }
+        }
+        Ok(())
+    }
+
     /// An image of these keys: digest and offset, in key order.
     pub fn build(entries: &[(u32, u64)]) -> Image {
         let mut room = entries.len();

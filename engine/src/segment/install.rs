@@ -2,6 +2,9 @@
 //!
 //! Map the file and its image, check the headers, check and index the records after the image. A damaged
 //! or missing image costs time alone: the file has everything. A damaged file is a fault that names the offset.
+//!
+//! Somebody waits for it, and after a reboot each page comes from the disk: of a long file nothing but the image and the records after it is read, from
+//! their start to their end (`docs/decisions/0037-images-at-the-cut.md`).
 
 use super::file::{AppendFile, RecordFile};
 use super::image::Image;
@@ -19,6 +22,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) const SEGMENT_MAGIC: &[u8; 8] = b"SKINKSEG";
+
+/// Bytes that an image covers, up to which an installation adds up the totals (S3). That takes a read somewhere in them for each record after
+/// the image; of a longer file it is left to the scrubber.
+const MAX_COUNTED: u64 = 1 << 20;
 
 /// Header page of a segment file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,8 +172,12 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
     }
     installed.imaged = installed.covered;
     let mut offset = installed.covered;
+    let counts = installed.covered <= MAX_COUNTED || installed.covered == cut.length;
     while offset < cut.length {
-        offset = installed.index_record(offset)?;
+        offset = installed.follow_record(offset, counts)?;
+    }
+    if !counts {
+        installed.totals = cut.totals;
     }
     if offset != cut.length || installed.totals != cut.totals {
         let what = format!("S3: its records say {:?}, the checkpoint says {:?}", installed.totals, cut.totals);

@@ -28,9 +28,9 @@ use std::sync::Arc;
 pub(crate) enum ImageAt {
     /// There is none.
     Nowhere,
-    /// In the checkpoint at which the segment was installed, and in every one since.
+    /// In the newest checkpoint, which passes it on to the next one.
     Checkpoint,
-    /// In the folder of images that this process made.
+    /// In the folder of images that this process made, and in no checkpoint.
     Images,
 }
 
@@ -328,12 +328,42 @@ impl Installed {
         Ok(end)
     }
 
+    /// The same without a look at any other record, which may have to come from the disk: the key's slot is the one that has the offset of its
+    /// previous version. Only where it `counts` is that read, and are the totals kept.
+    pub(super) fn follow_record(&mut self, offset: u64, counts: bool) -> Result<u64, Fault> {
+        let record = self.record(offset)?;
+        self.stored_of(&record)?;
+        let (head, end, hash) = (record.head, record.end(), self.hash(record.key));
+        if hash.segment(self.place.segments) != self.id {
+            return Err(self.damaged(offset, "a record's key belongs to another segment"));
+        }
+        let is_it = |other| Ok::<_, Fault>(other == head.previous);
+        let found = match self.image.find(hash.digest(), is_it)? {
+            Some((slot, _)) => Some(Found::Image(slot)),
+            None => self.delta.find(hash.digest(), is_it)?.map(|(slot, _)| Found::Delta(slot)),
+        };
+        if found.is_none() && head.previous != 0 {
+            return Err(self.damaged(offset, "a record does not point to its key's previous version"));
+        }
+        if counts {
+            let previous = found.map(|found| self.record(head.previous).map(|old| (found, old.head))).transpose()?;
+            self.point_to(hash, previous, &head, offset);
+        } else {
+            self.set_newest(hash, found, offset);
+        }
+        Ok(end)
+    }
+
     fn point_to(&mut self, hash: KeyHash, previous: Option<(Found, Head)>, head: &Head, offset: u64) {
         let old = previous.map_or_else(Totals::default, |(_, old)| Totals::of(&old, hash));
         self.totals.replace(&old, &Totals::of(head, hash));
-        match previous {
-            Some((Found::Image(slot), _)) => self.image.set(slot, offset),
-            Some((Found::Delta(slot), _)) => self.delta.set(slot, offset),
+        self.set_newest(hash, previous.map(|(found, _)| found), offset);
+    }
+
+    fn set_newest(&mut self, hash: KeyHash, found: Option<Found>, offset: u64) {
+        match found {
+            Some(Found::Image(slot)) => self.image.set(slot, offset),
+            Some(Found::Delta(slot)) => self.delta.set(slot, offset),
             None => self.delta.insert(hash.digest(), offset),
         }
     }

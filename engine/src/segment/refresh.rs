@@ -3,11 +3,13 @@
 //! ```text
 //! lock: copy image and delta -- unlock: merge, write the file, map it, index what came since -- lock: the rest, swap
 //! ```
+//!
+//! For a checkpoint it is made as of the cut: each key that was written since goes back along its chain of versions.
 
-use super::file::RecordFile;
+use super::file::{RecordFile, SegmentFile};
 use super::image::Image;
 use super::installed::{ImageAt, Installed};
-use super::{Segment, SegmentCut, install};
+use super::{Place, Segment, SegmentCut, install};
 use crate::env::Open;
 use crate::error::Fault;
 use crate::key::KeyHash;
@@ -17,6 +19,12 @@ use std::path::Path;
 const MIN_DELTA: usize = 1024;
 /// Bytes of file after the image, at least, that make a new one worth it.
 const MIN_TAIL: u64 = 8 << 20;
+/// The same for a checkpoint, which is what a start installs; and for each key: four times what it takes in an image, so that images are a
+/// fifth at most of all that is written.
+const MIN_CUT_TAIL: u64 = 256 << 10;
+const CUT_TAIL_OF_A_KEY: u64 = 48;
+/// Keys in a delta from which on no image waits for a checkpoint: they are sorted under the lock.
+const LONG_DELTA: usize = 32 << 10;
 /// What is left to index when the lock is taken for the swap, in bytes: some 50 us.
 const SWAP_TAIL: u64 = 64 << 10;
 /// Rounds of following what was appended meanwhile that usually get there.
@@ -36,63 +44,124 @@ impl Installed {
         delta > MIN_DELTA.max((image + delta) / 8) || tail > MIN_TAIL.max(self.length() / 4)
     }
 
+    /// Whether one should be made as of a cut.
+    pub fn wants_image_for(&self, cut: &SegmentCut) -> bool {
+        let (tail, keys) = (cut.length.saturating_sub(self.imaged), self.image.len() + self.delta.len());
+        self.generation == cut.generation && tail > MIN_CUT_TAIL.max(keys as u64 * CUT_TAIL_OF_A_KEY)
+    }
+
+    /// Whether one that is wanted can wait until a checkpoint has got the one that is there.
+    pub fn can_wait_for_image(&self) -> bool {
+        self.delta.len() <= LONG_DELTA.max(self.image.len() / 3)
+    }
+
+    /// Length of the file that the image in use covers.
+    pub fn imaged(&self) -> u64 {
+        self.imaged
+    }
+
     /// Bytes of the file that installing would have to index.
     pub fn tail_after_image(&self) -> u64 {
         self.length() - self.covered.min(self.length())
     }
 }
 
-/// Makes a new image of a segment and puts it in place. Answers `false` where another generation came in between.
+/// Makes a new image of a segment, as of a cut or of now, and puts it in place. Answers `false` where another generation came in between, or the
+/// image that there is covers more than the cut.
 ///
 /// # Errors
 /// Those of the disk, and damage found in records. The segment goes on with the index that it has.
-pub(crate) fn refresh(segment: &Segment) -> Result<bool, Fault> {
-    // What the lock is held for: two copies, some 10 bytes a key.
-    let Some(mut guard) = segment.lock_installed() else { return Ok(false) };
-    let installed = guard.installed_mut();
-    installed.sort()?;
-    let Some(file) = installed.share() else { return Ok(false) };
-    let (place, generation) = (installed.place.clone(), installed.generation);
-    let (covered, totals) = (installed.length(), installed.totals);
-    let image = installed.image.snapshot();
-    let added: Vec<(u32, u64)> = (0..installed.delta.len()).map(|number| installed.delta.sorted(number)).collect();
-    drop(guard);
+pub(crate) fn refresh_at(segment: &Segment, cut: Option<&SegmentCut>) -> Result<bool, Fault> {
+    NextImage::of(segment, cut)?.map_or(Ok(false), |next| next.put_in_place(segment))
+}
 
-    let mut positions = Vec::with_capacity(added.len());
-    for &(_, offset) in &added {
-        let key = file.record(offset)?.key;
-        positions.push(image.partition(|other| Ok::<_, Fault>(file.record(other)?.key < key))?);
-    }
-    let image = image.extend(&added, &positions, |offset| {
-        Ok::<_, Fault>(KeyHash::of(file.record(offset)?.key, place.seed).digest())
-    })?;
+/// An image that is made, in memory.
+pub(crate) struct NextImage {
+    place: Place,
+    file: SegmentFile,
+    /// What it is of.
+    cut: SegmentCut,
+    image: Image,
+}
 
-    let mut new = Installed::empty(&place, segment.id(), generation);
-    new.file = RecordFile::Followed(file);
-    new.totals = totals;
-    new.use_image(image, covered)?;
-    let (mut indexed, mut rounds) = (covered, 0);
-    loop {
-        let Some(mut guard) = segment.lock_installed() else { return Ok(false) };
-        let old = guard.installed_mut();
-        if old.generation != generation {
-            return Ok(false);
+impl NextImage {
+    /// The first half of [`refresh_at`], which changes nothing.
+    pub(crate) fn of(segment: &Segment, cut: Option<&SegmentCut>) -> Result<Option<NextImage>, Fault> {
+        // What the lock is held for: two copies, some 10 bytes a key.
+        let Some(mut guard) = segment.lock_installed() else { return Ok(None) };
+        let installed = guard.installed_mut();
+        let cut = cut.copied().unwrap_or_else(|| installed.cut());
+        if cut.generation != installed.generation || cut.length < installed.imaged {
+            return Ok(None);
         }
-        // What is indexed without the lock must not change meanwhile.
-        old.show();
-        let tail = old.length();
-        if tail - indexed <= swap_tail(rounds) {
-            new.index_records(indexed, tail)?;
-            assert_eq!(new.totals, old.totals, "S3: a new image says what the old index says");
-            new.file = std::mem::take(&mut old.file);
-            new.untraced = old.untraced;
-            guard.replace(new, false);
-            return Ok(true);
-        }
+        installed.sort()?;
+        let Some(file) = installed.share() else { return Ok(None) };
+        let (place, is_past) = (installed.place.clone(), cut.length < installed.length());
+        let mut image = installed.image.snapshot();
+        let mut added: Vec<(u32, u64)> =
+            (0..installed.delta.len()).map(|number| installed.delta.sorted(number)).collect();
         drop(guard);
-        new.index_records(indexed, tail)?;
-        (indexed, rounds) = (tail, rounds + 1);
+
+        if is_past {
+            go_back(&file, cut.length, &mut image, &mut added)?;
+        }
+        let mut positions = Vec::with_capacity(added.len());
+        for &(_, offset) in &added {
+            let key = file.record(offset)?.key;
+            positions.push(image.partition(|other| Ok::<_, Fault>(file.record(other)?.key < key))?);
+        }
+        let image = image.extend(&added, &positions, |offset| {
+            Ok::<_, Fault>(KeyHash::of(file.record(offset)?.key, place.seed).digest())
+        })?;
+        Ok(Some(NextImage { place, file, cut, image }))
     }
+
+    /// The other half.
+    pub(crate) fn put_in_place(self, segment: &Segment) -> Result<bool, Fault> {
+        let NextImage { place, file, cut: SegmentCut { generation, length: covered, totals }, image } = self;
+        let mut new = Installed::empty(&place, segment.id(), generation);
+        new.file = RecordFile::Followed(file);
+        new.totals = totals;
+        new.use_image(image, covered)?;
+        let (mut indexed, mut rounds) = (covered, 0);
+        loop {
+            let Some(mut guard) = segment.lock_installed() else { return Ok(false) };
+            let old = guard.installed_mut();
+            if old.generation != generation {
+                return Ok(false);
+            }
+            // What is indexed without the lock must not change meanwhile.
+            old.show();
+            let tail = old.length();
+            if tail - indexed <= swap_tail(rounds) {
+                new.index_records(indexed, tail)?;
+                assert_eq!(new.totals, old.totals, "S3: a new image says what the old index says");
+                new.file = std::mem::take(&mut old.file);
+                new.untraced = old.untraced;
+                guard.replace(new, false);
+                return Ok(true);
+            }
+            drop(guard);
+            new.index_records(indexed, tail)?;
+            (indexed, rounds) = (tail, rounds + 1);
+        }
+    }
+}
+
+/// Makes a copy of an index that of the file's first `length` bytes, which has all keys of its image.
+fn go_back(file: &SegmentFile, length: u64, image: &mut Image, added: &mut Vec<(u32, u64)>) -> Result<(), Fault> {
+    let then = |offset: u64| -> Result<Option<u64>, Fault> {
+        if offset < length {
+            return Ok(Some(offset));
+        }
+        Ok(file.version_at(file.record(offset)?, length)?.map(|record| record.offset))
+    };
+    image.move_offsets(|offset| {
+        then(offset)?.ok_or_else(|| file.damaged(offset, "its versions do not lead back to the one in the image"))
+    })?;
+    let older = added.iter().map(|(digest, offset)| Ok(then(*offset)?.map(|offset| (*digest, offset))));
+    *added = older.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
+    Ok(())
 }
 
 impl Installed {
@@ -172,5 +241,18 @@ impl Installed {
             self.is_image_stale = false;
         }
         Ok(true)
+    }
+
+    /// How much the image covers that the folder of images has, if that is right as it is.
+    pub(super) fn covered_in_images(&self) -> Option<u64> {
+        (self.image_at == ImageAt::Images && !self.is_image_stale).then_some(self.covered)
+    }
+
+    /// The newest checkpoint, which is of this cut, has got the image that was there for it.
+    pub(crate) fn image_is_kept(&mut self, cut: &SegmentCut) {
+        // One that was made since may be lost to the next checkpoint so, which costs only time.
+        if self.generation == cut.generation && self.covered_in_images().is_some_and(|covered| covered <= cut.length) {
+            self.image_at = ImageAt::Checkpoint;
+        }
     }
 }

@@ -20,6 +20,7 @@ enum Op {
     Put(usize, usize),
     Delete(usize),
     Refresh,
+    RefreshAtCut,
     /// With these writes while it copies.
     Compact(Vec<(usize, Option<usize>)>),
     Cut,
@@ -35,7 +36,8 @@ fn op(keys: usize) -> impl Strategy<Value = Op> {
     prop_oneof![
         20 => (0..keys, len).prop_map(|(key, len)| Op::Put(key, len)),
         6 => (0..keys).prop_map(Op::Delete),
-        3 => Just(Op::Refresh),
+        2 => Just(Op::Refresh),
+        2 => Just(Op::RefreshAtCut),
         2 => vec(write, 0..40).prop_map(Op::Compact),
         2 => Just(Op::Cut),
         1 => Just(Op::Reinstall),
@@ -51,6 +53,7 @@ fn run(keys: Vec<Key>, ops: Vec<Op>) {
             Op::Put(key, len) => harness.write(key, Some(len)),
             Op::Delete(key) => harness.write(key, None),
             Op::Refresh => harness.refresh(),
+            Op::RefreshAtCut => harness.refresh_at_cut(),
             Op::Compact(writes) => harness.compact(writes),
             Op::Cut => harness.cut(),
             Op::Reinstall => harness.reinstall(),

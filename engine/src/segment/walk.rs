@@ -100,23 +100,11 @@ impl Installed {
         reading: Reading,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
-        let ScanStep { offsets, wanted, .. } = self.scan_step(digests, limit);
         let len = match reading {
             Reading::Heads => RECORD_HEAD_LEN as u64,
             Reading::Records => self.usual_len(),
         };
-        for (number, offset) in offsets.iter().enumerate() {
-            // They lie in the file in the order in which they were written.
-            if let Some(later) = offsets.get(number + ASKED_AHEAD) {
-                self.file.ask(*later, len);
-            }
-            let record = self.record(*offset)?;
-            let hash = self.hash(record.key);
-            if wanted.contains(&hash.digest().into()) {
-                visit(hash, &record)?;
-            }
-        }
-        Ok(wanted.end)
+        self.scan_step(digests, limit).visit(|offset| self.file.ask(offset, len), |offset| self.record(offset), visit)
     }
 
     /// Where the records are that such a scan visits. None is read.
@@ -131,7 +119,7 @@ impl Installed {
         offsets.extend(
             self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
         );
-        ScanStep { offsets, wanted, seed: self.place.seed }
+        ScanStep { offsets, wanted, seed: self.place.seed, usual_len: self.usual_len() }
     }
 }
 
@@ -141,19 +129,34 @@ pub(crate) struct ScanStep {
     offsets: Vec<u64>,
     wanted: ops::Range<u64>,
     seed: u64,
+    usual_len: u64,
 }
 
 impl ScanStep {
     /// Visits the records; answers with the digest, up to 2^32, before which all were visited.
     pub(crate) fn read(
-        self,
+        &self,
         file: &SegmentFile,
-        visit: &mut dyn FnMut(&Record<'_>) -> Result<(), Fault>,
+        visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
-        for offset in self.offsets {
-            let record = file.record(offset)?;
-            if self.wanted.contains(&KeyHash::of(record.key, self.seed).digest().into()) {
-                visit(&record)?;
+        self.visit(|offset| file.ask(offset, self.usual_len), |offset| file.record(offset), visit)
+    }
+
+    fn visit<'f>(
+        &self,
+        ask: impl Fn(u64),
+        record: impl Fn(u64) -> Result<Record<'f>, Fault>,
+        visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
+    ) -> Result<u64, Fault> {
+        for (number, offset) in self.offsets.iter().enumerate() {
+            // They lie in the file in the order in which they were written.
+            if let Some(later) = self.offsets.get(number + ASKED_AHEAD) {
+                ask(*later);
+            }
+            let record = record(*offset)?;
+            let hash = KeyHash::of(record.key, self.seed);
+            if self.wanted.contains(&hash.digest().into()) {
+                visit(hash, &record)?;
             }
         }
         Ok(self.wanted.end)

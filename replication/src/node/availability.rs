@@ -40,6 +40,7 @@ impl Node {
     /// Reads wait, each for itself, until the state of what they touch is here as new as all that was acknowledged by
     /// now. What is told then, in the node's thread, is between two batches.
     pub fn when_current(&mut self, question: Question) {
+        self.execution.rest.asked(self.now);
         if question.is_present {
             // Between two turns it is that of an instance, unless something waits for room on the disk: reads go on then.
             let view = View::Held(Arc::clone(&self.execution.early.views));

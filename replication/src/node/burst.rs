@@ -3,11 +3,72 @@
 //! A replica that is behind gets payloads faster than it executes them, if it keeps to what is usual. Memory then has the newest
 //! ones, and each next one must be read from the log. So its turns are longer, until it has caught up with what came.
 
-/// What is executed in one turn is about so much at most, so that a turn takes a millisecond, whatever the batches are.
+use skink_engine::engine::Engine;
+use skink_engine::env::Clock;
+use std::time::Duration;
+
+/// What is executed in one turn is about so much at most, so that a turn takes a millisecond where the state is in memory.
 pub(super) const MAX_BURST_COMMANDS: u64 = 512;
 pub(super) const MAX_BURST_BYTES: usize = 1 << 20;
 /// How many times as much it may be where this replica is behind: some ten milliseconds.
 const LONGER: usize = 8;
+
+/// After this no further batch is begun in a turn: where each command waits for the disk, counting them bounds nothing.
+const LONGEST_TURN: Duration = Duration::from_millis(20);
+
+/// Unless a command took less than this on average: the turn was long then, and not slow.
+const SLOW_COMMAND: Duration = Duration::from_micros(50);
+/// A turn that took longer was held up by something else.
+const LONGEST_REST: Duration = Duration::from_millis(200);
+/// Ticks without a request after which there are no clients.
+const QUIET_TICKS: u64 = 20;
+
+/// A turn's time.
+pub(super) struct Turn<'c> {
+    clock: &'c dyn Clock,
+    began: Duration,
+}
+
+impl Turn<'_> {
+    pub(super) fn begin(engine: &Engine) -> Turn<'_> {
+        let clock = engine.environment().clock.as_ref();
+        Turn { clock, began: clock.elapsed() }
+    }
+
+    /// Whether it waits for the disk, by what so many commands took.
+    pub(super) fn is_slow(&self, commands: u64) -> bool {
+        self.clock.elapsed() >= self.began + LONGEST_TURN.max(SLOW_COMMAND.saturating_mul(commands as u32))
+    }
+}
+
+/// Old commands that wait for the disk leave half of the time to this replica's clients, who would else be served once a turn.
+#[derive(Debug, Default)]
+pub(super) struct Rest {
+    /// Tick in which a client last asked for something.
+    asked: Option<u64>,
+    /// By [`Clock::elapsed`].
+    until: Duration,
+}
+
+impl Rest {
+    /// A client asks for something in this tick.
+    pub(super) fn asked(&mut self, now: u64) {
+        self.asked = Some(now);
+    }
+
+    /// A slow turn of old commands ends, in this tick.
+    pub(super) fn after(&mut self, turn: &Turn<'_>, now: u64) {
+        let end = turn.clock.elapsed();
+        if self.asked.is_some_and(|asked| now.saturating_sub(asked) < QUIET_TICKS) {
+            self.until = end + end.saturating_sub(turn.began).min(LONGEST_REST);
+        }
+    }
+
+    /// Whether a turn that is about to begin had better not.
+    pub(super) fn forbids(&self, turn: &Turn<'_>) -> bool {
+        turn.began < self.until
+    }
+}
 
 /// A turn's execution.
 #[derive(Debug, Default)]
@@ -30,6 +91,11 @@ impl Burst {
         self.batches += batches as usize;
         self.commands += commands;
         self.bytes += bytes;
+    }
+
+    /// Its commands so far.
+    pub(super) fn commands(&self) -> u64 {
+        self.commands
     }
 
     /// Whether others have their turn now.

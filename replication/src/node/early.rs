@@ -200,10 +200,14 @@ impl Node {
     /// Takes note of how long requests have waited, where old commands may be the reason.
     pub(super) fn note_waits(&mut self) {
         if self.is_behind() {
-            let oldest = self.reads.oldest_parked().into_iter().chain(self.batches.oldest()).min();
-            let waited = oldest.map_or(0, |since| self.now.saturating_sub(since));
-            self.execution.early.longest_wait = self.execution.early.longest_wait.max(waited);
+            self.execution.early.longest_wait = self.execution.early.longest_wait.max(self.longest_wait());
         }
+    }
+
+    /// Ticks for which the oldest request has waited.
+    pub(super) fn longest_wait(&self) -> u64 {
+        let oldest = self.reads.oldest_parked().into_iter().chain(self.batches.oldest()).min();
+        oldest.map_or(0, |since| self.now.saturating_sub(since))
     }
 
     /// Executes own batches that are delivered, where many old ones are before them.

@@ -9,7 +9,7 @@ mod payload;
 mod slicing;
 
 use super::batches::Asker;
-use super::burst::Burst;
+use super::burst::{Burst, Rest, Turn};
 use super::early::Early;
 use super::parallel::Parallel;
 use super::part::{Loaded, Part};
@@ -58,11 +58,14 @@ pub(super) struct Execution {
     pub(super) has_answered: bool,
     /// All segments are installed, or it does not matter any more.
     pub(super) are_installed: bool,
+    /// Until then: how many are, and since which tick.
+    pub(super) installed: (usize, u64),
     /// The state up to here is being handed over: nothing is executed in order meanwhile.
     floor: Option<Instance>,
     pub(super) plan: Plan,
     pub(super) early: Early,
     pub(super) slicing: Slicing,
+    pub(super) rest: Rest,
     /// Reads payloads of what is executed next.
     pub(super) ahead: Option<ReadAhead>,
     pub(super) parallel: Parallel,
@@ -83,10 +86,12 @@ impl Execution {
             is_full: false,
             has_answered: false,
             are_installed: false,
+            installed: (0, 0),
             floor: None,
             plan: Plan::default(),
             early: Early::default(),
             slicing: Slicing::default(),
+            rest: Rest::default(),
             ahead: None,
             parallel: Parallel::default(),
             commands: 0,
@@ -215,8 +220,7 @@ impl Node {
         let arrived = self.payloads.take_arrived();
         let must_wait = self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking();
         self.read_ahead(!must_wait);
-        // One batch installs dozens of segments, and the payload would wait for that.
-        if must_wait || !self.execution.are_installed && self.execution.early.expects_payload() {
+        if must_wait || self.waits_for_segments() {
             return Ok(());
         }
         let engine = Arc::clone(&self.engine);
@@ -227,8 +231,14 @@ impl Node {
         let has_many = self.execution.delivered.len() > self.early_lag();
         let mut burst = if has_many { Burst::behind(arrived) } else { Burst::default() };
         let (mut left, durable) = (self.burst(), self.protocol.deliverable());
+        let turn = Turn::begin(&engine);
+        // Of what is new there is no end: who rested for that might never catch up.
+        let are_old = self.is_behind() && self.execution.split.is_some_and(|split| self.executed() < split);
+        if are_old && self.execution.rest.forbids(&turn) {
+            return Ok(());
+        }
         for _ in 0..MAX_PASSED {
-            if left == 0 || burst.is_over() {
+            if left == 0 || burst.is_over() || turn.is_slow(burst.commands()) {
                 break;
             }
             let before = (self.execution.batches, self.execution.commands);
@@ -280,6 +290,9 @@ impl Node {
                 burst.add(self.execution.batches - before.0, self.execution.commands - before.1, bytes);
                 left -= 1;
             }
+        }
+        if are_old && turn.is_slow(burst.commands()) {
+            self.execution.rest.after(&turn, self.now);
         }
         self.is_stirred |= self.execution.goes_on();
         Ok(())

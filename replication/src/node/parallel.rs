@@ -18,9 +18,14 @@ use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Ticks after a start from which on it does not matter any more which segments are installed.
+/// Ticks without another segment installed after which it does not matter any more which ones are: the rest is damaged, or in a backup.
 const INSTALL_TICKS: u64 = 100;
+/// An installation that takes longer reads from the disk.
+const SLOW_INSTALLATION: Duration = Duration::from_millis(2);
+/// A request that has waited for so many ticks is taken to be one that only execution in order can serve, as `DBSIZE` is.
+const NEEDED_TICKS: u64 = 30;
 
 /// A batch that the crew has.
 struct InFlight {
@@ -81,10 +86,24 @@ impl Node {
     /// Looks whether a batch is as quick as it will be: each of the first ones installs many segments, and takes as long as a
     /// whole turn does later.
     pub(super) fn look_at_segments(&mut self) {
-        let are_installed = || self.engine.installed_count() == self.engine.segment_count();
-        if !self.execution.are_installed {
-            self.execution.are_installed = self.now >= INSTALL_TICKS || are_installed();
+        if self.execution.are_installed {
+            return;
         }
+        let count = self.engine.installed_count();
+        // Nobody installs in the background what a backup lends.
+        if count != self.execution.installed.0 && self.engine.lent_count() == 0 {
+            self.execution.installed = (count, self.now);
+        }
+        let is_stuck = self.now >= self.execution.installed.1 + INSTALL_TICKS;
+        self.execution.are_installed = is_stuck || count == self.engine.segment_count();
+    }
+
+    /// Whether execution in order waits for the segments to be installed in the background. One batch installs dozens of them: a payload that
+    /// somebody waits for would wait for that, and everybody where they come from the disk.
+    pub(super) fn waits_for_segments(&self) -> bool {
+        let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.engine.lent_count() > 0;
+        let are_slow = || self.is_behind() && self.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
+        !self.execution.are_installed && (self.execution.early.expects_payload() || are_slow())
     }
 
     /// Batches that one turn executes at most.

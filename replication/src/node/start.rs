@@ -222,6 +222,7 @@ impl Node {
         let of_tail = may_jump.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
         let is_unread = of_tail.is_some();
         let (state, last) = of_tail.map_or_else(|| origin.recover(engine.log_files(), &mut scan), Ok)?;
+        engine.give_up_unreadable()?;
         // The window in the checkpoint does not have what the log has since.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
         // Nor has either what a disk that was lost had under way: the new one's number is above all of that.

@@ -5,6 +5,7 @@ mod alone;
 mod checkpoints;
 mod clocks;
 mod cluster;
+mod cold;
 mod comeback;
 mod crew;
 mod cycle;

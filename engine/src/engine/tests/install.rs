@@ -249,6 +249,26 @@ fn a_checkpoint_that_a_start_could_not_read_never_counts_again() {
 }
 
 #[test]
+fn a_checkpoint_that_a_start_could_not_read_counts_if_that_start_fails() {
+    let mut replica = Replica::new(1);
+    replica.write(0..100, "first");
+    let first = replica.checkpoint().instance;
+    replica.write(0..100, "second");
+    let second = replica.checkpoint().instance;
+    let manifest = Manifest::path(&Manifest::folder(&root().join("checkpoints"), second));
+    replica.disk.flip_bit(&manifest, 100, 3).unwrap();
+    replica.disk.kill();
+    let (_, opened) = Engine::open_at_tail(replica.environment.clone(), root(), options(), Some(1)).unwrap();
+    assert_eq!(opened.manifest.instance, first);
+    replica.disk.kill();
+    // It was one bad read.
+    replica.disk.flip_bit(&manifest, 100, 3).unwrap();
+    replica.reopen();
+    assert_eq!(replica.opened.manifest.instance, second);
+    replica.check("at the second");
+}
+
+#[test]
 fn a_replica_without_any_state_takes_one() {
     let donor = donor();
     let mut receiver = Replica::new(2);

@@ -2,10 +2,11 @@
 
 use super::{options, put};
 use crate::engine::{Engine, EngineOptions};
-use crate::env::Disk;
 use crate::env::sim::environment;
+use crate::env::{Disk, Open};
 use crate::error::Fault;
 use crate::key::SegmentId;
+use crate::segment::compact;
 use std::path::Path;
 
 #[test]
@@ -34,4 +35,23 @@ fn scrubbing_names_file_and_offset_of_what_is_damaged() {
         }
     }
     engine.scrub(0).unwrap();
+}
+
+#[test]
+fn scrubbing_finds_a_record_that_is_whole_and_from_before_a_lost_write() {
+    let (environment, disk, _) = environment(1, 4 << 20);
+    let (engine, _) =
+        Engine::open(environment, Path::new("/data"), EngineOptions { segments: 1, ..options() }).unwrap();
+    put(&engine, 1, "key", "old");
+    let cut = engine.segment_cuts()[0];
+    let path = engine.place.segment_path(SegmentId(0), cut.generation);
+    let before = disk.read(&path, u64::MAX).unwrap();
+    put(&engine, 2, "key", "new");
+    engine.scrub(0).unwrap();
+    disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&before[..cut.length as usize], 0).unwrap();
+    let fault = engine.scrub(0).unwrap_err();
+    assert!(matches!(&fault, Fault::Corrupt { what, .. } if what.starts_with("S3")), "{fault}");
+    // So does compaction, if it comes first.
+    let compacted = compact(&engine.segments[0], engine.new_generation(), &engine.layout, &|| Some(false), &|_| ());
+    assert!(matches!(compacted, Err(Fault::Corrupt { path: damaged, .. }) if damaged == path));
 }

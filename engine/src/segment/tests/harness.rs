@@ -7,7 +7,7 @@ use crate::key::{Generation, KeyHash, SegmentId};
 use crate::position::{Instance, Revision};
 use crate::segment::installed::ImageAt;
 use crate::segment::record::Head;
-use crate::segment::{Content, Place, Segment, SegmentCut, Totals, compact, record_len, refresh};
+use crate::segment::{Content, Place, Segment, SegmentCut, Totals, compact, record_len, refresh_at};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -119,7 +119,17 @@ impl Harness {
 
     pub(super) fn refresh(&mut self) {
         let _ = self.segment.lock(&self.place).unwrap();
-        refresh(&self.segment).unwrap();
+        refresh_at(&self.segment, None).unwrap();
+        self.check_all();
+    }
+
+    /// As of the last cut, which has that image from now on.
+    pub(super) fn refresh_at_cut(&mut self) {
+        let _ = self.segment.lock(&self.place).unwrap();
+        let Some(cut) = self.kept.last().map(|kept| kept.cut) else { return };
+        if refresh_at(&self.segment, Some(&cut)).unwrap() {
+            self.kept.last_mut().unwrap().image = self.image(&cut);
+        }
         self.check_all();
     }
 

@@ -5,7 +5,7 @@ use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Open};
 use crate::key::{Generation, SegmentId};
 use crate::position::Instance;
-use crate::segment::{Place, Segment, SegmentCut, compact, refresh};
+use crate::segment::{Place, Segment, SegmentCut, compact, refresh_at};
 use parking_lot::Mutex;
 use std::path::Path;
 
@@ -121,7 +121,7 @@ fn a_new_generation_is_overwritten_until_a_cut_names_it() {
 #[test]
 fn an_image_says_what_was_overwritten_since_it_was_made() {
     let mut state = State::new();
-    let _ = refresh(&state.segment).unwrap();
+    let _ = refresh_at(&state.segment, None).unwrap();
     assert_eq!(state.write_all(100), 0, "an image by itself names nothing");
     let cut = state.segment.freeze();
     assert!(state.segment.lock(&state.place).unwrap().installed_mut().has_image_for(&cut).unwrap());
@@ -143,6 +143,6 @@ fn an_image_is_of_no_use_to_a_cut_before_it() {
     let mut state = State::new();
     let cut = state.segment.freeze();
     state.write_all(100);
-    let _ = refresh(&state.segment).unwrap();
+    let _ = refresh_at(&state.segment, None).unwrap();
     assert!(!state.segment.lock(&state.place).unwrap().installed_mut().has_image_for(&cut).unwrap());
 }

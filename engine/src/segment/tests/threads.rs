@@ -4,7 +4,7 @@ use super::harness::{append, place};
 use crate::env::Environment;
 use crate::key::{Generation, SegmentId};
 use crate::position::Instance;
-use crate::segment::{Segment, SegmentCut, compact, refresh};
+use crate::segment::{Segment, SegmentCut, compact, refresh_at};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -44,7 +44,7 @@ fn nothing_is_lost_or_seen_twice_while_indexes_and_files_are_replaced() {
         scope.spawn(|| {
             let mut generation = 0;
             while !is_done.load(Ordering::Relaxed) {
-                refresh(&segment).unwrap();
+                refresh_at(&segment, None).unwrap();
                 generation += 1;
                 if compact(&segment, Generation(generation), &layout, &|| Some(false), &|_| ()).unwrap().is_some() {
                     compactions.fetch_add(1, Ordering::Relaxed);

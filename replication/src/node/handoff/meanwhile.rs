@@ -8,6 +8,7 @@
 //!   what is left of it is executed when all is here
 //! ```
 
+use super::super::burst::Turn;
 use super::super::execution::Execution;
 use super::super::part::Loaded;
 use super::{FORESEEN, Node};
@@ -43,10 +44,10 @@ impl Node {
         }
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
-        let (mut commands, mut bytes) = (0, 0);
+        let (mut commands, mut bytes, turn) = (0, 0, Turn::begin(&engine));
         while self.execution.plan.get(next).is_some() && self.execution.plan.barrier(next).is_none() {
             // No cycle follows for its sake: what is left at the end is executed then.
-            if commands >= times as u64 * MAX_COMMANDS || bytes >= times * MAX_BYTES {
+            if commands >= times as u64 * MAX_COMMANDS || bytes >= times * MAX_BYTES || turn.is_slow(commands) {
                 break;
             }
             let Some((executed, size)) = self.execute_ripe(next, &mut reader)? else { break };

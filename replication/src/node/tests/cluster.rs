@@ -35,8 +35,8 @@ pub(super) type Answer<T> = Arc<Mutex<Option<T>>>;
 pub(super) type Told = Arc<Mutex<Vec<(Passes, bool)>>>;
 
 /// A replica's machine, and its process if that runs.
-struct Machine {
-    environment: Environment,
+pub(super) struct Machine {
+    pub(super) environment: Environment,
     disk: SimDisk,
     clock: SimClock,
     membership: Membership,
@@ -44,7 +44,7 @@ struct Machine {
 }
 
 pub(super) struct Cluster {
-    machines: BTreeMap<ReplicaId, Machine>,
+    pub(super) machines: BTreeMap<ReplicaId, Machine>,
     cut_off: BTreeSet<ReplicaId>,
     /// Of pairs, the lower number first.
     sessions: BTreeMap<(ReplicaId, ReplicaId), SessionNumber>,

@@ -355,7 +355,7 @@ fn until_all_segments_are_installed_a_turn_executes_one_batch() {
         assert!(turns < 200, "it must know what is decided");
     }
     assert_eq!(node.engine.installed_count(), 1);
-    node.engine.install_waiting();
+    node.engine.install_all().unwrap();
     let before = node.executed();
     node.begin_cycle().unwrap();
     node.end_cycle().unwrap();

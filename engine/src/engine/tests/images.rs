@@ -1,0 +1,162 @@
+//! What a start has to index: the images of checkpoints, whatever happens between a cut and its checkpoint.
+
+use super::{get, put};
+use crate::engine::{Cut, Engine, EngineOptions};
+use crate::env::sim::{SimDisk, environment};
+use crate::env::{Environment, Open};
+use crate::key::SegmentId;
+use crate::log::LogWriter;
+use crate::page::PAGE_LEN;
+use crate::position::Instance;
+use crate::testing::watched::{Touch, watched};
+use crate::verify::verify;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const ROOT: &str = "/data";
+
+/// An engine with one segment.
+struct One {
+    engine: Engine,
+    writer: LogWriter,
+    writes: u64,
+}
+
+impl One {
+    fn open(environment: &Environment) -> One {
+        let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
+        let (engine, opened) = Engine::open(environment.clone(), Path::new(ROOT), options).unwrap();
+        One { engine, writer: opened.writer, writes: opened.manifest.instance.get() }
+    }
+
+    fn write(&mut self, keys: Range<u64>, byte: u8) {
+        for key in keys {
+            self.writes += 1;
+            put(&self.engine, self.writes, &format!("k{key}"), vec![byte; 1000 - usize::from(byte) * 8]);
+        }
+    }
+
+    fn cut(&self) -> Cut {
+        self.engine.cut(Instance::new(self.writes).unwrap(), 1_000, self.writer.end(), Vec::new(), Vec::new())
+    }
+}
+
+/// Bytes that a start indexes of a checkpoint of a megabyte, after whose cut this happened.
+fn tail_after(meanwhile: impl Fn(&mut One)) -> u64 {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let mut one = One::open(&environment);
+    one.write(0..1000, 1);
+    let cut = one.cut();
+    meanwhile(&mut one);
+    one.engine.checkpoint(&cut, false).unwrap();
+    drop(one);
+    disk.power_cut();
+    assert!(verify(&environment, Path::new(ROOT)).unwrap().is_clean());
+    let One { engine, .. } = One::open(&environment);
+    assert_eq!(engine.key_count(), 1000);
+    (0..1000).for_each(|key| assert_eq!(get(&engine, &format!("k{key}")), Some(vec![1; 992])));
+    assert_eq!(get(&engine, "k1000"), None);
+    engine.lock_segment(0).unwrap().installed().tail_after_image()
+}
+
+#[test]
+fn a_long_tail_gets_an_image_as_of_the_cut() {
+    assert_eq!(tail_after(|_| ()), 0);
+    assert_eq!(tail_after(|one| one.write(900..1100, 2)), 0);
+}
+
+#[test]
+fn an_image_that_is_due_meanwhile_is_one_for_the_cut() {
+    let tail = tail_after(|one| {
+        one.write(900..4000, 2);
+        assert!(one.engine.maintain(&|_| ()).unwrap());
+        assert!(!one.engine.maintain(&|_| ()).unwrap(), "the next one waits for the checkpoint");
+    });
+    assert_eq!(tail, 0);
+}
+
+#[test]
+fn a_segment_that_is_compacted_meanwhile_leaves_its_image() {
+    let tail = tail_after(|one| {
+        (2..5).for_each(|byte| one.write(0..1000, byte));
+        let generation = one.engine.segment_cuts()[0].generation;
+        while one.engine.maintain(&|_| ()).unwrap() {}
+        assert_ne!(one.engine.segment_cuts()[0].generation, generation);
+    });
+    assert_eq!(tail, 0);
+}
+
+/// Damages the first record, the one of `k0`.
+fn damage_first(one: &One, disk: &SimDisk) {
+    let path = one.engine.place.segment_path(SegmentId(0), one.engine.segment_cuts()[0].generation);
+    disk.flip_bit(&path, PAGE_LEN as u64 + 1, 0).unwrap();
+}
+
+#[test]
+fn of_a_long_file_an_installation_reads_nothing_that_the_image_covers() {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let mut one = One::open(&environment);
+    for (keys, byte) in [(0..2000, 1), (0..100, 2), (50..60, 3), (2000..2010, 3)] {
+        one.write(keys, byte);
+        one.engine.checkpoint(&one.cut(), false).unwrap();
+    }
+    let cuts = one.engine.segment_cuts();
+    damage_first(&one, &disk);
+    drop(one);
+    let mut one = One::open(&environment);
+    for (key, byte) in [(0, 2), (55, 3), (100, 1), (2005, 3)] {
+        assert_eq!(get(&one.engine, &format!("k{key}")).unwrap()[0], byte);
+    }
+    one.engine.lock_segment(0).map(|guard| assert_eq!(vec![guard.installed().cut()], cuts)).unwrap();
+    assert!(one.engine.scrub(0).is_err());
+    damage_first(&one, &disk);
+    one.write(40..70, 4);
+    one.engine.scrub(0).unwrap();
+}
+
+#[test]
+fn damage_that_a_new_image_meets_does_not_fail_the_checkpoint() {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let mut one = One::open(&environment);
+    one.write(0..1000, 1);
+    damage_first(&one, &disk);
+    one.engine.checkpoint(&one.cut(), false).unwrap();
+    assert_eq!(one.engine.last_checkpoint().get(), 1000);
+}
+
+#[test]
+fn an_image_waits_for_no_checkpoint_once_very_many_keys_are_new() {
+    let mut one = One::open(&environment(1, 64 << 20).0);
+    one.write(0..10, 120);
+    one.engine.refresh_images(0).unwrap();
+    let _cut = one.cut();
+    one.write(10..40_000, 120);
+    assert!(one.engine.maintain(&|_| ()).unwrap());
+    assert_eq!(one.engine.lock_segment(0).unwrap().installed().index_len(), (40_000, 0));
+}
+
+#[test]
+fn a_short_tail_gets_none_and_an_image_is_synced_once() {
+    let syncs = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&syncs);
+    let (environment, disk, _) = environment(1, 64 << 20);
+    // Images are opened in a checkpoint that is being made for nothing else.
+    let disk = watched(disk, move |path, touch| {
+        let is_new = path.parent().and_then(Path::extension).is_some_and(|extension| extension == "new");
+        let is_image = path.extension().is_some_and(|extension| extension == "idx");
+        counted.fetch_add(u64::from(is_new && is_image && touch == Touch::Open(Open::Read)), Ordering::Relaxed);
+        Ok(())
+    });
+    let environment = Environment { disk, ..environment };
+    let mut one = One::open(&environment);
+    for keys in [0..1000, 0..10, 0..10] {
+        one.write(keys, 1);
+        one.engine.checkpoint(&one.cut(), false).unwrap();
+    }
+    assert_eq!(syncs.load(Ordering::Relaxed), 1);
+    drop(one);
+    let tail = One::open(&environment).engine.lock_segment(0).unwrap().installed().tail_after_image();
+    assert!((20_000..22_000).contains(&tail), "{tail}");
+}

@@ -1,0 +1,107 @@
+//! A start after a reboot: whatever touches a segment waits for the disk.
+
+use super::cluster::{Cluster, id};
+use super::handoff::write;
+use crate::node::{Passes, Touches};
+use skink_engine::env::Clock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Everything takes 5 ms: so much has passed whenever somebody looks.
+struct Dragging(Arc<dyn Clock>, AtomicU64);
+
+impl Clock for Dragging {
+    fn now_ms(&self) -> u64 {
+        self.0.now_ms()
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::from_millis(self.1.fetch_add(5, Ordering::Relaxed))
+    }
+}
+
+/// Replica 3 has just started, with so many commands in its own log, all in one of its two segments.
+fn rebooted(commands: usize) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    [1, 2, 3].into_iter().for_each(|number| cluster.node(number).options.checkpoint_log_bytes = 8 << 20);
+    let engine = Arc::clone(&cluster.node(1).engine);
+    let segment = |key: &str| engine.hash(key.as_bytes()).segment(2);
+    let keys = (0..).map(|number| format!("key/{number}")).filter(|key| segment(key) == segment("one"));
+    write(&mut cluster, &keys.take(commands).collect::<Vec<_>>());
+    (0..2).for_each(|_| cluster.put(3, "one"));
+    cluster.kill(3);
+    let environment = &mut cluster.machines.get_mut(&id(3)).unwrap().environment;
+    environment.clock = Arc::new(Dragging(Arc::clone(&environment.clock), AtomicU64::new(0)));
+    cluster.heal();
+    cluster
+}
+
+#[test]
+fn old_batches_leave_slow_installations_to_the_background_and_clients_are_served() {
+    let mut cluster = rebooted(200);
+    cluster.run(60);
+    assert!(cluster.node(3).executed().get() < 10, "{}", cluster.node(3).executed());
+    cluster.put(3, "one");
+    assert!(cluster.node(3).executed().get() < 10 && cluster.node(3).now < 100);
+    cluster.node(3).engine.install_all().unwrap();
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn segments_are_waited_for_as_long_as_more_of_them_are_installed() {
+    let mut cluster = rebooted(200);
+    // The first is installed by the first batch, when the time for getting in touch is over.
+    cluster.run(110);
+    assert!(!cluster.node(3).execution.are_installed);
+    cluster.run(30);
+    assert!(cluster.node(3).execution.are_installed);
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn a_turn_ends_by_the_clock_too() {
+    let mut cluster = rebooted(200);
+    cluster.run(30);
+    let node = cluster.node(3);
+    node.engine.install_all().unwrap();
+    node.look_at_segments();
+    let before = node.executed().get();
+    node.execute_ready().unwrap();
+    let executed = node.executed().get() - before;
+    assert!((1..=4).contains(&executed) && node.options.burst > 4 && node.has_work(), "{executed}");
+}
+
+#[test]
+fn after_a_slow_turn_of_old_batches_clients_have_as_long_if_there_are_any() {
+    for has_clients in [false, true] {
+        let mut cluster = rebooted(200);
+        cluster.run(30);
+        if has_clients {
+            cluster.put(3, "one");
+        }
+        let node = cluster.node(3);
+        node.engine.install_all().unwrap();
+        node.look_at_segments();
+        let mut turn = || {
+            let before = node.executed();
+            node.execute_ready().unwrap();
+            node.executed() > before
+        };
+        let turns: Vec<bool> = (0..10).map(|_| turn()).collect();
+        assert_eq!(turns[..2], [true, !has_clients]);
+        assert!(turns[2..].contains(&true), "{turns:?}");
+    }
+}
+
+#[test]
+fn what_only_execution_in_order_can_serve_does_not_wait_for_all_segments() {
+    let mut cluster = rebooted(200);
+    cluster.run(30);
+    let told = cluster.ask(3, vec![Touches::Everything]);
+    let is_answer = |(passes, may): &(Passes, bool)| *may && *passes != Passes::Some(Vec::new());
+    cluster.until("it is answered", |_| told.lock().iter().any(is_answer));
+    let node = cluster.node(3);
+    assert!(node.executed().get() > 200, "{}", node.executed());
+    assert!(!node.execution.are_installed, "tick {}", node.now);
+}

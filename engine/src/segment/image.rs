@@ -1,4 +1,4 @@
-//! The image: the bulk of a segment's index, a file that is mapped and not read.
+//! The image: the bulk of a segment's index, a file that is mapped and checked, not decoded.
 //!
 //! | part | bytes | |
 //! | --- | --- | --- |

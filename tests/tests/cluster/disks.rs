@@ -86,7 +86,9 @@ fn an_older_copy_of_a_data_directory_is_found_out() {
     copies(&data, &copy);
     cluster.restart(restored);
     // It is in the majority that has this.
-    let gone = others(restored).into_iter().find(|other| *other != cluster.leader()).unwrap();
+    // Who leads may change between two questions.
+    let leader = cluster.leader();
+    let gone = others(restored).into_iter().find(|other| *other != leader).unwrap();
     cluster.kill9(gone);
     let say = || cluster.wire(restored).say("SET k new");
     wait_until("a write", || say() == "+OK\\r\\n", say);

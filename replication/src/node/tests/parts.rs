@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use skink_engine::position::Instance;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Gives a donor a thread that stands still behind each part, until that is received here.
+/// Gives a donor a thread that stands still behind each part, until that is received here twice.
 fn with_thread(cluster: &mut Cluster, number: u8) -> Receiver<()> {
     let (wakes, woken) = sync_channel(0);
     let wakes = Mutex::new(wakes);
-    cluster.node(number).set_part_reader(PartReader::new(move || _ = wakes.lock().send(())));
+    cluster.node(number).set_part_reader(PartReader::new(move || (0..2).for_each(|_| _ = wakes.lock().send(()))));
     woken
 }
 
@@ -63,6 +63,9 @@ fn a_part_that_is_read_for_a_replica_that_went_meanwhile_is_nobodys() {
     let threads = [1, 2].map(|number| with_thread(&mut cluster, number));
     cluster.run(40);
     let donor = report(&mut cluster, 3).donor.get();
+    // The first part is read by now, and the thread does not get to the next one.
+    threads[usize::from(donor) - 1].recv().unwrap();
+    cluster.run(5);
     cluster.kill(3);
     cluster.put(1, "meanwhile");
     cluster.heal();

@@ -286,8 +286,14 @@ impl Directory {
     pub fn renew_images(&self, environment: &Environment) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
         let (folder, old) = (self.images(), self.root.join("images.old"));
-        if !disk.list(&folder).unwrap_or_default().is_empty() {
-            files::remove_folder(disk, &old)?;
+        let names = disk.list(&folder).unwrap_or_default();
+        if disk.metadata(&old).is_ok() {
+            // The process before did not get to remove those, and this one has no time for it now.
+            for name in names {
+                disk.rename(&folder.join(&name), &old.join(&name))
+                    .map_err(Fault::io("renaming", &folder.join(name)))?;
+            }
+        } else if !names.is_empty() {
             disk.rename(&folder, &old).map_err(Fault::io("renaming", &folder))?;
         }
         disk.create_folder(&folder).map_err(Fault::io("creating", &folder))
@@ -299,7 +305,7 @@ impl Directory {
     /// Faults of the disk.
     pub fn put_incoming_aside(&self, environment: &Environment) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
-        let (folder, old) = (self.incoming(), self.root.join("incoming.old"));
+        let (folder, old) = (self.incoming(), self.incoming_aside());
         match disk.metadata(&folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             result => result.map_err(Fault::io("looking at", &folder))?,
@@ -308,16 +314,20 @@ impl Directory {
         disk.rename(&folder, &old).map_err(Fault::io("renaming", &folder))
     }
 
-    /// Removes what an open put aside: images, segments of before the checkpoint, and what was received in vain. For a thread in the background, as it may
-    /// be much.
+    /// Removes what an open put aside: images, segment files, and what was received in vain.
     ///
     /// # Errors
     /// Faults of the disk.
-    pub fn remove_put_aside(&self, environment: &Environment) -> Result<(), Fault> {
+    pub(crate) fn remove_put_aside(&self, environment: &Environment) -> Result<(), Fault> {
         for name in ["images.old", "incoming.old", SEGMENTS_OLD] {
             files::remove_folder(environment.disk.as_ref(), &self.root.join(name))?;
         }
         Ok(())
+    }
+
+    /// Where a start puts what was received of a donor's checkpoint.
+    pub(crate) fn incoming_aside(&self) -> PathBuf {
+        self.root.join("incoming.old")
     }
 
     /// The directory itself.

@@ -20,6 +20,7 @@ mod images;
 mod incoming;
 mod install;
 mod kept;
+mod leftovers;
 mod lender;
 mod maintenance;
 mod names;
@@ -88,10 +89,13 @@ pub struct Engine {
     last_checkpoint: AtomicU64,
     /// Segment files that a checkpoint or the present state no longer names.
     garbage: Mutex<Garbage>,
+    leftovers: Mutex<leftovers::Leftovers>,
     /// Cuts until they are checkpoints, or never will be: files that they name stay. Changed under `layout`.
     pending_cuts: Mutex<Vec<PendingCut>>,
     /// Whether a donor's checkpoint is being received.
     is_receiving: Arc<AtomicBool>,
+    /// Whether one was offered since the start.
+    expects_checkpoint: AtomicBool,
     /// Whether nobody waits for the log any more.
     hurries: AtomicBool,
     /// Whether a state is being handed over: see [`Engine::set_adopting`].

@@ -79,10 +79,9 @@ pub trait Disk: Send + Sync + 'static {
     /// Bytes that are free for this process where the path is.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// [`DiskFile::sync_data`] of each of these, at the same time where that can be: the disk then empties its cache once for all of them. Answers
-    /// with what came of each.
-    fn sync_together(&self, files: &[&dyn DiskFile]) -> Vec<io::Result<()>> {
-        files.iter().map(|file| file.sync_data()).collect()
+    /// Calls `job` with each number below `count`, at the same time where that can be: the disk then empties its cache once for the syncs of all.
+    fn at_once(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
+        (0..count).for_each(job);
     }
 
     /// A whole file; refused above `max_len` bytes.

@@ -2,6 +2,8 @@
 
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,10 +41,32 @@ impl<'d> SyncGroup<'d> {
     /// Makes them durable; the group is empty then.
     pub(crate) fn sync(&mut self) -> Result<(), Fault> {
         let group = std::mem::take(&mut self.files);
-        let files: Vec<&dyn DiskFile> = group.iter().map(|(_, file)| file.as_ref()).collect();
-        let mut outcomes = self.disk.sync_together(&files).into_iter().zip(&group);
-        outcomes.try_for_each(|(outcome, (path, _))| outcome.map_err(Fault::sync(path)))
+        each_at_once(self.disk, &group, |(path, file)| file.sync_data().map_err(Fault::sync(path)))
     }
+}
+
+/// Does something that waits for the disk with each of these, at the same time where that can be. Answers, when all is done, with the fault of the
+/// first one that had any.
+pub(crate) fn each_at_once<T: Sync>(
+    disk: &dyn Disk,
+    items: &[T],
+    job: impl Fn(&T) -> Result<(), Fault> + Sync,
+) -> Result<(), Fault> {
+    let faults = Mutex::new(BTreeMap::new());
+    disk.at_once(items.len(), &|number| {
+        if let Err(fault) = job(&items[number]) {
+            faults.lock().insert(number, fault);
+        }
+    });
+    faults.into_inner().into_values().next().map_or(Ok(()), Err)
+}
+
+/// Something to do with the disk.
+pub(crate) type Job<'j> = &'j (dyn Fn() -> Result<(), Fault> + Sync);
+
+/// The same of several things, none of which needs another.
+pub(crate) fn all_at_once(disk: &dyn Disk, jobs: &[Job<'_>]) -> Result<(), Fault> {
+    each_at_once(disk, jobs, |job| job())
 }
 
 /// Removes a file; one that is no longer named anywhere else is shortened in steps before, if nobody has it mapped.

@@ -20,6 +20,7 @@ mod installed;
 mod lent;
 mod record;
 mod refresh;
+mod spares;
 mod walk;
 
 pub(crate) use walk::Reading;

@@ -1,5 +1,6 @@
 //! The background thread: checkpoints, write-behind, compaction, images, sweeps of expired keys, scrubbing.
 
+use crate::recovery::RecoveryState;
 use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
 use skink_engine::engine::{CheckpointInfo, Cut, Incoming, WriteBehind};
@@ -16,6 +17,8 @@ const TELL_AGAIN: Duration = Duration::from_secs(3600);
 const STEP: Duration = Duration::from_millis(50);
 /// Time after a start in which segments are installed for those alone who need them.
 const HEAD_START: Duration = Duration::from_millis(100);
+/// Time after which what the process before left is removed, though the replica is not up to date.
+const LEFTOVER_PATIENCE: Duration = Duration::from_secs(60);
 /// Time between two checkpoints that are to make room on a full disk, at first and at most: each takes some room itself.
 const RELIEF_STEP: Duration = Duration::from_secs(1);
 const MAX_RELIEF_STEP: Duration = Duration::from_secs(60);
@@ -114,6 +117,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             has_more_work: false,
             uninstallable: 0,
             pause: STEP,
+            leftovers_due: Some(Instant::now() + LEFTOVER_PATIENCE),
             checkpoint_time: Duration::ZERO,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
@@ -153,6 +157,8 @@ struct Worker {
     /// Else, after so long.
     pause: Duration,
     write_behind: WriteBehind,
+    /// Until what the process before left is removed: from when on that waits no longer for the replica to be up to date.
+    leftovers_due: Option<Instant>,
     /// How long the last checkpoint took.
     checkpoint_time: Duration,
 }
@@ -164,8 +170,11 @@ impl Worker {
             self.let_others_go_first();
         }
         self.has_more_work = !self.install_waiting();
-        engine.directory().remove_put_aside(engine.environment())?;
         loop {
+            if self.leftovers_due.is_some() && !engine.can_keep_leftovers() {
+                while engine.remove_leftover()? {}
+                self.leftovers_due = None;
+            }
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
@@ -322,6 +331,19 @@ impl Worker {
         Ok(allow_full(worked)?.unwrap_or(false))
     }
 
+    /// Removes some of what the process before left; whether there is more to do at once. To free a file keeps the disk from the logs' writes for a
+    /// millisecond or more, so that is left until the replica is up to date.
+    fn remove_leftover(&mut self) -> Result<bool, Fault> {
+        let Some(due) = self.leftovers_due else { return Ok(false) };
+        let is_up_to_date = self.shared.recovery.lock().as_ref().is_some_and(|it| it.state == RecoveryState::UpToDate);
+        if !is_up_to_date && Instant::now() < due {
+            return Ok(false);
+        }
+        let has_more = self.shared.engine.remove_leftover()?;
+        self.leftovers_due = has_more.then_some(due);
+        Ok(has_more)
+    }
+
     fn look_for_work(&mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
         // What is not installed is neither scrubbed nor compacted.
@@ -331,7 +353,7 @@ impl Worker {
         }
         // One piece of work, then jobs come first again.
         let had_work = self.has_more_work;
-        self.has_more_work = self.tend()?;
+        self.has_more_work = self.remove_leftover()? | self.tend()?;
         let is_full = engine.is_disk_full();
         let now = Instant::now();
         let may_ask = match self.has_more_work {

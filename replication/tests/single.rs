@@ -250,7 +250,7 @@ fn after_a_failed_log_write_all_is_refused_while_the_background_thread_is_busy()
     let (gated, gate) = Gate::closed(&disk);
     let replica = start(&Environment { disk: gated, ..environment }).unwrap();
     let _opens = gate.opens_when_dropped();
-    until("it is not up to date", || replica.is_current());
+    until("it is not up to date", || replica.is_current() && gate.is_reached());
     let outcomes = Outcomes::default();
     submit(&replica, 1, &outcomes);
     until("nothing is acknowledged", || outcomes.lock().get(&1).is_some_and(Result::is_ok));

@@ -76,10 +76,11 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.success());
 }
 
-/// Files in a folder of a data directory whose names end so, in their order.
+/// Files in a folder of a data directory whose names end so, in their order; no segment files that only wait to be written over.
 fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.to_string_lossy().ends_with(end)).collect();
+    files.retain(|path| end != ".seg" || !path.file_name().unwrap().to_string_lossy().starts_with("spare-"));
     files.sort();
     files
 }

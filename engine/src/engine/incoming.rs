@@ -78,6 +78,7 @@ impl Engine {
             is_in_use: Arc::clone(&self.is_receiving),
         };
         files::remove_folder(disk, &folder.path)?;
+        self.expects_checkpoint.store(true, Ordering::Relaxed);
         let needed = manifest.files().map(|(_, cut)| cut.length).sum::<u64>() + self.room_reserve();
         self.check_free(needed, "receiving a checkpoint in")?;
         disk.create_folder(&folder.path).map_err(Fault::io("creating", &folder.path))?;

@@ -106,7 +106,7 @@ impl Engine {
         self.environment.disk.sync_folder(&folder).map_err(Fault::sync(&folder))
     }
 
-    /// Best effort: the next start removes them, too.
+    /// Best effort: they are removed after the next start, too.
     fn remove_files(&self, manifest: &Manifest) {
         for (id, cut) in manifest.files() {
             let _ = files::remove_gently(self.environment.disk.as_ref(), &self.place.segment_path(id, cut.generation));

@@ -160,9 +160,8 @@ impl Engine {
             garbage.push(image, 0);
             return shortened.map(drop);
         }
-        let is_spare = is_unread && self.place.keep_spare(&file).map_err(Fault::io("keeping", &file))?;
-        if !is_spare {
-            files::remove_gently(disk, &file)?;
+        if !(is_unread && self.place.keep_spare(&file)?) {
+            self.release([file])?;
         }
         files::remove_gently(disk, &image)
     }

@@ -5,6 +5,7 @@
 use crate::directory::Directory;
 use crate::env::Environment;
 use crate::error::Fault;
+use crate::key::Generation;
 use crate::manifest::{self, Manifest};
 use std::io;
 use std::path::Path;
@@ -18,7 +19,7 @@ pub(crate) fn check(environment: &Environment, directory: &Directory) -> Result<
     for folder in [directory.images(), root.join("images.old")] {
         check_folder(environment, &folder, "image", &|name| is_file(name, &["idx", "new"]))?;
     }
-    for folder in [directory.segments(), directory.incoming(), root.join("incoming.old"), directory.segments_aside()] {
+    for folder in [directory.segments(), directory.incoming(), directory.incoming_aside(), directory.segments_aside()] {
         check_folder(environment, &folder, "segment file", &is_segment)?;
     }
     let checkpoints = directory.checkpoints();
@@ -80,6 +81,12 @@ fn is_segment(name: &str) -> bool {
     let is_suffix = |suffix: &str| !suffix.is_empty() && suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_file(name, &["seg"])
         && (suffixes.is_empty() || suffixes.strip_prefix('.').is_some_and(|it| it.split('.').all(is_suffix)))
+}
+
+/// The segment and the generation in the name of a segment file, or of one that is kept to be written over.
+pub(super) fn numbers_of_segment(name: &str) -> Option<(usize, Generation)> {
+    let (segment, generation) = name.strip_prefix("spare-").unwrap_or(name).strip_suffix(".seg")?.split_once('.')?;
+    Some((segment.parse().ok()?, Generation(generation.parse().ok()?)))
 }
 
 /// A checkpoint's folder, perhaps one that does not count yet, or no more.

@@ -4,8 +4,7 @@ use super::create::{create, log_files};
 use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED};
 use super::lender::lent_len;
 use super::pins::Pins;
-use super::source::{LocalCheckpoint, SegmentSource};
-use super::{Background, Engine, lender, names};
+use super::{Background, Engine, leftovers, lender, names};
 use crate::command::DEFAULT_MAX_VALUE_LEN;
 use crate::directory::{Directory, Format, Stage};
 use crate::env::{Disk, Environment};
@@ -61,7 +60,7 @@ const ADDRESS_BUDGET: u64 = 16 << 40;
 /// What 32-bit offsets in units of 8 bytes reach.
 const MAX_SEGMENT_LEN: u64 = 32 << 30;
 /// With less room on the disk, a start removes what it puts aside before it goes on.
-const ROOM_TO_START: u64 = 256 << 20;
+pub(super) const ROOM_TO_START: u64 = 256 << 20;
 
 /// What opening found.
 pub struct Opened {
@@ -101,21 +100,25 @@ impl Engine {
         writes: Option<usize>,
     ) -> Result<(Engine, Opened), Fault> {
         let (directory, format) = Directory::take(&environment, root)?;
-        if format.is_some_and(|format| format.stage != Stage::BeingRestored) {
-            names::check(&environment, &directory)?;
-        }
+        let check_names = || names::check(&environment, &directory);
         let (format, log_files, writer) = match format {
             Some(format) if format.stage == Stage::BeingRestored => return Err(directory.half_restored()),
             Some(format) if format.stage == Stage::Complete => {
-                check_identity(&format, root, options)?;
-                directory.check_folders(&environment)?;
-                directory.sync_names(&environment)?;
+                let check = || {
+                    check_names()?;
+                    check_identity(&format, root, options)?;
+                    directory.check_folders(&environment)
+                };
+                files::all_at_once(environment.disk.as_ref(), &[&check, &|| directory.sync_names(&environment)])?;
                 let log_files = log_files(&environment, &directory, &format);
                 // Refuses what does not belong there: now, rather than when files are dropped.
                 log_files.list()?;
                 (format, Arc::new(log_files), None)
             }
             _ => {
+                if format.is_some() {
+                    check_names()?;
+                }
                 let (format, log_files, writer) = create(&environment, &directory, options)?;
                 (format, log_files, Some(writer))
             }
@@ -129,12 +132,12 @@ impl Engine {
             None => Lent::default(),
         };
         let place = Place { lent: Arc::new(lent), ..place(&environment, &directory, &format.shape, newest) };
-        tidy_segments(&place, &manifest, &directory.segments_aside())?;
+        let mut leftovers = leftovers::tidy(&place, &manifest, &directory.segments_aside())?;
         let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("looking at", directory.root()))?;
         let borrowed: u64 = manifest.files().filter(|(id, _)| place.lent.has(*id)).map(|(_, cut)| lent_len(&cut)).sum();
         if free < ROOM_TO_START + borrowed {
             // A replay needs the room that it takes, and can't wait until something removes it in the background.
-            directory.remove_put_aside(&environment)?;
+            while leftovers.remove_one(&environment, &directory)? {}
         }
         let from = manifest.log_position;
         // Whether the log makes up for a checkpoint that can't be read is to be known before that is given up.
@@ -154,7 +157,7 @@ impl Engine {
             None => LogWriter::resume(Arc::clone(&log_files), &log)?,
         };
         let segments = manifest.segments.iter().enumerate();
-        let highest = manifest.segments.iter().map(|cut| cut.generation).max().unwrap_or_default();
+        let highest = manifest.segments.iter().map(|cut| cut.generation).fold(leftovers.highest, Ord::max);
         let engine = Engine {
             segments: segments.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
             place,
@@ -175,8 +178,10 @@ impl Engine {
             }),
             last_checkpoint: AtomicU64::new(manifest.instance.get()),
             garbage: Mutex::default(),
+            leftovers: Mutex::new(leftovers),
             pending_cuts: Mutex::default(),
             is_receiving: Arc::default(),
+            expects_checkpoint: AtomicBool::new(false),
             hurries: AtomicBool::new(false),
             is_adopting: AtomicBool::new(false),
             untraced: AtomicU64::new(manifest.instance.get()),
@@ -303,47 +308,6 @@ fn restore_replaced(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
         } else {
             disk.rename(&replaced, &restored).map_err(Fault::io("renaming", &replaced))?;
             disk.sync_folder(folder).map_err(Fault::sync(folder))?;
-        }
-    }
-    Ok(())
-}
-
-/// Gives files of a folder their names, or ones like them, in another that is removed in the background.
-fn put_aside(environment: &Environment, folder: &Path, names: &[String], aside: &Path) -> Result<(), Fault> {
-    if names.is_empty() {
-        return Ok(());
-    }
-    let disk = environment.disk.as_ref();
-    disk.create_folder(aside).map_err(Fault::io("creating", aside))?;
-    // Those of an earlier start may not be removed yet: to write over one would be to remove it here.
-    let taken = disk.list(aside).map_err(Fault::io("listing", aside))?;
-    for name in names {
-        let (from, mut to) = (folder.join(name), name.clone());
-        while taken.binary_search(&to).is_ok() {
-            to = format!("{to}.{:x}", (environment.random)());
-        }
-        disk.rename(&from, &aside.join(to)).map_err(Fault::io("renaming", &from))?;
-    }
-    Ok(())
-}
-
-/// Brings the folder of segment files in line with the checkpoint: files of generations that it doesn't name are put
-/// aside, as removing gigabytes takes seconds, and missing ones are linked from it. What a backup lends is neither there nor
-/// in the checkpoint: a file of that name has been begun, and goes.
-fn tidy_segments(place: &Place, manifest: &Manifest, aside: &Path) -> Result<(), Fault> {
-    let disk = place.environment.disk.as_ref();
-    let folder = place.folder.as_ref();
-    let here = || manifest.files().filter(|(id, _)| !place.lent.has(*id));
-    let mut missing: hashbrown::HashSet<String, std::hash::RandomState> =
-        here().map(|(id, cut)| Place::segment_name(id, cut.generation)).collect();
-    let mut unnamed = disk.list(folder).map_err(Fault::io("listing", folder))?;
-    unnamed.retain(|name| !missing.remove(name));
-    put_aside(&place.environment, folder, &unnamed, aside)?;
-    let Some(checkpoint) = place.checkpoint.lock().clone() else { return Ok(()) };
-    let source = LocalCheckpoint { place, folder: checkpoint };
-    for (id, cut) in here() {
-        if missing.contains(&Place::segment_name(id, cut.generation)) {
-            source.bring_segment(id, &cut, folder)?;
         }
     }
     Ok(())

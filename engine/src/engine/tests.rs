@@ -8,6 +8,7 @@ mod install;
 mod model;
 mod restore;
 mod scrub;
+mod spares;
 mod syncs;
 mod threads;
 

@@ -94,17 +94,16 @@ impl Disk for RealDisk {
         fs::File::open(path)?.sync_all()
     }
 
-    fn sync_together(&self, files: &[&dyn DiskFile]) -> Vec<io::Result<()>> {
+    fn at_once(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         thread::scope(|scope| {
-            let builder = || thread::Builder::new().name("skink-sync".into());
-            let threads: Vec<_> = files.iter().map(|file| builder().spawn_scoped(scope, || file.sync_data())).collect();
-            let outcomes = threads.into_iter().zip(files).map(|(thread, file)| match thread {
-                Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-                // The system has no more threads.
-                Err(_) => file.sync_data(),
-            });
-            outcomes.collect()
-        })
+            for number in 1..count {
+                // The system may have no more threads.
+                if thread::Builder::new().name("skink-sync".into()).spawn_scoped(scope, move || job(number)).is_err() {
+                    job(number);
+                }
+            }
+            (0..count.min(1)).for_each(job);
+        });
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

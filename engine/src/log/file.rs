@@ -286,7 +286,7 @@ impl LogFiles {
 
     /// Writes what is there once more. After a sync that failed, the system may have it in memory alone and take it for written: another
     /// sync would do nothing.
-    pub(super) fn write_again(&self, Range { start, end }: Range<LogPosition>) -> Result<(), Fault> {
+    fn write_again(&self, Range { start, end }: Range<LogPosition>) -> Result<(), Fault> {
         let first = self.first_of(start);
         let path = self.path_of(first);
         let write = || -> std::io::Result<()> {
@@ -297,9 +297,17 @@ impl LogFiles {
         write().map_err(Fault::sync(&path))
     }
 
+    /// Makes durable what a scan found up to a position, and the names of the files. Nothing proves that `unproven` ever was.
+    pub(super) fn make_durable(&self, end: LogPosition, unproven: Option<&Range<LogPosition>>) -> Result<(), Fault> {
+        let disk = self.environment.disk.as_ref();
+        let write_again = || unproven.map_or(Ok(()), |unproven| self.write_again(unproven.clone()));
+        let sync_names = || disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder));
+        crate::files::all_at_once(disk, &[&write_again, &|| self.sync_end(end), &sync_names])
+    }
+
     /// Makes what is in the last two files up to a position durable; at the start of a file, the end of the one
     /// before it may be the last write.
-    pub(super) fn sync_end(&self, end: LogPosition) -> Result<(), Fault> {
+    fn sync_end(&self, end: LogPosition) -> Result<(), Fault> {
         let last = self.first_of(end);
         for first in self.list()? {
             if first <= last && first.plus(self.options.file_len) >= last {
@@ -308,7 +316,7 @@ impl LogFiles {
                 sync().map_err(Fault::sync(&path))?;
             }
         }
-        self.environment.disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))
+        Ok(())
     }
 
     fn make(&self, first: LogPosition, in_background: bool) -> Result<LogFile, Fault> {

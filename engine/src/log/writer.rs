@@ -56,10 +56,7 @@ impl LogWriter {
     pub fn resume(files: Arc<LogFiles>, scan: &LogScan) -> Result<LogWriter, Fault> {
         // The process before may have ended between its last write and the end of the sync, or because that failed.
         if !scan.is_clean_end {
-            if let Some(unproven) = scan.unproven.clone() {
-                files.write_again(unproven)?;
-            }
-            files.sync_end(scan.end)?;
+            files.make_durable(scan.end, scan.unproven.as_ref())?;
         }
         let file = match &scan.last_file {
             Some((first, header)) => files.open(*first, header)?,

@@ -6,26 +6,34 @@ use skink_engine::env::sim::SimDisk;
 use skink_engine::testing::watched::{Touch, watched};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Holds the background thread up until it is opened.
 pub struct Gate {
     is_closed: Mutex<bool>,
     opened: Condvar,
+    is_reached: AtomicBool,
 }
 
 impl Gate {
     pub fn closed(disk: &SimDisk) -> (Arc<dyn Disk>, Arc<Gate>) {
-        let gate = Arc::new(Gate { is_closed: Mutex::new(true), opened: Condvar::new() });
+        let gate =
+            Arc::new(Gate { is_closed: Mutex::new(true), opened: Condvar::new(), is_reached: AtomicBool::new(false) });
         let theirs = Arc::clone(&gate);
         let disk = watched(disk.clone(), move |path, touch| {
-            // What was put aside is what it removes first.
+            // What was put aside is what it removes when it first has nothing to do.
             let is_old = path.extension().is_some_and(|extension| extension == "old");
             if touch == Touch::List && is_old && std::thread::current().name() == Some("skink-background") {
+                theirs.is_reached.store(true, Ordering::Release);
                 theirs.opened.wait_while(&mut theirs.is_closed.lock(), |is_closed| *is_closed);
             }
             Ok(())
         });
         (disk, gate)
+    }
+
+    pub fn is_reached(&self) -> bool {
+        self.is_reached.load(Ordering::Acquire)
     }
 
     pub fn is_closed(&self) -> bool {

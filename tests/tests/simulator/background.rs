@@ -79,7 +79,7 @@ impl World {
         match chance {
             0..20 => engine.log_files().prepare(process.node.next_log_file())?,
             20..25 => engine.refresh_images(0)?,
-            25..28 => engine.directory().remove_put_aside(engine.environment())?,
+            25..28 => while engine.remove_leftover()? {},
             28..31 => engine.scrub(chance as usize % engine.segment_count())?,
             _ => {}
         }

@@ -202,6 +202,7 @@ fn a_donors_checkpoint_takes_the_place_of_the_state() {
     receiver.check("opened again");
     assert_eq!(receiver.opened.manifest.digest(), digest, "S3");
     let of_manifest = receiver.opened.manifest.files().map(|(id, cut)| format!("{id}.{}.seg", cut.generation));
+    while receiver.engine.remove_leftover().unwrap() {}
     assert_eq!(receiver.names("segments"), of_manifest.collect::<Vec<_>>());
 }
 
@@ -383,6 +384,7 @@ fn a_cut_that_waits_for_its_checkpoint_is_given_up() {
     receiver.checkpoint();
     receiver.reopen();
     receiver.check("opened again");
+    while receiver.engine.remove_leftover().unwrap() {}
     // Files that nothing names any more are gone.
     assert_eq!(receiver.names("segments").len(), 3);
 }

@@ -4,6 +4,7 @@
 //! encoding of the commands as a sequence.
 
 use crate::compression::{self, Compression};
+use crate::encoding::extend;
 use crate::header::{Content, Digests, Header};
 use bytes::Bytes;
 use skink_engine::command::{self, Command, Reply};
@@ -99,13 +100,6 @@ impl BatchEncoder {
             digests: Digests::of(ordered(), hash),
         };
         (content, payload)
-    }
-}
-
-fn extend<T: serde::Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
-    match postcard::to_extend(value, bytes) {
-        Ok(bytes) => bytes,
-        Err(error) => unreachable!("commands can be encoded: {error}"),
     }
 }
 

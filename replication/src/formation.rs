@@ -15,6 +15,7 @@
 //!
 //! In place of empty directories all members can have the same backup restored: the cluster begins with that state.
 
+use crate::encoding::extend;
 use crate::paxos::{Configuration, ReplicaId};
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
@@ -140,10 +141,7 @@ macro_rules! coded {
         $(impl $name {
             /// Its bytes: a version, then postcard.
             pub fn encode(&self) -> Vec<u8> {
-                match postcard::to_extend(self, vec![$version]) {
-                    Ok(bytes) => bytes,
-                    Err(error) => unreachable!("it can be encoded: {error}"),
-                }
+                extend(vec![$version], self)
             }
 
             /// Reads one.

@@ -31,5 +31,6 @@ pub mod wire;
 pub mod workers;
 
 mod background;
+mod encoding;
 mod progress;
 mod slice;

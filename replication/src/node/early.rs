@@ -174,6 +174,7 @@ impl Node {
         }
         let entered = execution.plan.entered().unwrap_or(executed);
         let skipped = usize::try_from(entered.get() - executed.get()).unwrap_or(usize::MAX);
+        execution.plan.reserve(execution.delivered.len().saturating_sub(skipped));
         for delivered in execution.delivered.iter().skip(skipped).take(MAX_ENTERED) {
             let own = delivered.batch().and_then(|id| self.batches.get(&id));
             let local = own.map_or(LocalReads::None, |own| LocalReads::of(&own.commands, |key| self.engine.hash(key)));

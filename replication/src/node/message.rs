@@ -13,6 +13,7 @@
 //! on the word of a length.
 
 use super::handoff::message::Handoff;
+use crate::encoding::extend;
 use crate::header::{BatchId, Header};
 use crate::paxos::{Envelope, MembershipChange, Request};
 use crate::status::ReplicaStatus;
@@ -220,13 +221,6 @@ impl PeerMessage {
             }
             other => return Err(PeerMessageError(format!("unknown kind {other}"))),
         })
-    }
-}
-
-fn extend<T: Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
-    match postcard::to_extend(value, bytes) {
-        Ok(bytes) => bytes,
-        Err(error) => unreachable!("messages can be encoded: {error}"),
     }
 }
 

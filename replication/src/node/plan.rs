@@ -71,6 +71,7 @@ pub(super) struct Planned {
     /// Its time, monotonic, in milliseconds since 1970.
     pub(super) time_ms: u64,
     touches: Touches,
+    is_marker: bool,
     header: Option<Arc<Header>>,
     /// Its keys, where they are more than those in its header, ascending.
     keys: Option<Box<[u32]>>,
@@ -82,8 +83,16 @@ pub(super) struct Planned {
 
 impl Planned {
     fn of(delivered: &Delivered, local: LocalReads, ahead: &mut Progress) -> Planned {
-        let nothing =
-            |touches, time_ms| Planned { time_ms, touches, header: None, keys: None, payload: None, part: None };
+        let is_marker = delivered.is_marker();
+        let nothing = |touches, time_ms| Planned {
+            time_ms,
+            touches,
+            is_marker,
+            header: None,
+            keys: None,
+            payload: None,
+            part: None,
+        };
         let DeliveredContent::Header { header, payload } = &delivered.content else {
             ahead.pass(delivered.instance);
             let is_end = matches!(delivered.content, DeliveredContent::StopSign(_));
@@ -98,7 +107,7 @@ impl Planned {
             Content::Commands { .. } | Content::CheckpointMarker => return nothing(Touches::Nothing, time_ms),
         };
         let keys = if let LocalReads::Keys(keys) = local { Some(keys) } else { None };
-        Planned { time_ms, touches, header: Some(Arc::clone(header)), keys, payload: *payload, part: None }
+        Planned { time_ms, touches, is_marker, header: Some(Arc::clone(header)), keys, payload: *payload, part: None }
     }
 
     /// Its header, if it is a batch of commands that are to be executed.
@@ -206,6 +215,21 @@ impl Plan {
     /// What is up to an instance is handed over, and nothing waits for it; zero for none.
     pub(super) fn set_floor(&mut self, floor: Instance) {
         self.floor = floor;
+        if floor == Instance::ZERO {
+            return;
+        }
+        // There is no checkpoint meanwhile, so nothing waits for a marker.
+        for instance in std::mem::take(&mut self.everything) {
+            match self.get_mut(instance).filter(|planned| planned.is_marker) {
+                Some(planned) => planned.touches = Touches::Nothing,
+                None => self.everything.push_back(instance),
+            }
+        }
+    }
+
+    /// So many batches are about to be entered.
+    pub(super) fn reserve(&mut self, batches: usize) {
+        self.batches.reserve(batches);
     }
 
     /// Enters the next batch, with what its local reads touch.
@@ -217,7 +241,7 @@ impl Plan {
             planned.touches = Touches::Nothing;
         }
         // There is no checkpoint while a state is handed over, whatever waits for it.
-        if delivered.is_marker() && instance > self.backlog && self.floor == Instance::ZERO {
+        if planned.is_marker && instance > self.backlog && self.floor == Instance::ZERO {
             self.markers += 1;
             if self.markers > MAX_PASSED_MARKERS {
                 planned.touches = Touches::Everything;

@@ -18,6 +18,7 @@ use super::unfit::Unfit;
 use super::unread::Unread;
 use super::{Node, NodeOptions, OwnBatches, older_copy};
 use crate::batch::BatchEncoder;
+use crate::encoding::extend;
 use crate::paxos::{
     Ballot, CheckpointFacts, Configuration, CycleNumber, DurableState, OrderingFrame, Protocol, Recovery, ReplicaId,
     Start,
@@ -86,10 +87,7 @@ fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, String> {
 impl OrderingFacts {
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
-        match postcard::to_extend(self, vec![VERSION]) {
-            Ok(bytes) => bytes,
-            Err(error) => unreachable!("facts can be encoded: {error}"),
-        }
+        extend(vec![VERSION], self)
     }
 
     /// Reads them; `None` where a manifest has none, as that of a new cluster.
@@ -131,7 +129,7 @@ impl Origin {
         Ok((state.map_err(|error| log::damaged(files, self.log_position, error.to_string()))?, last))
     }
 
-    /// The same of a tail, as if there was a checkpoint before it; `None` where the rest is short, or is needed in any case.
+    /// The same of a tail, as if there was a checkpoint before it; `None` where there is no rest, or it is needed in any case.
     fn recover_tail(&self, files: &LogFiles, tail: &LogScan) -> Option<(DurableState, CycleNumber)> {
         let has_others = self.configuration.members().len() > 1 && self.configuration.has_member(self.own);
         let has_start = self.checkpoint.instance >= self.configuration.start();
@@ -139,9 +137,7 @@ impl Origin {
             return None;
         }
         let (recovery, last) = self.replay(files, tail).ok()?;
-        // For less, nobody hands over a state.
-        let far = self.checkpoint.instance.get() + self.options.handoff.lag as u64;
-        let instance = recovery.decided_start().filter(|start| start.get() >= far)?;
+        let instance = recovery.decided_start().filter(|start| *start > self.checkpoint.instance)?;
         Some((recovery.finish(Some(CheckpointFacts { instance, ..self.checkpoint }), tail.start).ok()?, last))
     }
 

@@ -5,6 +5,7 @@
 
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::Entry;
+use crate::encoding::extend;
 use crate::header::BatchId;
 use serde::{Deserialize, Serialize};
 use skink_engine::position::{Instance, LogPosition};
@@ -64,10 +65,7 @@ pub struct FrameError(String);
 impl OrderingFrame {
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
-        match postcard::to_extend(self, vec![VERSION]) {
-            Ok(bytes) => bytes,
-            Err(error) => unreachable!("frames can be encoded: {error}"),
-        }
+        extend(vec![VERSION], self)
     }
 
     /// Reads one.

@@ -8,6 +8,7 @@ use super::entry::Entry;
 use super::frame::StopSign;
 use super::read_index::ReadId;
 use super::sessions::SessionNumber;
+use crate::encoding::extend;
 use crate::header::BatchId;
 use crate::wire::WireVersion;
 use serde::{Deserialize, Serialize};
@@ -261,10 +262,7 @@ macro_rules! coded {
         $(impl $name {
             /// Its bytes in a session of this version.
             pub fn encode(&self, version: WireVersion) -> Vec<u8> {
-                match postcard::to_extend(self, vec![version.get()]) {
-                    Ok(bytes) => bytes,
-                    Err(error) => unreachable!("messages can be encoded: {error}"),
-                }
+                extend(vec![version.get()], self)
             }
 
             /// Reads one that came in a session of this version.

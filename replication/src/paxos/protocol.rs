@@ -347,8 +347,9 @@ impl Protocol {
     // ---- what is decided ----
 
     fn deliver(&mut self) {
-        let (mut delivered, mut incomplete) = (Vec::new(), Vec::new());
         let state = self.log.lock();
+        let last = if self.learns_ahead { state.decided() } else { state.deliverable() };
+        let (mut delivered, mut incomplete) = (Vec::new(), Vec::new());
         while self.delivered < state.deliverable() || self.is_next_learned(&state) {
             let instance = self.configuration.instance(self.delivered + 1);
             let (content, cycle) = match (state.entry(self.delivered), state.stop_sign()) {
@@ -368,6 +369,8 @@ impl Protocol {
                 }
                 (None, None) => panic!("instance {instance} is decided and not in the log"),
             };
+            // All that was missed comes at once.
+            delivered.reserve(last.saturating_sub(self.delivered));
             self.delivered += 1;
             delivered.push(Delivered { instance, cycle, content });
         }

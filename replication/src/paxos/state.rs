@@ -277,6 +277,7 @@ impl LogState {
         }
         self.cut(self.entries_len());
         let cycle = self.durability.last_closed().next();
+        self.kept.reserve(entries.len());
         for entry in entries {
             assert!(
                 self.entries_len() < self.decided || self.is_complete(&entry),

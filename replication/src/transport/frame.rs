@@ -16,6 +16,8 @@ use thiserror::Error;
 pub(super) const HEAD_LEN: usize = 8;
 /// What a body's buffer begins with where the body does not come in one piece.
 const FIRST_PIECE: usize = 64 << 10;
+/// How many times as much room it gets when that is full. Each step is a copy to pages that are new, and only those that are touched take memory.
+const GROWTH: usize = 8;
 
 /// Why what came is no frame.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -120,11 +122,11 @@ impl FrameDecoder {
         (self.head_len == HEAD_LEN).then_some(u32::from_le_bytes([l0, l1, l2, l3]) as usize)
     }
 
-    /// Makes room for more of a body of this length: no more than twice what has come, and in the end exactly its length.
+    /// Makes room for more of a body of this length: no more than [`GROWTH`] times what has come, and in the end exactly its length.
     fn grow(&mut self, len: usize, more: usize) {
         let needed = self.body.len() + more;
         if needed > self.body.capacity() {
-            let capacity = needed.max(2 * self.body.len()).max(FIRST_PIECE).min(len);
+            let capacity = needed.max(GROWTH * self.body.len()).max(FIRST_PIECE).min(len);
             self.body.reserve_exact(capacity - self.body.len());
         }
     }
@@ -132,7 +134,7 @@ impl FrameDecoder {
 
 #[cfg(test)]
 mod tests {
-    use super::{FIRST_PIECE, FrameDecoder, FrameError, HEAD_LEN, head};
+    use super::{FIRST_PIECE, FrameDecoder, FrameError, GROWTH, HEAD_LEN, head};
     use bytes::Bytes;
     use proptest::prelude::*;
 
@@ -205,7 +207,7 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(decoder.decode(&mut &[7; 50_000][..]), Ok(None));
         }
-        assert!(decoder.body.capacity() <= 2 * decoder.body.len());
+        assert!(decoder.body.capacity() <= GROWTH * decoder.body.len());
     }
 
     #[test]

@@ -17,6 +17,7 @@
 
 use super::event::Channel;
 use super::secret::{Nonce, Proof};
+use crate::encoding::extend;
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersions;
 use serde::{Deserialize, Serialize};
@@ -178,13 +179,6 @@ pub(super) fn readable(text: &str, max_len: usize) -> String {
     let mut readable: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     readable.truncate(readable.floor_char_boundary(max_len));
     readable
-}
-
-fn extend<T: Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
-    match postcard::to_extend(value, bytes) {
-        Ok(bytes) => bytes,
-        Err(error) => unreachable!("messages can be encoded: {error}"),
-    }
 }
 
 fn exact<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {

@@ -15,6 +15,7 @@ use super::super::Node;
 use super::super::start::OrderingFacts;
 use super::message::Handoff;
 use super::{Channel, Fallback, Open, Receiving, Why};
+use crate::encoding::extend;
 use crate::identity::IdWindow;
 use crate::paxos::{Delivered, DeliveredContent, Envelope, Event, ReplicaId, SessionNumber};
 use crate::progress::Progress;
@@ -64,10 +65,7 @@ impl Jump {
     }
 
     fn encode(&self) -> Vec<u8> {
-        match postcard::to_extend(self, vec![VERSION]) {
-            Ok(bytes) => bytes,
-            Err(error) => unreachable!("plain data can be encoded: {error}"),
-        }
+        extend(vec![VERSION], self)
     }
 
     pub(in crate::node) fn progress(&self) -> Progress {

@@ -62,7 +62,7 @@ use inbox::Inbox;
 use log::NodeLog;
 use members::Members;
 use message::PeerMessage;
-use payloads::Payloads;
+use payloads::{Need, Payloads};
 use reads::WaitingReads;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
@@ -290,6 +290,7 @@ impl Node {
         self.execution.rest.asked(self.now);
         match self.write_refusal() {
             Some(refusal) => self.outputs.push(Output::Answer(reply, Err(refusal))),
+            None if self.handoffs.batches.is_holding() => self.handoffs.batches.push(proxy, batch, reply),
             None => drop(self.add_batch(proxy, batch, Some(reply))),
         }
     }
@@ -344,7 +345,7 @@ impl Node {
                 self.outputs.push(Output::Heartbeat { peer, heartbeat });
             }
             Effect::Ask { peer, request } => self.ask(peer, request)?,
-            Effect::SendPayload { peer, id, position } => self.send_payload_at(peer, id, position)?,
+            Effect::SendPayload { peer, id, position } => self.send_payload_at(peer, id, position, Need::Urgent)?,
             Effect::SendCheckpoint { peer } => self.begin_donation(peer)?,
             Effect::RestartSession { peer, session, reason } => {
                 self.outputs.push(Output::RestartSession { peer, session, reason });

@@ -278,7 +278,7 @@ impl Replica {
         let wakes = waker.clone();
         // Else the next tick does.
         let wake = move || drop(wakes.wake());
-        node.set_payload_reader(PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
+        node.set_payload_readers(|| PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
         node.set_part_reader(PartReader::new(wake));
         if let Some(crew) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_crew(crew);

@@ -173,6 +173,11 @@ impl OwnBatches {
         self.outstanding.len()
     }
 
+    /// Whether somebody waits for the answer to one of them.
+    pub(super) fn is_any_awaited(&self) -> bool {
+        self.outstanding.values().any(|outstanding| outstanding.reply.is_some())
+    }
+
     /// All of them, those of a proxy in their sequence; they count as proposed now.
     pub(super) fn propose_all(&mut self, now: u64) -> Vec<(Arc<Header>, Bytes)> {
         self.outstanding

@@ -1,7 +1,8 @@
 //! How much is executed in one turn, before heartbeats and messages are looked at again.
 //!
 //! A replica that is behind gets payloads faster than it executes them, if it keeps to what is usual. Memory then has the newest
-//! ones, and each next one must be read from the log. So its turns are longer, until it has caught up with what came.
+//! ones, and each next one must be read from the log. So its turns are longer, until it has caught up with what came; unless a client waits for
+//! something that is executed ahead.
 
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;

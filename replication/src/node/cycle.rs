@@ -101,6 +101,7 @@ impl Node {
         self.execute_meanwhile()?;
         self.pass_reads()?;
         self.pull();
+        self.ask_donor_when_answered();
         self.compare_digests()
     }
 }

@@ -229,7 +229,10 @@ impl Node {
             return Ok(());
         }
         let has_many = self.execution.delivered.len() > self.early_lag();
-        let mut burst = if has_many { Burst::behind(arrived) } else { Burst::default() };
+        // A request takes several round trips, and each of them would wait for a long turn.
+        let is_asked = self.batches.is_any_awaited() || self.reads.parked() > 0;
+        let is_unhurried = !is_asked || !self.options.recovery.executes_ahead();
+        let mut burst = if has_many && is_unhurried { Burst::behind(arrived) } else { Burst::default() };
         let (mut left, durable) = (self.burst(), self.protocol.deliverable());
         let turn = Turn::begin(&engine);
         // Of what is new there is no end: who rested for that might never catch up.

@@ -18,6 +18,7 @@
 //! comes. Nothing of this is durable: a replica that stops meanwhile goes on from its checkpoint.
 
 mod asking;
+mod behind;
 mod donor;
 mod finish;
 mod helpers;
@@ -35,6 +36,7 @@ use super::{Channel, Node};
 use crate::paxos::{ReplicaId, Request};
 pub use asking::Fallback;
 use asking::Why;
+use behind::HeldBatches;
 use donor::{Donor, Wish};
 use jump::HeldSessions;
 pub use jump::Jump;
@@ -91,6 +93,7 @@ pub(super) struct Handoffs {
     /// A cut that a donor holds, and to which this replica is about to jump.
     jump: Option<(ReplicaId, Jump)>,
     held: HeldSessions,
+    pub(super) batches: HeldBatches,
     /// The last jump that was made: unless a checkpoint has it, its state may be in memory alone.
     jumped: Instance,
     /// The last cut that was handed over, or is being.
@@ -227,22 +230,8 @@ impl Node {
         self.cut_handed_over();
         self.let_go_for_room();
         let is_full = self.execution.is_full();
-        let is_new = self.is_new();
         match &mut self.handoffs.receiving {
-            Receiving::Nothing => {
-                let is_due = self.handoffs.asked.is_none_or(|asked| now.saturating_sub(asked) >= ASK_AGAIN_TICKS);
-                let (waiting, lag) = (self.execution.delivered.len(), self.options.handoff.lag);
-                if waiting < lag {
-                    self.handoffs.worth = lag;
-                }
-                if is_due
-                    && (is_new || waiting >= self.handoffs.worth.max(lag) && self.batches.len() == 0)
-                    && self.wants_donor()
-                    && let Some(peer) = self.next_donor()
-                {
-                    self.ask_donor(peer, Why::Behind);
-                }
-            }
+            Receiving::Nothing => self.look_for_donor_if_behind(),
             Receiving::Asking { peer, since, .. } => {
                 if now.saturating_sub(*since) >= ANSWER_TICKS {
                     let fallback = if peer.is_some() { Fallback::Silence } else { Fallback::Refused };
@@ -377,7 +366,9 @@ impl Node {
         let base = self.executed();
         let is_of_use = match &self.handoffs.receiving {
             Receiving::Asking { peer, .. } => {
-                *peer == Some(from) && instance > base && !self.execution.is_within_a_batch()
+                // A key that was removed ahead of order may have left no trace, and an earlier cut would bring it back.
+                let is_late = instance > base && instance >= self.execution.last_early();
+                *peer == Some(from) && is_late && !self.execution.is_within_a_batch()
             }
             Receiving::Open(open) => open.donor.is_none() && instance >= open.floor,
             Receiving::Nothing => false,

@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// About how many commands so many batches have, by their keys.
-    fn expected_commands(&self, batches: usize) -> usize {
+    pub(super) fn expected_commands(&self, batches: usize) -> usize {
         let keys = |delivered: &Delivered| match &delivered.content {
             DeliveredContent::Header { header, .. } => match &header.content {
                 Content::Commands { digests: Digests::Keys(keys), .. } => keys.len(),

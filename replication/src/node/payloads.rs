@@ -28,6 +28,15 @@ const GRACE: u64 = 3;
 /// The same while a line is busy with payloads: it is likely among them, and a second copy would hold up the next ones.
 const BUSY_GRACE: u64 = 200;
 
+/// What a peer needs a payload for.
+#[derive(Clone, Copy)]
+pub(super) enum Need {
+    /// A vote or a client waits for it.
+    Urgent,
+    /// A replay is going to: these are read one after the other, as they lie in the log.
+    Old,
+}
+
 /// A payload that somebody waits for.
 struct Want {
     /// The tick at which that began, or at which it was last asked for.
@@ -50,8 +59,8 @@ pub(super) struct Payloads {
     busy_until: u64,
     /// Those that the log does not hold any more, as it was damaged.
     damaged: FxHashSet<BatchId>,
-    /// Reads those that others ask for; without one, the node does.
-    reader: Option<PayloadReader>,
+    /// Read those that others ask for, one for each [`Need`]: neither kind waits behind the other. Without them, the node does.
+    readers: Option<[PayloadReader; 2]>,
 }
 
 impl Payloads {
@@ -130,9 +139,13 @@ impl Payloads {
         now < self.busy_until
     }
 
-    /// How many are being read for others.
-    pub(super) fn reading(&self) -> usize {
-        self.reader.as_ref().map_or(0, PayloadReader::under_way)
+    fn reader(&mut self, need: Need) -> Option<&mut PayloadReader> {
+        Some(&mut self.readers.as_mut()?[need as usize])
+    }
+
+    /// How many old ones are being read for others.
+    pub(super) fn reading(&mut self) -> usize {
+        self.reader(Need::Old).map_or(0, |reader| reader.under_way())
     }
 }
 
@@ -164,18 +177,23 @@ impl Node {
         Ok(())
     }
 
-    /// From now on, old payloads that others ask for are read by this.
-    pub(crate) fn set_payload_reader(&mut self, reader: PayloadReader) {
-        self.payloads.reader = Some(reader);
+    /// From now on, payloads that others ask for are read by such readers.
+    pub(crate) fn set_payload_readers(&mut self, new: impl Fn() -> PayloadReader) {
+        self.payloads.readers = Some([new(), new()]);
     }
 
     /// Sends a peer a payload that the log has. One that is not written yet is asked for again.
-    pub(super) fn send_payload_at(&mut self, peer: ReplicaId, id: BatchId, position: LogPosition) -> Result<(), Fault> {
+    pub(super) fn send_payload_at(
+        &mut self,
+        peer: ReplicaId,
+        id: BatchId,
+        position: LogPosition,
+        need: Need,
+    ) -> Result<(), Fault> {
         let wanted = Wanted { peer, id, position };
         if let Some(bytes) = self.payload_in_memory(&id) {
             self.send_payload(peer, id, bytes);
-        } else if self.log.is_written(position)
-            && !self.payloads.reader.as_mut().is_some_and(|reader| reader.ask(wanted))
+        } else if self.log.is_written(position) && !self.payloads.reader(need).is_some_and(|reader| reader.ask(wanted))
         {
             self.read_and_send(wanted)?;
         }
@@ -184,11 +202,13 @@ impl Node {
 
     /// Sends what was read for others meanwhile.
     pub(super) fn send_read_payloads(&mut self) -> Result<(), Fault> {
-        for _ in 0..MAX_READ {
-            match self.payloads.reader.as_mut().and_then(PayloadReader::take) {
-                Some((Wanted { peer, id, .. }, Some(bytes))) => self.send_old_payload(peer, id, bytes),
-                Some((wanted, None)) => self.read_and_send(wanted)?,
-                None => break,
+        for need in [Need::Urgent, Need::Old] {
+            for _ in 0..MAX_READ {
+                match self.payloads.reader(need).and_then(PayloadReader::take) {
+                    Some((Wanted { peer, id, .. }, Some(bytes))) => self.send_old_payload(peer, id, bytes),
+                    Some((wanted, None)) => self.read_and_send(wanted)?,
+                    None => break,
+                }
             }
         }
         Ok(())

@@ -6,6 +6,7 @@
 //! ```
 
 use super::message::PeerMessage;
+use super::payloads::Need;
 use super::{Channel, Node};
 use crate::header::BatchId;
 use crate::paxos::{Event, ReplicaId, Request};
@@ -63,7 +64,7 @@ impl Node {
                 return Ok(());
             }
             if let (None, Some(position)) = (self.protocol.payload(&id), self.members.earlier_payload(&id)) {
-                return self.send_payload_at(peer, id, position);
+                return self.send_payload_at(peer, id, position, Need::Urgent);
             }
             // A leader asks for what has no place yet: no checkpoint has that.
             if instance == Instance::ZERO && self.protocol.payload(&id).is_none() {
@@ -91,7 +92,7 @@ impl Node {
             && let Some((peer, id, instance)) = self.old_questions.pop_front()
         {
             match self.protocol.payload(&id) {
-                Some(position) => self.send_payload_at(peer, id, position)?,
+                Some(position) => self.send_payload_at(peer, id, position, Need::Old)?,
                 None => {
                     self.asked(peer, Request::Payload { id, instance })?;
                     self.is_stirred = true;

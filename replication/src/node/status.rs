@@ -201,6 +201,7 @@ impl Node {
     pub(super) fn status_heard(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
         self.statuses.heard(peer, status, self.engine.environment().clock.elapsed());
         self.clock_heard(peer, time_ms);
+        self.note_decided_elsewhere(status.decided);
     }
 
     pub(super) fn own_status(&self) -> ReplicaStatus {
@@ -347,7 +348,7 @@ impl Node {
 
     /// Batches of own clients that were not executed yet.
     pub fn outstanding(&self) -> usize {
-        self.batches.len()
+        self.batches.len() + self.handoffs.batches.len()
     }
 
     /// Whether a checkpoint is asked for or being made.

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod alone;
+mod behind;
 mod checkpoints;
 mod clocks;
 mod cluster;

@@ -4,6 +4,7 @@ use super::Node;
 use crate::paxos::{Candidacy, ReplicaId};
 use crate::status::Condition;
 use skink_engine::error::Fault;
+use skink_engine::position::Instance;
 
 /// Ticks for which a disk may be full before others should lead, or have no room either before this one may.
 const PATIENCE: u64 = 50;
@@ -69,6 +70,15 @@ impl Node {
     pub fn stood_still(&mut self) {
         (self.unfit.has_served, self.unfit.doubtful_until) = (false, self.now + NEWS);
         self.protocol.set_candidacy(self.candidacy());
+    }
+
+    /// A peer says what is decided. Where this replica leads and lacks some of that, it was cut off, and the others have gone on. It hears so before
+    /// any ballot of theirs, which it would outbid.
+    pub(super) fn note_decided_elsewhere(&mut self, decided: Instance) {
+        if self.leads() && decided > self.protocol.accepted() {
+            self.unfit.has_served = false;
+            self.protocol.set_candidacy(self.candidacy());
+        }
     }
 
     /// Takes note of whether the state is all here.

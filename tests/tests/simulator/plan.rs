@@ -124,6 +124,7 @@ impl Plan {
             slice_repeats: 1,
             handoff: HandoffOptions {
                 lag: [1, 3, 20][(self.seed / 13 % 3) as usize],
+                busy_keys: 1,
                 part: [1, 512, 64 << 10][(self.seed / 17 % 3) as usize],
                 per_tick: [1, 4 << 10, 1 << 20][(self.seed / 19 % 3) as usize],
                 cut_after: [1, 10, 1000][(self.seed / 23 % 3) as usize],

@@ -64,7 +64,10 @@ impl Node {
             && matches!(self.handoffs.receiving, Receiving::Nothing)
             && !self.protocol.is_silent()
             && !self.transfers.is_receiving()
-            && self.execution.is_in_order()
+            && !self.execution.is_within_a_batch()
+            // Nothing is compacted in a hand-off, which may be all that can make room.
+            && !self.execution.is_full()
+            && self.executed() >= self.execution.slicing.end()
     }
 
     /// Whether a donor is going to be asked for, as the leader's log does not reach back to this one.
@@ -80,7 +83,7 @@ impl Node {
 
     /// A session is open: at a start, its peer may be a donor.
     pub(super) fn look_for_donor_at(&mut self, peer: ReplicaId) {
-        let has_just_started = self.execution.batches == 0;
+        let has_just_started = self.execution.batches == 0 && self.execution.early.commands == 0;
         let lacks_donor = self.handoffs.open().is_some_and(|open| open.donor.is_none());
         let is_next = matches!(self.handoffs.receiving, Receiving::Asking { peer: None, .. });
         let is_first = has_just_started && self.handoffs.asked.is_none() && (lacks_donor || self.wants_donor());
@@ -131,6 +134,7 @@ impl Node {
             Receiving::Open(open) if why == Why::Gap => (open.base, open.floor.max(self.execution.plan.last_early())),
             Receiving::Open(open) => (open.base, open.floor),
             _ if self.lacks_start() => (self.executed(), self.configuration().start()),
+            _ if !self.is_in_order() => (self.executed(), self.execution.last_early()),
             _ => (self.executed(), Instance::ZERO),
         };
         if !self.handoffs.is_open() {

@@ -67,7 +67,7 @@ impl Node {
             return Some(open.next);
         }
         let split = self.execution.split.filter(|split| *split > self.executed())?;
-        // A state that is in order may still get a donor.
+        // A state that is in order gets a donor without holding anybody up.
         let may_be_handed = self.options.recovery.hands_over() && self.is_in_order();
         // What stands for a dead command has no keys: its batch would be done before the live ones that later batches must wait for.
         let first = split.max(self.execution.slicing.end()).next();

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub struct HandoffOptions {
     /// Missed batches from which on another replica's state is worth more than to execute them.
     pub lag: usize,
+    /// Keys that they must touch, too, where a replica that runs would have to hold up its own clients to ask for it: those of half a second of a replay.
+    pub busy_keys: usize,
     /// Bytes of versions, about, in one part: what is read and put in place in some tenths of a millisecond.
     pub part: usize,
     /// Bytes of parts that are given in one tick, about, or twice as many of old payloads and checkpoints: the donor's own clients go first.
@@ -22,6 +24,7 @@ impl Default for HandoffOptions {
     fn default() -> HandoffOptions {
         HandoffOptions {
             lag: 1024,
+            busy_keys: 64 << 10,
             part: 128 << 10,
             per_tick: 2 << 20,
             taking: Duration::from_millis(5),

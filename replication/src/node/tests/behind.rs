@@ -1,0 +1,104 @@
+//! A replica that runs, has clients, and finds itself far behind.
+
+use super::cluster::{Answer, Cluster};
+use super::handoff::{busy, report, write};
+use crate::batch::BatchOutcome;
+use crate::recovery::RecoveryMode;
+use skink_engine::command::{Command, Reply};
+
+const MISSED: usize = 3000;
+
+/// Replica 3 was cut off, and is back: the others' logs reach back so far, and it executes one batch in a turn.
+fn healed(busy_keys: usize) -> Cluster {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.put(1, "gone");
+    cluster.check_equal(&[1, 2, 3]);
+    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
+    let options = &mut cluster.node(3).options;
+    (options.burst, options.handoff.busy_keys) = (1, busy_keys);
+    cluster.cut_off(3);
+    cluster.until("the others have a leader", |cluster| cluster.leader().is_some());
+    write(&mut cluster, &busy(MISSED));
+    cluster.run(30);
+    cluster.heal();
+    cluster
+}
+
+fn append(cluster: &mut Cluster, key: &str) -> Answer<BatchOutcome> {
+    cluster.execute(3, Command::Append { key: key.to_owned().into(), bytes: "+".into() })
+}
+
+/// Its clients write all the time, until it has caught up; each gets the reply that its place in the order gives it.
+fn serve(cluster: &mut Cluster) {
+    let mut answers = Vec::new();
+    cluster.until("it has caught up", |cluster| {
+        answers.push(append(cluster, "busy/7"));
+        cluster.node(3).executed().get() > MISSED as u64 && cluster.node(3).is_up_to_date()
+    });
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    for (answer, len) in answers.iter().zip("busy/7+".len() as i64..) {
+        assert_eq!(answer.lock().take().unwrap().unwrap(), [Reply::Integer(len)]);
+    }
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn after_a_partition_it_is_handed_the_state_and_no_client_loses_its_reply() {
+    let mut cluster = healed(usize::MAX);
+    let removed = cluster.execute(3, Command::DeleteMany { keys: vec!["gone".into()] });
+    cluster.until("it is answered ahead of order", |_| removed.lock().is_some());
+    assert!(!cluster.node(3).is_in_order() && cluster.node(3).handoff().is_none());
+    cluster.node(3).options.handoff.busy_keys = 1000;
+    serve(&mut cluster);
+    assert!(report(&mut cluster, 3).is_done);
+    let (commands, ..) = cluster.node(3).counts();
+    assert!(commands < MISSED as u64 / 3, "{commands} commands were executed");
+}
+
+#[test]
+fn clients_are_not_held_up_for_what_is_soon_executed() {
+    let mut cluster = healed(2 * MISSED);
+    serve(&mut cluster);
+    assert_eq!(cluster.node(3).handoff(), None);
+}
+
+#[test]
+fn batches_that_were_held_back_go_on_where_the_others_are_gone_again() {
+    let mut cluster = healed(usize::MAX);
+    let mut answers = vec![append(&mut cluster, "busy/7")];
+    cluster.until("it is answered ahead of order", |_| answers[0].lock().is_some());
+    cluster.run(2);
+    answers.push(append(&mut cluster, "busy/7"));
+    cluster.node(3).options.handoff.busy_keys = 1;
+    while !cluster.node(3).handoffs.batches.is_holding() {
+        assert!(cluster.node(3).now < 1000, "nothing is held back");
+        cluster.node(3).tick().unwrap();
+    }
+    answers.push(append(&mut cluster, "busy/7"));
+    assert_eq!((cluster.node(3).handoffs.batches.len(), cluster.node(3).outstanding()), (1, 2));
+    cluster.cut_off(3);
+    cluster.until("it goes on", |cluster| cluster.node(3).batches.len() == 2);
+    cluster.heal();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    assert!(answers.iter().all(|answer| answer.lock().take().unwrap().is_ok()));
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn a_leader_that_was_cut_off_until_it_lacks_the_log_does_not_take_the_lead_back() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.put(1, "before");
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(cluster.leader(), Some(3));
+    cluster.cut_off(3);
+    for _ in 0..2 {
+        write(&mut cluster, &busy(1500));
+        cluster.check_equal(&[1, 2]);
+    }
+    cluster.run(30);
+    let (leader, promise) = (cluster.leader(), cluster.node(1).protocol.promise());
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!((cluster.leader(), cluster.node(1).protocol.promise()), (leader, promise));
+    assert!(report(&mut cluster, 3).is_done);
+}

@@ -20,7 +20,6 @@ mod installed;
 mod lent;
 mod record;
 mod refresh;
-mod spares;
 mod walk;
 
 pub(crate) use walk::Reading;

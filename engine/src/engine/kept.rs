@@ -59,11 +59,14 @@ impl Engine {
     /// Lets go of what no kept checkpoint needs: older checkpoints, segment files among the first `replaced` that were
     /// replaced, log files.
     pub(super) fn drop_old(&self, background: &mut Background, keep: usize, replaced: u64) -> Result<(), Fault> {
+        let disk = self.environment.disk.as_ref();
         self.drop_folders(background, keep)?;
         // Nothing refers any more to files of generations that were replaced before the cut: the kept checkpoints have
         // names of their own. Not under the lock, a flush wants it.
         let garbage = self.garbage.lock().take(replaced);
-        self.release(garbage)?;
+        for path in garbage {
+            files::remove_gently(disk, &path)?;
+        }
         if let Some(oldest) = background.checkpoints.iter().map(|checkpoint| checkpoint.log_position).min() {
             self.log_files.drop_below(oldest)?;
         }
@@ -101,9 +104,7 @@ impl Engine {
             if Arc::strong_count(&folder) > 1 {
                 background.given_up.push(folder);
             } else {
-                let (disk, path) = (self.environment.disk.as_ref(), folder.path());
-                self.release(disk.list(&path).unwrap_or_default().iter().map(|name| path.join(name)))?;
-                files::remove_folder(disk, &path)?;
+                files::remove_folder(self.environment.disk.as_ref(), &folder.path())?;
             }
         }
         Ok(())

@@ -160,8 +160,9 @@ impl Engine {
             garbage.push(image, 0);
             return shortened.map(drop);
         }
-        if !(is_unread && self.place.keep_spare(&file)?) {
-            self.release([file])?;
+        let is_spare = is_unread && self.place.keep_spare(&file).map_err(Fault::io("keeping", &file))?;
+        if !is_spare {
+            files::remove_gently(disk, &file)?;
         }
         files::remove_gently(disk, &image)
     }

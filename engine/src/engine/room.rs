@@ -13,7 +13,6 @@
 use super::Engine;
 use crate::error::Fault;
 use crate::files;
-use std::path::PathBuf;
 
 /// Most that is kept free for the sake of compaction, in bytes: of a few giant segments it would be a large part of the disk.
 const MAX_COMPACTION_ROOM: u64 = 1 << 30;
@@ -94,32 +93,13 @@ impl Engine {
 
     /// Removes a file that waits to be used again, where the disk is nearly full or nobody is going to; answers whether there was one.
     pub(super) fn give_back_spare(&self) -> Result<bool, Fault> {
-        let has_room = self.check_room_for_log_file().is_ok() && !self.is_disk_full();
-        let spare = match has_room {
-            true => self.place.take_surplus(|| !self.has_room_for_spares()),
-            false => self.place.take_spare(),
-        };
+        if self.check_room_for_log_file().is_ok() && !self.is_disk_full() {
+            return self.log_files.remove_surplus();
+        }
+        let spare = self.place.spares.lock().pop();
         match spare {
             Some(spare) => files::remove_gently(self.environment.disk.as_ref(), &spare).map(|()| true),
-            None if has_room => self.log_files.remove_surplus(),
             None => self.log_files.remove_spare(),
         }
-    }
-
-    /// Only the thread that also makes checkpoints gives them back: there is room to wait for it.
-    fn has_room_for_spares(&self) -> bool {
-        self.has_room_for(self.format.log_file_len + self.live_bytes() / 2)
-    }
-
-    /// Lets go of names that neither a segment nor a checkpoint needs. Segment files that have no other one may be kept, to be written over.
-    pub(super) fn release(&self, paths: impl IntoIterator<Item = PathBuf>) -> Result<(), Fault> {
-        let (has_room, live_bytes) = (self.has_room_for_spares(), self.live_bytes());
-        for path in paths {
-            let is_of_use = has_room && path.extension().is_some_and(|extension| extension == "seg");
-            if !(is_of_use && self.place.keep_start_of(&path, live_bytes)?) {
-                files::remove_gently(self.environment.disk.as_ref(), &path)?;
-            }
-        }
-        Ok(())
     }
 }

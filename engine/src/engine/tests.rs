@@ -5,10 +5,10 @@ mod compaction;
 mod full_disk;
 mod images;
 mod install;
+mod leftovers;
 mod model;
 mod restore;
 mod scrub;
-mod spares;
 mod syncs;
 mod threads;
 

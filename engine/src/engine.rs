@@ -96,6 +96,8 @@ pub struct Engine {
     is_receiving: Arc<AtomicBool>,
     /// Whether one was offered since the start.
     expects_checkpoint: AtomicBool,
+    /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
+    ahead: AtomicU64,
     /// Whether nobody waits for the log any more.
     hurries: AtomicBool,
     /// Whether a state is being handed over: see [`Engine::set_adopting`].

@@ -39,7 +39,7 @@ pub fn ordering(data: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
         include_str!("../../replication/tests/golden/peer-messages.txt"),
-        include_str!("../../replication/tests/golden/ordering-frames.txt"),
+        include_str!("../../replication/tests/golden/ordering-frames-3.txt"),
     ];
     let lines = golden.iter().flat_map(|text| text.lines());
     lines.filter_map(|line| Some(bytes_of(line.split_once(' ')?.1)?.split_first()?.1.to_vec())).collect()

@@ -6,9 +6,9 @@ use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What the commands that there are do to a state, and answer. Replicas with different ones have different states, so they are
+/// What the commands that there are do to a state, and answer, and what headers say of them. Replicas with different ones have different states, so they are
 /// not in one cluster: before a release that changes this, all replicas are stopped, with nothing left to execute.
-pub const COMMANDS_VERSION: u16 = 2;
+pub const COMMANDS_VERSION: u16 = 3;
 
 /// A delivered batch.
 #[derive(Debug)]

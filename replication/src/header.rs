@@ -2,9 +2,10 @@
 
 mod keys;
 
-pub use keys::KeyDigests;
+pub use keys::{KeyDigests, Touch};
 
-use serde::{Deserialize, Serialize};
+use keys::Parts;
+use serde::{Deserialize, Serialize, Serializer};
 use skink_engine::command::{Command, Footprint};
 use skink_engine::key::KeyHash;
 
@@ -20,7 +21,8 @@ pub struct BatchId {
 }
 
 /// Which keys a batch touches.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "EncodedDigests")]
 pub enum Digests {
     /// These.
     Keys(KeyDigests),
@@ -28,13 +30,49 @@ pub enum Digests {
     Everything,
 }
 
+/// [`Digests`] as they are encoded.
+#[derive(Serialize, Deserialize)]
+enum EncodedDigests {
+    /// None of the keys is [overwritten](Touch::Overwrite).
+    Keys(Parts),
+    Everything,
+    /// So many of those that are written are.
+    Overwriting(u32, Parts),
+}
+
+impl Serialize for Digests {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let encoded = match self {
+            Digests::Keys(keys) if keys.overwritten() == 0 => EncodedDigests::Keys(keys.parts()),
+            Digests::Keys(keys) => EncodedDigests::Overwriting(keys.overwritten() as u32, keys.parts()),
+            Digests::Everything => EncodedDigests::Everything,
+        };
+        encoded.serialize(serializer)
+    }
+}
+
+impl TryFrom<EncodedDigests> for Digests {
+    type Error = &'static str;
+
+    fn try_from(encoded: EncodedDigests) -> Result<Digests, &'static str> {
+        match encoded {
+            EncodedDigests::Keys(parts) => KeyDigests::from_parts(0, parts).map(Digests::Keys),
+            EncodedDigests::Overwriting(count, parts) => KeyDigests::from_parts(count, parts).map(Digests::Keys),
+            EncodedDigests::Everything => Ok(Digests::Everything),
+        }
+    }
+}
+
 impl Digests {
     /// The digests of a batch's commands.
     pub fn of<'c>(commands: impl Iterator<Item = &'c Command>, hash: impl Fn(&[u8]) -> KeyHash) -> Digests {
         let mut touches = Vec::new();
         for command in commands {
-            if command.footprint(&mut |key, access| touches.push((hash(key).digest(), access))) == Footprint::Everything
-            {
+            let is_blind = command.is_blind();
+            let footprint = command.footprint(&mut |key, access| {
+                touches.push((hash(key).digest(), if is_blind { Touch::Overwrite } else { access.into() }));
+            });
+            if footprint == Footprint::Everything {
                 return Digests::Everything;
             }
         }
@@ -69,10 +107,20 @@ pub struct Header {
     pub content: Content,
 }
 
+impl Header {
+    /// Bytes of its payload as that travels; 0 where it has none.
+    pub fn payload_len(&self) -> u64 {
+        match self.content {
+            Content::Commands { payload_len, .. } => u64::from(payload_len),
+            Content::CheckpointMarker => 0,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Digests, KeyDigests};
-    use skink_engine::command::{Access, Command, Put, PutMode};
+    use super::{Digests, KeyDigests, Touch};
+    use skink_engine::command::{Command, Put, PutMode};
     use skink_engine::key::KeyHash;
 
     #[test]
@@ -82,8 +130,11 @@ mod tests {
             Command::Read { key: "a".into() },
             Command::Put(Put::new(PutMode::Upsert, "a", "1")),
             Command::Read { key: "b".into() },
+            Command::Put(Put::new(PutMode::Upsert, "c", "1")),
+            Command::Put(Put::new(PutMode::Create, "d", "1")),
         ];
-        let expected = [(hash(b"a").digest(), Access::Write), (hash(b"b").digest(), Access::Read)];
+        let expected = [(b"a", Touch::Write), (b"b", Touch::Read), (b"c", Touch::Overwrite), (b"d", Touch::Write)];
+        let expected = expected.map(|(key, touch)| (hash(key).digest(), touch));
         assert_eq!(Digests::of(commands.iter(), hash), Digests::Keys(KeyDigests::new(expected)));
         let with_flush = [Command::Flush];
         assert_eq!(Digests::of(commands.iter().chain(&with_flush), hash), Digests::Everything);

@@ -41,7 +41,7 @@ pub(crate) use checkpoints::max_sync_len;
 pub(crate) use handoff::PartReader;
 pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
 pub use members::ChangeReply;
-pub use output::{Channel, Output, Passes, Question, TellReads, Touches, View};
+pub use output::{Channel, Output, Passes, Question, ReadKey, TellReads, Touches, View};
 pub use start::{Membership, OrderingFacts};
 pub(crate) use status::SMALL_BACKLOG;
 pub use transfer::TransferReport;

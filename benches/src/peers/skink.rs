@@ -58,7 +58,7 @@ impl Skink {
     /// After a crash the log's commands on a key are executed before it is read, as a server does it.
     fn await_old_commands(&self, key: &[u8]) {
         let (sender, passed) = std::sync::mpsc::channel();
-        let touches = vec![Touches::keys([self.engine().hash(key)])];
+        let touches = vec![Touches::keys([key.to_vec().into()], |key| self.engine().hash(key))];
         let tell = move |passes: Passes, _| {
             if passes != Passes::Some(Vec::new()) {
                 let _ = sender.send(());

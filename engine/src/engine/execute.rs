@@ -6,16 +6,17 @@ use crate::command::{Command, Footprint, Reply};
 use crate::error::Fault;
 use crate::evaluate::{Context, Effect, Effects, Stored, evaluate};
 use crate::key::SegmentId;
-use crate::position::Revision;
+use crate::position::{Instance, Revision};
 use crate::segment::{Content, Installed, record_len};
 use smallvec::SmallVec;
 use std::cell::RefCell;
+use std::sync::atomic::Ordering;
 
 impl Engine {
     /// Executes a command: wholly, or, where it answers with a fault, not at all.
     ///
     /// Commands that touch the same keys must be executed in the order of their revisions (E1); others may run at
-    /// the same time.
+    /// the same time. For an exception see [`Engine::note_ahead`].
     ///
     /// # Errors
     /// A full disk: try again when there is room. Damage or a failed disk: the state must not be used further for
@@ -25,11 +26,20 @@ impl Engine {
             return Ok(Reply::Integer(i64::try_from(self.key_count()).unwrap_or(i64::MAX)));
         }
         let mut locked = self.lock_for(command)?;
-        let outcome = evaluate(command, &locked, context)?;
+        let mut outcome = evaluate(command, &locked, context)?;
+        if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && command.is_blind() {
+            outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
+        }
         if !outcome.effects.is_empty() {
             self.apply(&mut locked, &outcome.effects, context.revision)?;
         }
         Ok(outcome.reply)
+    }
+
+    /// Something of this instance is about to be executed ahead of order. [Blind](Command::is_blind) commands of earlier instances may follow it on the
+    /// same keys: they leave newer versions as they are (Thomas' write rule).
+    pub fn note_ahead(&self, instance: Instance) {
+        self.ahead.fetch_max(instance.get(), Ordering::Relaxed);
     }
 
     /// Reads one key without copying: `f` gets its version as of `now_ms`.
@@ -49,6 +59,13 @@ impl Engine {
         let hash = self.hash(key);
         let Ok(guard) = self.lock_segment(hash.segment(self.place.segments).index()) else { return 0 };
         guard.installed().newest(hash, key).ok().flatten().map_or(0, |record| record.head.value_len as usize)
+    }
+
+    /// The revision of a key's version, expired or removed ones too; `None` where there is none, or it can't be told.
+    pub fn revision_of(&self, key: &[u8]) -> Option<Revision> {
+        let hash = self.hash(key);
+        let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
+        Some(guard.installed().newest(hash, key).ok()??.head.revision)
     }
 
     fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
@@ -166,6 +183,21 @@ fn needs_key_order(command: &Command) -> bool {
         Command::Transaction(transaction) => transaction.commands.iter().any(needs_key_order),
         _ => matches!(command, Command::ReadRange(_) | Command::CountRange(_)),
     }
+}
+
+/// The effects of a command, but for puts of keys that have a newer version.
+fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> Result<Effects, Fault> {
+    let mut left = Effects::new();
+    for effect in effects {
+        if let Effect::Put { key, .. } = &effect {
+            let hash = locked.hash(key);
+            if locked.guard(hash).installed().newest(hash, key)?.is_some_and(|it| it.head.revision > revision) {
+                continue;
+            }
+        }
+        left.push(effect);
+    }
+    Ok(left)
 }
 
 fn effect_len(effect: &Effect) -> u64 {

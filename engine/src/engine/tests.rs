@@ -47,6 +47,19 @@ fn keys(reply: Reply) -> Vec<String> {
 }
 
 #[test]
+fn an_overwrite_leaves_what_was_executed_ahead_of_it_as_it_is() {
+    let folder = tempfile::tempdir().unwrap();
+    let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
+    engine.note_ahead(Instance::new(5).unwrap());
+    put(&engine, 5, "a", "new");
+    let entries = vec![("a".into(), "old".into()), ("b".into(), "old".into())];
+    engine.execute(&Command::PutMany { entries, only_if_none_exists: false }, context(3)).unwrap();
+    assert_eq!([get(&engine, "a"), get(&engine, "b")], [Some(b"new".to_vec()), Some(b"old".to_vec())]);
+    let revisions = ["a", "b", "c"].map(|key| engine.revision_of(key.as_bytes()));
+    assert_eq!(revisions, [Some(context(5).revision), Some(context(3).revision), None]);
+}
+
+#[test]
 fn a_checkpoint_brings_the_state_back() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");

@@ -8,6 +8,7 @@ use serde::de::{Deserialize, Deserializer, Error};
 use serde::{Serialize, Serializer};
 use skink_engine::command::{Access, shared_bytes};
 use std::fmt;
+use std::ops::Range;
 
 /// Digests as bytes, which may be a part of the message that they came in.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -41,55 +42,79 @@ impl<'de> Deserialize<'de> for Encoded {
     }
 }
 
-/// The keys that a batch touches, each once, by the low 32 bits of their hashes. They have numbers from 0: first those that it
-/// writes, ascending, then those that it only reads, ascending.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, serde::Deserialize)]
-#[serde(try_from = "Parts")]
-pub struct KeyDigests {
-    /// How many are written.
-    written: u32,
-    encoded: Encoded,
+/// What a batch does with a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Touch {
+    /// Only [blind](skink_engine::command::Command::is_blind) commands touch it. Those need no order among each other, as one that comes
+    /// too late [changes nothing](skink_engine::engine::Engine::note_ahead).
+    Overwrite,
+    /// It is written, and may be read.
+    Write,
+    /// It is only read.
+    Read,
 }
 
-/// What is decoded, and not yet known to be in order.
-#[derive(serde::Deserialize)]
-struct Parts {
-    written: u32,
-    encoded: Encoded,
-}
-
-impl TryFrom<Parts> for KeyDigests {
-    type Error = &'static str;
-
-    fn try_from(Parts { written, encoded }: Parts) -> Result<KeyDigests, &'static str> {
-        let is_ascending =
-            |half: &[[u8; 4]]| half.is_sorted_by(|one, next| u32::from_le_bytes(*one) < u32::from_le_bytes(*next));
-        match encoded.digests().split_at_checked(written as usize) {
-            Some((written_ones, read)) if is_ascending(written_ones) && is_ascending(read) => {
-                Ok(KeyDigests { written, encoded })
-            }
-            _ => Err("digests that are not in their order"),
+impl From<Access> for Touch {
+    fn from(access: Access) -> Touch {
+        match access {
+            Access::Write => Touch::Write,
+            Access::Read => Touch::Read,
         }
     }
 }
 
+/// The keys that a batch touches, each once, by the low 32 bits of their hashes. They have numbers from 0: first those that it
+/// overwrites, then the others that it writes, then those that it only reads; each of the three ascending.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeyDigests {
+    /// How many are overwritten; and how many are written, these included.
+    overwritten: u32,
+    written: u32,
+    encoded: Encoded,
+}
+
+/// How many are written, and the digests; not known to be in order.
+#[derive(Serialize, serde::Deserialize)]
+pub(super) struct Parts(u32, Encoded);
+
 impl KeyDigests {
-    /// Those of these touches. Of several of one key the strongest counts.
-    pub fn new(touches: impl IntoIterator<Item = (u32, Access)>) -> KeyDigests {
-        let (mut written, mut read) = (Vec::new(), Vec::new());
-        for (digest, access) in touches {
-            match access {
-                Access::Write => written.push(digest),
-                Access::Read => read.push(digest),
+    /// Those of these touches. A key with different ones counts as written.
+    pub fn new(touches: impl IntoIterator<Item = (u32, impl Into<Touch>)>) -> KeyDigests {
+        let mut touches: Vec<(u32, Touch)> =
+            touches.into_iter().map(|(digest, touch)| (digest, touch.into())).collect();
+        touches.sort_unstable_by_key(|(digest, _)| *digest);
+        touches.dedup_by(|(digest, touch), (first, kept)| {
+            if digest == first && touch != kept {
+                *kept = Touch::Write;
             }
-        }
-        for half in [&mut written, &mut read] {
-            half.sort_unstable();
-            half.dedup();
-        }
-        read.retain(|digest| written.binary_search(digest).is_err());
-        let digests = written.iter().chain(&read).map(|digest| digest.to_le_bytes()).collect::<Vec<_>>();
-        KeyDigests { written: written.len() as u32, encoded: Encoded(digests.into_flattened().into()) }
+            digest == first
+        });
+        let mut bytes = Vec::with_capacity(4 * touches.len());
+        let [overwritten, written, _] = [Touch::Overwrite, Touch::Write, Touch::Read].map(|wanted| {
+            let digests = touches.iter().filter(|(_, touch)| *touch == wanted);
+            digests.for_each(|(digest, _)| bytes.extend_from_slice(&digest.to_le_bytes()));
+            (bytes.len() / 4) as u32
+        });
+        KeyDigests { overwritten, written, encoded: Encoded(bytes.into()) }
+    }
+
+    pub(super) fn parts(&self) -> Parts {
+        Parts(self.written, self.encoded.clone())
+    }
+
+    pub(super) fn from_parts(overwritten: u32, Parts(written, encoded): Parts) -> Result<KeyDigests, &'static str> {
+        let keys = KeyDigests { overwritten, written, encoded };
+        let is_ascending =
+            |run: &[[u8; 4]]| run.is_sorted_by(|one, next| u32::from_le_bytes(*one) < u32::from_le_bytes(*next));
+        let fits = overwritten <= written && written as usize <= keys.len();
+        let is_right = fits && keys.runs().into_iter().all(|run| is_ascending(&keys.encoded.digests()[run]));
+        is_right.then_some(keys).ok_or("digests that are not in their order")
+    }
+
+    /// The numbers of those that are overwritten, otherwise written, and read.
+    fn runs(&self) -> [Range<usize>; 3] {
+        let (overwritten, written) = (self.overwritten as usize, self.written as usize);
+        [0..overwritten, overwritten..written, written..self.len()]
     }
 
     /// How many they are.
@@ -102,11 +127,26 @@ impl KeyDigests {
         self.len() == 0
     }
 
+    /// How many of them the batch [overwrites](Touch::Overwrite): those with the first numbers.
+    pub fn overwritten(&self) -> usize {
+        self.overwritten as usize
+    }
+
     /// The number of a key, if the batch touches it.
     pub fn number(&self, digest: u32) -> Option<usize> {
-        let (written, read) = self.encoded.digests().split_at(self.written as usize);
-        let search = |half: &[[u8; 4]]| half.binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok();
-        search(written).or_else(|| Some(written.len() + search(read)?))
+        self.search(digest, &self.runs())
+    }
+
+    /// The same, if it does more than overwrite it.
+    pub fn number_unless_overwritten(&self, digest: u32) -> Option<usize> {
+        self.search(digest, &self.runs()[1..])
+    }
+
+    fn search(&self, digest: u32, runs: &[Range<usize>]) -> Option<usize> {
+        runs.iter().filter(|run| !run.is_empty()).find_map(|run| {
+            let digests = &self.encoded.digests()[run.clone()];
+            Some(run.start + digests.binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok()?)
+        })
     }
 
     /// The key of a number.
@@ -122,41 +162,51 @@ impl KeyDigests {
 
 #[cfg(test)]
 mod tests {
-    use super::{Access, KeyDigests};
+    use super::{KeyDigests, Touch};
+    use crate::header::Digests;
     use proptest::collection::vec;
     use proptest::prelude::{any, prop_assert_eq, proptest};
+    use proptest::sample::select;
     use std::collections::BTreeMap;
+
+    const TOUCHES: [Touch; 3] = [Touch::Overwrite, Touch::Write, Touch::Read];
 
     proptest! {
         #[test]
-        fn each_key_is_there_once_with_its_strongest_access(touches: Vec<(u8, bool)>) {
-            let touches = touches.into_iter().map(|(key, is_write)| (u32::from(key) << 20, is_write));
+        fn each_key_is_there_once_and_is_overwritten_or_read_only_if_that_is_all(touches in vec((0_u32..60, select(&TOUCHES)), 0..100)) {
+            let touches = touches.into_iter().map(|(key, touch)| (key << 20, touch));
             let mut expected = BTreeMap::new();
-            for (digest, is_write) in touches.clone() {
-                *expected.entry(digest).or_insert(false) |= is_write;
+            for (digest, touch) in touches.clone() {
+                if *expected.entry(digest).or_insert(touch) != touch {
+                    expected.insert(digest, Touch::Write);
+                }
             }
-            let access = |is_write| if is_write { Access::Write } else { Access::Read };
-            let keys = KeyDigests::new(touches.map(|(digest, is_write)| (digest, access(is_write))));
-            let with = |wanted: bool| expected.iter().filter(move |(_, is_write)| **is_write == wanted).map(|(digest, _)| *digest);
-            prop_assert_eq!(keys.iter().collect::<Vec<u32>>(), with(true).chain(with(false)).collect::<Vec<u32>>());
+            let keys = KeyDigests::new(touches);
+            let with = |wanted| expected.iter().filter(move |(_, touch)| **touch == wanted).map(|(digest, _)| *digest);
+            prop_assert_eq!(keys.iter().collect::<Vec<u32>>(), TOUCHES.into_iter().flat_map(with).collect::<Vec<u32>>());
+            prop_assert_eq!(keys.overwritten(), with(Touch::Overwrite).count());
             for (number, digest) in keys.iter().enumerate() {
                 prop_assert_eq!((keys.number(digest), keys.get(number)), (Some(number), Some(digest)));
+                prop_assert_eq!(keys.number_unless_overwritten(digest), (number >= keys.overwritten()).then_some(number));
                 prop_assert_eq!(keys.number(digest + 1), None);
             }
             prop_assert_eq!((keys.len(), keys.get(keys.len())), (expected.len(), None));
-            let bytes = postcard::to_stdvec(&keys).unwrap();
-            prop_assert_eq!(postcard::from_bytes::<KeyDigests>(&bytes), Ok(keys));
+            let digests = Digests::Keys(keys);
+            prop_assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&digests).unwrap()), Ok(digests));
         }
 
         #[test]
-        fn what_is_decoded_is_in_its_order(digests in vec(any::<u32>(), 0..4), written in 0u32..4, extra in any::<bool>()) {
+        fn what_is_decoded_is_in_its_order(
+            digests in vec(any::<u32>(), 0..4),
+            (overwritten, written) in (0_usize..4, 0_usize..4),
+            extra in any::<bool>(),
+        ) {
             let mut body: Vec<u8> = digests.iter().flat_map(|digest| digest.to_le_bytes()).collect();
             body.extend(extra.then_some(0));
-            let encoded = postcard::to_stdvec(&(written, body)).unwrap();
-            let is_right = digests.split_at_checked(written as usize).is_some_and(|(written, read)| {
-                [written, read].iter().all(|half| half.is_sorted_by(|one, next| one < next))
-            });
-            prop_assert_eq!(postcard::from_bytes::<KeyDigests>(&encoded).is_ok(), is_right && !extra);
+            let encoded = postcard::to_stdvec(&(2_u8, overwritten, written, body)).unwrap();
+            let runs = [digests.get(..overwritten), digests.get(overwritten..written), digests.get(written..)];
+            let is_right = runs.iter().all(|run| run.is_some_and(|run| run.is_sorted_by(|one, next| one < next)));
+            prop_assert_eq!(postcard::from_bytes::<Digests>(&encoded).is_ok(), is_right && !extra);
         }
     }
 }

@@ -99,6 +99,7 @@ impl Node {
         self.plan_ahead();
         self.execute_early()?;
         self.execute_meanwhile()?;
+        self.execute_backwards()?;
         self.pass_reads()?;
         self.pull();
         self.ask_donor_when_answered();

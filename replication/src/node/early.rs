@@ -10,17 +10,18 @@
 //! command waits for the replay of a log; what it waits for is the payloads that it needs, if they are not here.
 //!
 //! The outcome is that of executing everything in order (E1): a command is executed only after all commands before it that
-//! touch one of its keys. What touches everything is executed in order, and nothing behind it before it. While
+//! conflict with it. Overwrites don't with each other, and a read needs the last one alone. What touches everything is executed in order, and nothing behind it before it. While
 //! something is executed ahead there is no cut (R3), and reads of several keys see at least the last command that was.
 
-use super::execution::Execution;
-use super::part::{Loaded, LocalReads, Part};
-use super::{Channel, Node, Output, Touches};
+mod backwards;
+mod loading;
+
+use super::part::{Loaded, LocalReads};
+use super::{Node, Output, ReadKey, Touches};
 use crate::crew::OnEngine;
 use crate::executor::Work;
 use crate::header::BatchId;
-use crate::node::message::PeerMessage;
-use crate::paxos::{ReplicaId, Request};
+use backwards::Backwards;
 use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
@@ -35,8 +36,6 @@ const MAX_ENTERED: usize = 32 << 10;
 const MAX_INDEXED: usize = 40 << 10;
 /// Batches whose payloads are read in one cycle to execute commands ahead: the rest waits for the next.
 const MAX_LOADS: usize = 64;
-/// A batch counts once more for every so many bytes of its commands, but never for all.
-const BYTES_OF_A_LOAD: usize = 512 << 10;
 /// Of the loads, at least so many are for reads, however many writes wait.
 const LOADS_FOR_READS: usize = 32;
 /// Old batches on a key from which on they are remembered: to look for them in each cycle would take longer than to execute them.
@@ -45,8 +44,6 @@ const LONG_CHAIN: usize = 4 * MAX_LOADS;
 const MAX_LONG_CHAINS: usize = 64;
 /// Batches that one command may depend on by way of others' keys; more are left to execution in order.
 const MAX_CLOSURE: usize = 256;
-/// Ticks after which a payload that somebody waits for is asked for again.
-const ASK_AGAIN: u64 = 10;
 /// Own batches that wait for old commands, of which each cycle looks at so many.
 const MAX_TRIES: usize = 64;
 
@@ -63,6 +60,9 @@ pub(super) struct Early {
     loads_left: usize,
     /// The first new batch that was not looked at, beside a replay.
     pub(super) next_new: Instance,
+    /// Somebody here has waited for something since the plan began.
+    pub(super) has_clients: bool,
+    backwards: Backwards,
     /// Of keys that many old batches touch: those that are left, latest first, up to where they were last looked for.
     long_chains: FxHashMap<u32, Vec<Instance>>,
     /// The disk had no room.
@@ -73,6 +73,8 @@ pub(super) struct Early {
     pub(super) reads: u64,
     /// Commands that were executed ahead since the start.
     pub(super) commands: u64,
+    /// Batches that were executed from the end of what was missed, since the start.
+    pub(super) backward_batches: u64,
     /// The latest time of a batch that was planned.
     pub(super) time_ms: u64,
     /// Ticks that a request waited at most, since the start, while there were old commands.
@@ -88,6 +90,7 @@ impl Early {
     /// Everything that was planned is executed, or void.
     pub(super) fn clear(&mut self) {
         self.own.clear();
+        self.has_clients = false;
         self.next_new = Instance::ZERO;
         self.loaded.clear();
         self.loaded_bytes = 0;
@@ -97,6 +100,7 @@ impl Early {
 
     /// What waits for execution on a key is another thing from now on.
     pub(super) fn forget_chains(&mut self) {
+        self.backwards = Backwards::default();
         self.long_chains.clear();
     }
 
@@ -149,8 +153,10 @@ impl Node {
         self.unload_beyond(self.options.early_bytes);
         let is_asked = self.reads.highest_index(self.execution.covered()).is_some_and(|index| index > executed);
         let is_read = is_asked || self.reads.parked() > 0;
-        let is_behind = self.is_behind() && self.batches.len() > 0;
-        if is_read || is_behind || self.handoffs.is_open() || self.execution.plan.entered().is_some() {
+        let is_behind = self.is_behind();
+        self.execution.early.has_clients |= is_read || is_behind && self.batches.len() > 0;
+        let is_wanted = self.execution.early.has_clients || is_behind && self.may_go_backwards();
+        if is_wanted || self.handoffs.is_open() || self.execution.plan.entered().is_some() {
             self.enter_delivered();
         }
     }
@@ -250,7 +256,7 @@ impl Node {
         };
         let mut is_ready = true;
         for digest in &touches {
-            if let Some(before) = self.execution.plan.unsettled_before(instance, *digest) {
+            if let Some(before) = self.execution.plan.last_conflict(instance, *digest) {
                 is_ready &= self.settle_chain(*digest, before, reader)?;
             }
         }
@@ -270,11 +276,34 @@ impl Node {
             return Ok(());
         }
         for key in keys {
-            if !self.settle_chain(key.digest(), upto, reader)? {
+            if !self.settle_for_read(key, upto, reader)? {
                 return Ok(());
             }
         }
         Ok(())
+    }
+
+    /// The instance of a key's version, as far as that is known.
+    pub(super) fn last_written(&self, key: &ReadKey) -> Instance {
+        self.engine.revision_of(&key.key).map_or(Instance::ZERO, |revision| revision.instance())
+    }
+
+    /// Executes what a read of a key must see; whether nothing of that is left.
+    fn settle_for_read(&mut self, key: &ReadKey, upto: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
+        let awaited = |node: &Node| node.execution.plan.awaited(key, upto, |key| node.last_written(key));
+        let digest = key.hash.digest();
+        let Some(last) = awaited(self) else { return Ok(true) };
+        self.ask_for_payload(last);
+        if let Some(before) = self.execution.plan.last_conflict(last, digest)
+            && !self.settle_chain(digest, before, reader)?
+        {
+            return Ok(false);
+        }
+        if !self.settle(&[(last, digest)], reader)? {
+            return Ok(false);
+        }
+        // It has overwritten another key with that digest, or failed.
+        awaited(self).map_or(Ok(true), |rest| self.settle_chain(digest, rest, reader))
     }
 
     /// Executes all old commands on a key up to an instance, oldest first; whether none is left.
@@ -313,9 +342,6 @@ impl Node {
         let mut keys: Vec<KeyHash> = Vec::new();
         let mut is_complete = true;
         while let Some((instance, digest)) = heap.pop() {
-            if seen.len() > most {
-                return Ok(false);
-            }
             if !self.load(instance, reader)? {
                 is_complete = false;
                 continue;
@@ -340,10 +366,13 @@ impl Node {
                     }
                 }
             }
-            if let Some(before) = plan.unsettled_before(instance, digest)
-                && seen.insert((before, digest))
-            {
-                heap.push((before, digest));
+            for before in plan.conflicts(instance, digest).take(most) {
+                if seen.insert((before, digest)) {
+                    heap.push((before, digest));
+                }
+            }
+            if seen.len() > most {
+                return Ok(false);
             }
         }
         // All of them are asked for at once.
@@ -370,6 +399,7 @@ impl Node {
         let id = planned.header().map(|header| header.id);
         let (Some(part), Some(id)) = (&mut planned.part, id) else { return Ok(false) };
         let work = Work { instance, time_ms: planned.time_ms, commands: &[] };
+        self.engine.note_ahead(instance);
         match part.execute(number, &work, &OnEngine::new(&self.engine)) {
             Err(fault) if fault.is_transient() => {
                 // Execution in order meets the same, and says so.
@@ -388,83 +418,5 @@ impl Node {
             self.outputs.push(Output::Answer(reply, Ok(replies)));
         }
         Ok(true)
-    }
-
-    /// Brings a batch's commands to memory; whether they are there. A payload that is missing is asked for.
-    pub(super) fn load(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
-        let Some(planned) = self.execution.plan.get(instance) else { return Ok(false) };
-        if planned.part.as_ref().is_some_and(|part| part.loaded.is_some()) {
-            return Ok(true);
-        }
-        let Some(header) = planned.header().cloned() else { return Ok(false) };
-        let payload = planned.payload;
-        // Execution in order could not get there, and so there would be no checkpoint that gives the log its room.
-        let is_blocked = self.log.is_blocked() && instance > self.protocol.deliverable();
-        if self.execution.early.loads_left == 0 || self.execution.early.is_full || is_blocked {
-            return Ok(false);
-        }
-        let own = self.batches.get(&header.id).map(|own| own.commands.clone());
-        let is_own = own.is_some();
-        let commands = match own {
-            Some(commands) => Some(commands),
-            None => self.read_commands(instance, &header, payload, reader)?,
-        };
-        let Some(commands) = commands else {
-            self.ask_for_payload(instance);
-            return Ok(false);
-        };
-        let loaded = Loaded::new(commands, |key| self.engine.hash(key));
-        let Execution { plan, early, .. } = &mut self.execution;
-        let bytes = loaded.bytes();
-        early.loads_left = early.loads_left.saturating_sub((1 + bytes / BYTES_OF_A_LOAD).min(MAX_LOADS / 4));
-        early.asked.remove(&header.id);
-        if let Some(planned) = plan.get_mut(instance) {
-            planned.part.get_or_insert_with(|| Box::new(Part::default())).load(loaded, is_own);
-        }
-        early.loaded.push_back((instance, bytes));
-        early.loaded_bytes += bytes;
-        Ok(true)
-    }
-
-    /// Lets go of commands that were loaded long ago, where they are more than so many bytes. Only between two turns: within one, what was found to
-    /// be there must stay until it is executed.
-    pub(super) fn unload_beyond(&mut self, most_bytes: usize) {
-        let Execution { plan, early, .. } = &mut self.execution;
-        while early.loaded_bytes > most_bytes {
-            let Some((oldest, bytes)) = early.loaded.pop_front() else { break };
-            early.loaded_bytes -= bytes;
-            if let Some(part) = plan.get_mut(oldest).and_then(|planned| planned.part.as_mut()) {
-                part.loaded = None;
-            }
-        }
-    }
-
-    /// Asks a peer for the payload of a batch, if it is not here and was not asked for just now.
-    fn ask_for_payload(&mut self, instance: Instance) {
-        let Some(planned) = self.execution.plan.get(instance) else { return };
-        let Some(id) = planned.header().map(|header| header.id) else { return };
-        let is_here = planned.part.as_ref().is_some_and(|part| part.loaded.is_some())
-            || planned.payload.is_some()
-            || self.protocol.has_payload(&id)
-            || self.payload_in_memory(&id).is_some();
-        let asked = self.execution.early.asked.get(&id).copied();
-        let (since, tries) = asked.unwrap_or_default();
-        // On a busy line it is likely on its way, and each copy holds up what follows.
-        let patience = ASK_AGAIN << if self.payloads.is_line_busy(self.now) { 2 * tries.min(3) } else { 0 };
-        if is_here || tries > 0 && self.now < since + patience {
-            return;
-        }
-        let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
-        // Another one each time, as one of them may not have it.
-        let turn = (instance.get() + tries) as usize;
-        let Some(peer) = peers.get(turn % peers.len().max(1)) else { return };
-        self.execution.early.asked.insert(id, (self.now, tries + 1));
-        self.payloads.want(id, self.now);
-        self.send(*peer, Channel::Control, &PeerMessage::Ask(Request::Payload { id, instance }));
-    }
-
-    /// A payload is here that somebody waits for.
-    pub(super) fn is_demanded(&mut self, id: &BatchId) -> bool {
-        self.execution.early.asked.remove(id).is_some()
     }
 }

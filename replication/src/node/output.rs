@@ -45,11 +45,20 @@ pub enum View {
 /// Is told which reads may be answered, and from which states; or that they never may.
 pub type TellReads = Arc<dyn Fn(Passes, Result<View, Refusal>) + Send + Sync>;
 
+/// A key that is read.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReadKey {
+    /// Its hash, as the engine has it.
+    pub hash: KeyHash,
+    /// The key.
+    pub key: Bytes,
+}
+
 /// What a read touches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touches {
     /// These keys, each once.
-    Keys(SmallVec<[KeyHash; 1]>),
+    Keys(SmallVec<[ReadKey; 1]>),
     /// Any.
     Everything,
 }
@@ -57,16 +66,16 @@ pub enum Touches {
 impl Touches {
     /// What a command touches.
     pub fn of(command: &Command, hash: impl Fn(&[u8]) -> KeyHash) -> Touches {
-        let mut keys: SmallVec<[KeyHash; 1]> = SmallVec::new();
-        match command.footprint(&mut |key, _| keys.push(hash(key))) {
-            Footprint::Keys => Touches::keys(keys),
+        let mut keys: SmallVec<[&Bytes; 1]> = SmallVec::new();
+        match command.footprint(&mut |key, _| keys.push(key)) {
+            Footprint::Keys => Touches::keys(keys.into_iter().cloned(), hash),
             Footprint::Everything => Touches::Everything,
         }
     }
 
-    /// Keys with these hashes.
-    pub fn keys(hashes: impl IntoIterator<Item = KeyHash>) -> Touches {
-        let mut keys: SmallVec<[KeyHash; 1]> = hashes.into_iter().collect();
+    /// These keys.
+    pub fn keys(keys: impl IntoIterator<Item = Bytes>, hash: impl Fn(&[u8]) -> KeyHash) -> Touches {
+        let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey { hash: hash(&key), key }).collect();
         keys.sort_unstable();
         keys.dedup();
         Touches::Keys(keys)

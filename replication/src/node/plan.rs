@@ -9,22 +9,25 @@
 //! counts as long as it is not executed, so entries release by themselves as execution goes on. Nothing is entered
 //! before somebody asks while this replica is behind: where it keeps up, the table costs nothing.
 //!
+//! Two batches *conflict* on a key that both touch, unless both only [overwrite](crate::header::Touch::Overwrite) it. So a second link leads to the last
+//! one that does more. Where that one is executed, all before it are; an overwrite that is executed says nothing of other overwrites.
+//!
 //! Whoever asks first would wait until the table has all keys. A header's keys are sorted, so the batches that it does not have yet are
 //! searched one by one: for a few who ask, that takes far less.
 
-use super::output::Touches as ReadTouches;
-use super::part::{LocalReads, Part};
-use crate::header::{Content, Digests, Header, KeyDigests};
-use crate::identity::Verdict;
-use crate::paxos::{Delivered, DeliveredContent};
+mod planned;
+
+use super::output::{ReadKey, Touches as ReadTouches};
+use super::part::LocalReads;
+use crate::paxos::Delivered;
 use crate::progress::Progress;
 use hashbrown::HashMap;
+use planned::{Among, Link, Planned, Touches};
 use skink_engine::command::Reply;
-use skink_engine::position::{Instance, LogPosition};
+use skink_engine::position::Instance;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 
 /// Digests are hashes already.
 #[derive(Default)]
@@ -56,117 +59,21 @@ const KEPT_ENTRIES: usize = 1 << 16;
 /// began: a replica that never quite catches up must take one, as its log grows.
 const MAX_PASSED_MARKERS: u32 = 4;
 
-/// What a batch touches.
-enum Touches {
-    /// Nothing: it is skipped, or no batch of commands.
-    Nothing,
-    /// Its keys. Once the table has them: for each, how many instances before it the last one is that touches it, too; 0 for none.
-    Keys(Box<[u32]>),
-    /// Everything, or what comes after it must wait for it.
-    Everything,
-}
-
-/// A batch that is not executed, or only in part.
-pub(super) struct Planned {
-    /// Its time, monotonic, in milliseconds since 1970.
-    pub(super) time_ms: u64,
-    touches: Touches,
-    is_marker: bool,
-    header: Option<Arc<Header>>,
-    /// Its keys, where they are more than those in its header, ascending.
-    keys: Option<Box<[u32]>>,
-    /// Where its payload was when it was delivered.
-    pub(super) payload: Option<LogPosition>,
-    /// What of it is executed already; `None`: nothing.
-    pub(super) part: Option<Box<Part>>,
-}
-
-impl Planned {
-    fn of(delivered: &Delivered, local: LocalReads, ahead: &mut Progress) -> Planned {
-        let is_marker = delivered.is_marker();
-        let nothing = |touches, time_ms| Planned {
-            time_ms,
-            touches,
-            is_marker,
-            header: None,
-            keys: None,
-            payload: None,
-            part: None,
-        };
-        let DeliveredContent::Header { header, payload } = &delivered.content else {
-            ahead.pass(delivered.instance);
-            let is_end = matches!(delivered.content, DeliveredContent::StopSign(_));
-            return nothing(if is_end { Touches::Everything } else { Touches::Nothing }, ahead.time_ms);
-        };
-        let (time_ms, verdict) = ahead.deliver(delivered.instance, header);
-        let touches = match &header.content {
-            Content::Commands { digests, .. } if verdict == Verdict::Execute => match (digests, &local) {
-                (Digests::Everything, _) | (_, LocalReads::Everything) => Touches::Everything,
-                (Digests::Keys(_), _) => Touches::Keys(Box::default()),
-            },
-            Content::Commands { .. } | Content::CheckpointMarker => return nothing(Touches::Nothing, time_ms),
-        };
-        let keys = if let LocalReads::Keys(keys) = local { Some(keys) } else { None };
-        Planned { time_ms, touches, is_marker, header: Some(Arc::clone(header)), keys, payload: *payload, part: None }
-    }
-
-    /// Its header, if it is a batch of commands that are to be executed.
-    pub(super) fn header(&self) -> Option<&Arc<Header>> {
-        self.header.as_ref()
-    }
-
-    /// Whether nothing that touches the key is left in it.
-    fn is_settled(&self, digest: u32) -> bool {
-        self.part.as_ref().is_some_and(|part| part.is_settled(digest))
-    }
-
-    /// Its place among the batches that touch a key, if it does.
-    fn link(&self, digest: u32) -> Option<u32> {
-        let Touches::Keys(links) = &self.touches else { return None };
-        let at = match &self.keys {
-            Some(keys) => keys.binary_search(&digest).ok()?,
-            None => keys_of(self.header.as_ref()?)?.number(digest)?,
-        };
-        Some(links.get(at).copied().unwrap_or(0))
-    }
-
-    fn key_count(&self) -> usize {
-        let in_header = || self.header.as_deref().and_then(keys_of).map_or(0, KeyDigests::len);
-        self.keys.as_ref().map_or_else(in_header, |keys| keys.len())
-    }
-
-    /// Its key of a number.
-    fn key(&self, number: usize) -> Option<u32> {
-        match (&self.keys, &self.header) {
-            (Some(keys), _) => keys.get(number).copied(),
-            (None, Some(header)) => keys_of(header)?.get(number),
-            (None, None) => None,
-        }
-    }
-}
-
-fn keys_of(header: &Header) -> Option<&KeyDigests> {
-    match &header.content {
-        Content::Commands { digests: Digests::Keys(keys), .. } => Some(keys),
-        _ => None,
-    }
-}
-
 /// The batches that are delivered and not executed.
 #[derive(Default)]
 pub(super) struct Plan {
     batches: VecDeque<Planned>,
     /// Where delivery stands behind them; `None` if there are none.
     ahead: Option<Progress>,
-    /// The last batch that touches a key, as its distance from `base`.
-    touchers: HashMap<u32, u32, BuildHasherDefault<DigestHasher>>,
+    /// The last batches that touch a key, by their distances from `base`.
+    touchers: HashMap<u32, Link, BuildHasherDefault<DigestHasher>>,
     base: u64,
     /// The table has the batches up to here.
     indexed: Instance,
     /// Batches that were searched as the table does not have them.
     searched: Cell<usize>,
-    /// The last search that found nothing: its digest, and its last batch. What is found out is looked for again to be executed.
-    absent: Cell<Option<(u32, Instance)>>,
+    /// The last search that found nothing: its digest, among which, and its last batch. What is found out is looked for again to be executed.
+    absent: Cell<Option<(u32, Among, Instance)>>,
     /// Those that touch everything, ascending.
     everything: VecDeque<Instance>,
     /// What was delivered when the plan began, and the markers since.
@@ -262,13 +169,17 @@ impl Plan {
             }
             let instance = self.indexed.next();
             if let Touches::Keys(_) = self.batches[at].touches {
-                let mut links: Box<[u32]> = vec![0; self.batches[at].key_count()].into();
+                let links: Box<[Cell<Link>]> = vec![Cell::default(); self.batches[at].key_count()].into();
                 self.make_room(links.len(), executed);
                 keys = keys.saturating_sub(links.len());
                 let own = u32::try_from(instance.get() - self.base).unwrap_or(u32::MAX);
-                for (number, link) in links.iter_mut().enumerate() {
-                    let before = self.batches[at].key(number).and_then(|digest| self.touchers.insert(digest, own));
-                    *link = before.map_or(0, |before| own - before);
+                let back = |last| if last == 0 { 0 } else { own - last };
+                let overwritten = self.batches[at].overwritten();
+                for (number, link) in links.iter().enumerate() {
+                    let Some(digest) = self.batches[at].key(number) else { continue };
+                    let last = self.touchers.entry(digest).or_default();
+                    link.set(Link { all: back(last.all), ordered: back(last.ordered) });
+                    *last = Link { all: own, ordered: if number < overwritten { last.ordered } else { own } };
                 }
                 self.batches[at].touches = Touches::Keys(links);
             }
@@ -278,23 +189,23 @@ impl Plan {
     }
 
     /// The last batch up to an instance that touches a key, among those that the table does not have.
-    fn search(&self, digest: u32, upto: Instance) -> Option<Instance> {
+    fn search(&self, digest: u32, among: Among, upto: Instance) -> Option<Instance> {
         let (first, last) = (self.indexed.next(), upto.min(self.entered()?));
-        if first > last || self.absent.get() == Some((digest, last)) {
+        if first > last || self.absent.get() == Some((digest, among, last)) {
             return None;
         }
         let range = self.at(first)?..self.at(last)? + 1;
-        let back = self.batches.range(range.clone()).rev().position(|planned| planned.link(digest).is_some());
+        let back = self.batches.range(range.clone()).rev().position(|it| it.number(digest, among).is_some());
         self.searched.set(self.searched.get() + back.map_or(range.len(), |back| back + 1));
         if back.is_none() {
-            self.absent.set(Some((digest, last)));
+            self.absent.set(Some((digest, among, last)));
         }
         Instance::new(last.get() - back? as u64)
     }
 
     /// The last batch that touches a key, among those that the table has.
-    fn last_indexed(&self, digest: u32) -> Option<Instance> {
-        Instance::new(self.base + u64::from(*self.touchers.get(&digest)?))
+    fn last_indexed(&self, digest: u32, among: Among) -> Option<Instance> {
+        Instance::new(self.base + self.touchers.get(&digest)?.among(among)?)
     }
 
     /// What nobody waits for any more leaves the table before the table grows.
@@ -303,7 +214,7 @@ impl Plan {
             return;
         }
         let live = u32::try_from(executed.get().saturating_sub(self.base)).unwrap_or(u32::MAX);
-        self.touchers.retain(|_, toucher| *toucher > live);
+        self.touchers.retain(|_, last| last.all > live);
         // Half of it is to be free, so that this is rare.
         self.touchers.reserve(keys.max(self.touchers.len()));
     }
@@ -371,46 +282,98 @@ impl Plan {
         self.last_early = self.last_early.max(instance);
     }
 
-    /// The batch before this one that touches a key and is not executed.
-    fn before(&self, instance: Instance, digest: u32) -> Option<Instance> {
-        let link = self.get(instance)?.link(digest)?;
+    /// The batch before this one that touches a key and is not executed in order.
+    fn before(&self, instance: Instance, digest: u32, among: Among) -> Option<Instance> {
+        let planned = self.get(instance)?;
+        let number = planned.number(digest, Among::All)?;
         let before = match instance <= self.indexed {
-            true if link == 0 => return None,
-            true => Instance::new(instance.get().checked_sub(u64::from(link))?)?,
+            true => Instance::new(instance.get().checked_sub(planned.links().get(number)?.get().among(among)?)?)?,
             false => {
                 let previous = Instance::new(instance.get() - 1)?;
-                self.search(digest, previous).or_else(|| self.last_indexed(digest))?
+                self.search(digest, among, previous).or_else(|| self.last_indexed(digest, among))?
             }
         };
         (before > self.floor && self.at(before).is_some()).then_some(before)
     }
 
-    /// The last batch up to an instance that touches a key and is not executed.
+    /// The last batch up to an instance that touches a key and is not executed in order.
     fn toucher(&self, digest: u32, upto: Instance) -> Option<Instance> {
-        let mut toucher = self.search(digest, upto).or_else(|| self.last_indexed(digest))?;
+        let mut toucher = self.search(digest, Among::All, upto).or_else(|| self.last_indexed(digest, Among::All))?;
         self.at(toucher)?;
         while toucher > upto {
-            toucher = self.before(toucher, digest)?;
+            toucher = self.before(toucher, digest, Among::All)?;
         }
         (toucher > self.floor).then_some(toucher)
     }
 
-    /// The last batch up to an instance of which something that touches a key is not executed. What is before it on that
-    /// key may be executed or not; what is after it is.
-    pub(super) fn unsettled(&self, digest: u32, upto: Instance) -> Option<Instance> {
-        self.toucher(digest, upto).filter(|toucher| !self.get(*toucher).is_some_and(|it| it.is_settled(digest)))
+    /// From a batch that touches a key back to `since`, the first one of which something on that key is not executed.
+    fn unsettled_from(&self, first: Instance, digest: u32, since: Instance) -> Option<Instance> {
+        let is_passed = |toucher: Instance| {
+            toucher >= since && self.get(toucher).is_some_and(|it| it.is_settled(digest) && it.overwrites(digest))
+        };
+        let mut found = Some(first);
+        while let Some(toucher) = found.filter(|toucher| is_passed(*toucher)) {
+            found = self.before(toucher, digest, Among::All);
+        }
+        if found != Some(first) {
+            self.shorten(first, digest, found);
+        }
+        found.filter(|found| *found >= since && !self.has_settled(*found, digest))
+    }
+
+    /// Between a batch and one before it, if any, are only overwrites of a key that are executed. They can be all of the log: nobody is to go through them again.
+    fn shorten(&self, instance: Instance, digest: u32, before: Option<Instance>) {
+        let link = self.get(instance).and_then(|planned| planned.links().get(planned.number(digest, Among::All)?));
+        if let (Some(link), Ok(all)) = (link, u32::try_from(before.map_or(0, |before| instance.get() - before.get()))) {
+            link.set(Link { all, ..link.get() });
+        }
+    }
+
+    /// The last one of those before a batch that touches the key.
+    fn unsettled_before(&self, instance: Instance, digest: u32) -> Option<Instance> {
+        self.unsettled_from(self.before(instance, digest, Among::All)?, digest, Instance::ZERO)
     }
 
     /// The batches up to an instance, latest first, of which something that touches a key is not executed.
     pub(super) fn chain(&self, digest: u32, upto: Instance) -> impl Iterator<Item = Instance> {
-        let first = self.unsettled(digest, upto);
+        let first = self.toucher(digest, upto).and_then(|last| self.unsettled_from(last, digest, Instance::ZERO));
         std::iter::successors(first, move |instance| self.unsettled_before(*instance, digest))
     }
 
-    /// The same, before a batch that touches it.
-    pub(super) fn unsettled_before(&self, instance: Instance, digest: u32) -> Option<Instance> {
-        let before = self.before(instance, digest)?;
-        (!self.get(before)?.is_settled(digest)).then_some(before)
+    /// The last one of them that a read of a key must wait for. `written` tells the instance of the key's version: what is before that could not
+    /// change it any more.
+    pub(super) fn awaited(
+        &self,
+        key: &ReadKey,
+        upto: Instance,
+        written: impl Fn(&ReadKey) -> Instance,
+    ) -> Option<Instance> {
+        let last = self.toucher(key.hash.digest(), upto)?;
+        let since = if self.last_early >= self.first() { written(key) } else { Instance::ZERO };
+        self.unsettled_from(last, key.hash.digest(), since)
+    }
+
+    /// The last batch that conflicts with this one on one of its keys, is before it, and is not executed there. It waits for that, and all before.
+    pub(super) fn last_conflict(&self, instance: Instance, digest: u32) -> Option<Instance> {
+        if !self.get(instance)?.overwrites(digest) {
+            return self.unsettled_before(instance, digest);
+        }
+        self.before(instance, digest, Among::Ordered).filter(|before| !self.has_settled(*before, digest))
+    }
+
+    /// That one, and those before it that are not among its own conflicts, latest first.
+    pub(super) fn conflicts(&self, instance: Instance, digest: u32) -> impl Iterator<Item = Instance> {
+        std::iter::successors(self.last_conflict(instance, digest), move |last| {
+            self.get(*last)?.overwrites(digest).then(|| self.unsettled_before(*last, digest))?
+        })
+    }
+
+    /// Whether a batch that the table has only overwrites keys, and conflicts with nothing before it that is not executed in order.
+    pub(super) fn is_free(&self, instance: Instance) -> bool {
+        let (Some(planned), Some(place)) = (self.get(instance), self.at(instance)) else { return false };
+        let is_free = |link: &Cell<Link>| link.get().among(Among::Ordered).is_none_or(|back| back > place as u64);
+        let links = planned.links();
+        !links.is_empty() && links.len() == planned.overwritten() && links.iter().all(is_free)
     }
 
     /// Whether nothing that touches a key is left in a batch: it is executed as a whole, or what touches that key was.
@@ -425,13 +388,18 @@ impl Plan {
 
     /// The instance up to which batches must be executed before a read of these keys may be answered (R1), where it must
     /// see what is decided up to `upto`; `None` if it waits for nothing. All batches up to there are executed or entered
-    /// (R2).
-    pub(super) fn ready_at(&self, touches: &ReadTouches, upto: Instance) -> Option<Instance> {
+    /// (R2). `written` is that of [`Plan::awaited`].
+    pub(super) fn ready_at(
+        &self,
+        touches: &ReadTouches,
+        upto: Instance,
+        written: impl Fn(&ReadKey) -> Instance,
+    ) -> Option<Instance> {
         if upto < self.first() {
             return None;
         }
         let ReadTouches::Keys(keys) = touches else { return Some(upto) };
-        let touchers = keys.iter().filter_map(|key| self.unsettled(key.digest(), upto));
+        let touchers = keys.iter().filter_map(|key| self.awaited(key, upto, &written));
         touchers.chain(self.barrier(upto)).max()
     }
 

@@ -286,7 +286,8 @@ mod tests {
         fn pass(&mut self, executed: u64, delivered: u64) -> Vec<(u32, Passes)> {
             self.planning.plan.release(at(executed));
             let plan = &self.planning.plan;
-            let mut ready = |touches: &Touches, index: Instance| match plan.ready_at(touches, index) {
+            let mut ready = |touches: &Touches, index: Instance| match plan.ready_at(touches, index, |_| Instance::ZERO)
+            {
                 Some(instance) if index > at(executed) => Ready::At(instance),
                 _ => Ready::Now,
             };

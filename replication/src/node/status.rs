@@ -162,6 +162,8 @@ pub struct EarlyCounts {
     pub commands: u64,
     /// Old commands, since the start, that were left out as later ones write over what they wrote.
     pub dead: u64,
+    /// Old batches, since the start, that were executed from the end of what was missed.
+    pub backward_batches: u64,
     /// Ticks that the request waited that waited longest, since the start, while there were old commands.
     pub longest_wait: u64,
 }
@@ -337,6 +339,7 @@ impl Node {
             reads: early.reads,
             commands: early.commands,
             dead: self.execution.slicing.found(),
+            backward_batches: early.backward_batches,
             longest_wait: early.longest_wait,
         }
     }

@@ -19,6 +19,7 @@ mod jumps;
 mod learner;
 pub(in crate::node) mod logged;
 mod members;
+mod overwrites;
 mod parts;
 mod questions;
 mod reads;

@@ -66,10 +66,7 @@ impl Entry {
     /// Length of that payload, in bytes.
     pub fn payload_len(&self) -> u64 {
         match self {
-            Entry::Header(header) => match header.content {
-                Content::Commands { payload_len, .. } => u64::from(payload_len),
-                Content::CheckpointMarker => 0,
-            },
+            Entry::Header(header) => header.payload_len(),
             Entry::Barrier(_) => 0,
         }
     }

@@ -1,6 +1,6 @@
 //! Ordering frames: what a cycle changed, in the write-ahead log (rule 2).
 //!
-//! A byte for the version, 2, then postcard's encoding of [`OrderingFrame`]. Every frame says the small state whole, so
+//! A byte for the version, 3, then postcard's encoding of [`OrderingFrame`]. Every frame says the small state whole, so
 //! that the last one counts and old log files can go; entries are said once.
 
 use super::configuration::{Ballot, ReplicaId};
@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::{Instance, LogPosition};
 use thiserror::Error;
 
-/// What is written, and alone is read: version 1, with longer digests, was in no release.
-const VERSION: u8 = 2;
+/// What is written.
+const VERSION: u8 = 3;
+/// This is read, too: its headers have no keys that are overwritten. Version 1, with longer digests, was in no release.
+const OLDEST: u8 = 2;
 
 /// The end of a configuration's log: its successor (rule 15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,12 +76,14 @@ impl OrderingFrame {
     /// What is wrong with it.
     pub fn decode(bytes: &[u8]) -> Result<OrderingFrame, FrameError> {
         match bytes.split_first() {
-            Some((&VERSION, body)) => match postcard::take_from_bytes(body) {
+            Some((&(OLDEST..=VERSION), body)) => match postcard::take_from_bytes(body) {
                 Ok((frame, [])) => Ok(frame),
                 Ok((_, rest)) => Err(FrameError(format!("{} bytes too many", rest.len()))),
                 Err(error) => Err(FrameError(error.to_string())),
             },
-            Some((version, _)) => Err(FrameError(format!("its version is {version}, this program reads {VERSION}"))),
+            Some((version, _)) => {
+                Err(FrameError(format!("its version is {version}, this program reads {OLDEST} to {VERSION}")))
+            }
             None => Err(FrameError("it is empty".into())),
         }
     }

@@ -121,6 +121,8 @@ pub struct Protocol {
     pub(super) learns_ahead: bool,
     /// Delivered headers whose payload isn't here.
     pub(super) incomplete: BTreeMap<Instance, BatchId>,
+    /// Those of them that are asked for first, in this order; some may be here.
+    pub(super) preferred: Vec<(Instance, BatchId)>,
     /// Payloads up to here are not needed.
     pub(super) skipped: Instance,
     pub(super) effects: Vec<Effect>,
@@ -167,6 +169,7 @@ impl Protocol {
             delivered: checkpoint,
             learns_ahead: false,
             incomplete: BTreeMap::new(),
+            preferred: Vec::new(),
             skipped: Instance::ZERO,
             effects: Vec::new(),
             leadership: Leadership::Unknown,

@@ -239,8 +239,12 @@ impl Protocol {
             }
             urgent = needs.len();
             let first = self.role.promise.replica().filter(|leader| *leader != self.own);
-            let incomplete = first_incomplete(&mut self.incomplete, |id| state.payload(id).is_some());
-            needs.extend(incomplete.into_iter().map(|(instance, id)| (Request::Payload { id, instance }, first)));
+            let is_here = |id: &BatchId| state.payload(id).is_some();
+            let most = if self.preferred.is_empty() { MAX_INCOMPLETE } else { 1 };
+            let oldest = first_incomplete(&mut self.incomplete, most, is_here);
+            let preferred = self.preferred.iter().copied().filter(|(_, id)| !is_here(id));
+            let incomplete = oldest.into_iter().chain(preferred).take(MAX_INCOMPLETE);
+            needs.extend(incomplete.map(|(instance, id)| (Request::Payload { id, instance }, first)));
         }
         if needs.is_empty() && !self.fetch.is_waiting() {
             return;
@@ -254,6 +258,7 @@ impl Protocol {
 /// replica that was away for some seconds misses tens of thousands, and this is asked many times in each cycle.
 fn first_incomplete(
     incomplete: &mut BTreeMap<Instance, BatchId>,
+    most: usize,
     is_here: impl Fn(&BatchId) -> bool,
 ) -> Vec<(Instance, BatchId)> {
     let mut first = Vec::new();
@@ -264,7 +269,7 @@ fn first_incomplete(
         } else {
             first.push((*instance, *id));
         }
-        if first.len() == MAX_INCOMPLETE {
+        if first.len() == most {
             break;
         }
     }
@@ -292,7 +297,7 @@ mod tests {
                 looks.set(looks.get() + 1);
                 id.sequence <= here || id.sequence == many
             };
-            (first_incomplete(&mut incomplete, is_here), looks.get())
+            (first_incomplete(&mut incomplete, MAX_INCOMPLETE, is_here), looks.get())
         };
         let (missing, looked) = first(10);
         assert_eq!((missing.first(), missing.len()), (Some(&(at(11), id(11))), MAX_INCOMPLETE));

@@ -122,6 +122,21 @@ impl Protocol {
         self.incomplete = self.incomplete.split_off(&upto.next());
     }
 
+    /// How many payloads of what is delivered are not here, at most.
+    pub fn missing_payloads(&self) -> usize {
+        self.incomplete.len()
+    }
+
+    /// From now on these are asked for, and of the others only the oldest: with that one it is found out when the peers' logs no longer reach back. With none,
+    /// all are in their order. Whether that is news.
+    pub fn fetch_first(&mut self, payloads: &[(Instance, BatchId)]) -> bool {
+        let is_new = self.preferred != payloads;
+        if is_new {
+            payloads.clone_into(&mut self.preferred);
+        }
+        is_new
+    }
+
     /// These are needed after all.
     pub fn need_payloads(&mut self, payloads: impl Iterator<Item = (Instance, BatchId)>) {
         self.skipped = Instance::ZERO;

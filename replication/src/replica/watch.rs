@@ -15,8 +15,8 @@ pub(super) struct Watch {
     /// What must be executed; known once a leader is.
     target: Option<Instance>,
     from: Instance,
-    /// When it was last looked how fast it goes; what was executed then, and how many bytes had come.
-    looked: (Instant, Instance, u64),
+    /// When it was last looked how fast it goes; how many batches were executed then, and how many bytes had come.
+    looked: (Instant, u64, u64),
     /// When the hand-off of this cut began.
     handing: Option<(Instance, Instant)>,
     /// The first answer, as far as it was told of.
@@ -27,7 +27,7 @@ impl Watch {
     pub(super) fn new(began: Instant, mode: RecoveryMode, node: &Node) -> Watch {
         let from = node.settled();
         let report = RecoveryReport { mode, installation: node.installation(), ..RecoveryReport::default() };
-        let looked = (Instant::now(), from, 0);
+        let looked = (Instant::now(), from.get(), 0);
         Watch { began, report, target: None, from, looked, handing: None, told_answer: None }
     }
 
@@ -56,7 +56,7 @@ impl Watch {
                 std::mem::replace(&mut self.told_answer, self.report.first_answer) != self.report.first_answer;
             return has_news.then(|| self.report.clone());
         }
-        let (now, executed) = (Instant::now(), node.settled());
+        let (now, executed) = (Instant::now(), node.settled().get() + node.executed_backwards());
         if self.target.is_none()
             && let Some(target) = node.known_decided()
         {
@@ -75,19 +75,21 @@ impl Watch {
         (self.report.handoff, self.report.transfer) = (handoff, transfer);
         self.report.fallback = node.fallback();
         if let Some(target) = self.target {
-            let left = target.get().saturating_sub(executed.get());
+            // Some of what was executed from the end may be behind it.
+            let left = target.get().saturating_sub(executed).max(u64::from(node.settled() < target));
             let (here, all) = handoff.filter(|it| !it.is_done).map_or((0, 1), |it| it.segments);
             self.report.left_batches = (left * all.saturating_sub(here)).div_ceil(all);
             if now - self.looked.0 >= STEP {
                 let bytes = self.report.handoff.map_or(0, |handoff| handoff.bytes);
                 let (since, before, bytes_before) = std::mem::replace(&mut self.looked, (now, executed, bytes));
                 let per_second = |count: u64| (count as f64 / (now - since).as_secs_f64()) as u64;
-                self.report.batches_per_second = per_second(executed.get().saturating_sub(before.get()));
+                self.report.batches_per_second = per_second(executed.saturating_sub(before));
                 self.report.handoff_rate = per_second(bytes.saturating_sub(bytes_before));
                 let download =
                     transfer.filter(|it| it.installation.is_none()).and_then(|it| left_of(it.download, it.bytes));
-                self.report.time_left =
-                    download.or_else(|| self.handoff_left(now)).or_else(|| self.time_left(node.lag()));
+                self.report.time_left = download
+                    .or_else(|| self.handoff_left(now))
+                    .or_else(|| self.time_left(node.lag().saturating_sub(node.executed_backwards())));
             }
             if left == 0 {
                 self.report.last_old.get_or_insert(self.report.since_start);

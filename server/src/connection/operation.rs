@@ -80,7 +80,7 @@ async fn unless_it_stands_still<T>(
 pub(super) fn watch(replica: &Arc<Replica>, keys: Vec<Bytes>) -> Operation {
     let there = Arc::clone(replica);
     // EXEC looks at them again: each may be of another moment.
-    let touches = Touches::keys(keys.iter().map(|key| replica.engine().hash(key)));
+    let touches = Touches::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
     let current = when_current(Arc::clone(replica), touches, false, move || preconditions(&there, &keys));
     Box::pin(async move {
         match current.await {

@@ -30,6 +30,8 @@ pub struct Done {
     pub lies: u64,
     /// Old commands that replays have left out.
     pub dead_commands: u64,
+    /// Batches that were executed from the end of what was missed.
+    pub backward_batches: u64,
 }
 
 /// A run; a panic is what it says.
@@ -51,6 +53,7 @@ pub fn one_run(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Result<Done
             undecided: world.checkers.undecided as u64,
             lies: world.lies,
             dead_commands: world.machines.iter().map(|machine| machine.dead_commands).sum(),
+            backward_batches: world.machines.iter().map(|machine| machine.backward_batches).sum(),
         })
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {

@@ -5,7 +5,7 @@ use crate::batches::Fate;
 use crate::checkers;
 use crate::history::{Call, Ending};
 use crate::mistakes::Mistake;
-use crate::operations::{Request, outcome_of, random_request};
+use crate::operations::{Request, mostly_overwriting, outcome_of, random_request};
 use crate::plan::{MAX_VALUE_LEN, MS, Plan};
 use crate::process::PROXIES;
 use crate::world::{Next, Told, World};
@@ -107,7 +107,8 @@ impl World {
         }
         self.clients.last += 1;
         let operation = self.clients.last;
-        let request = random_request(&mut self.random, operation);
+        let choose = if self.plan.overwrites { mostly_overwriting } else { random_request };
+        let request = choose(&mut self.random, operation);
         let invoked = self.history.stamp();
         self.note(|| format!("client {number} asks {at} as {operation}: {:?}", request.tracked));
         self.queue(at, proxy, operation, &request);

@@ -21,6 +21,8 @@ pub enum Action {
     },
     /// The same, in a transaction that fails in the end.
     FailToTransfer,
+    /// Overwrites two accounts with a balance, in one command.
+    SetBalances([usize; 2], i64),
     /// Reads all accounts at one point.
     GetAll,
 }
@@ -58,6 +60,10 @@ impl State {
                         accounts[*from] -= amount;
                         accounts[*to] += amount;
                         Outcome::Integers(vec![accounts[*from], accounts[*to]])
+                    }
+                    Action::SetBalances(numbers, balance) => {
+                        numbers.iter().for_each(|number| accounts[*number] = *balance);
+                        Outcome::Done
                     }
                     Action::FailToTransfer => Outcome::RolledBack,
                     _ => Outcome::Integers(accounts.clone()),

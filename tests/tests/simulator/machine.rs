@@ -73,6 +73,8 @@ pub struct Machine {
     pub lies_since: Option<Remembered>,
     /// Old commands that its processes have left out, until they ended.
     pub dead_commands: u64,
+    /// Batches that they have executed from the end of what they had missed.
+    pub backward_batches: u64,
     /// It has forgotten what it said to be durable.
     pub has_forgotten: bool,
 }
@@ -100,6 +102,7 @@ impl Machine {
             is_damaged: false,
             lies_since: None,
             dead_commands: 0,
+            backward_batches: 0,
             has_forgotten: false,
         }
     }
@@ -165,7 +168,10 @@ impl Machine {
     /// The process ends; what it had under way is lost with it.
     pub fn end_process(&mut self) {
         self.life += 1;
-        self.dead_commands += self.process.take().map_or(0, |process| process.node.early_counts().dead);
+        if let Some(counts) = self.process.take().map(|process| process.node.early_counts()) {
+            self.dead_commands += counts.dead;
+            self.backward_batches += counts.backward_batches;
+        }
     }
 
     /// An empty disk in the place of the one that was there, of a replica among these members.

@@ -65,7 +65,7 @@ fn whole_replicas_keep_their_promises() {
     let seconds = number("SKINK_SIM_SECONDS").map(Duration::from_secs);
     let first = if seconds.is_some() { campaign::fresh_seed() } else { 1 };
     let started = Instant::now();
-    let (mut runs, mut operations, mut changes, mut lies, mut dead) = (0, 0, 0, 0, 0);
+    let (mut runs, mut operations, mut changes, mut lies, mut dead, mut backward) = (0, 0, 0, 0, 0, 0);
     let is_fixed = seconds.is_none();
     let fixed = (first..first + FIXED_SEEDS).chain(FOUND);
     let seeds: Box<dyn Iterator<Item = u64>> = if seconds.is_some() { Box::new(first..) } else { Box::new(fixed) };
@@ -80,15 +80,17 @@ fn whole_replicas_keep_their_promises() {
         changes += done.changes;
         lies += done.lies;
         dead += done.dead_commands;
+        backward += done.backward_batches;
     }
     let seconds = started.elapsed().as_secs_f64();
     println!(
-        "{runs} runs from seed {first}, {operations} operations, {changes} changes of members, {lies} lies of disks, {dead} dead commands, in {seconds:.1} s"
+        "{runs} runs from seed {first}, {operations} operations, {changes} changes of members, {lies} lies of disks, {dead} dead commands, {backward} batches from the end, in {seconds:.1} s"
     );
     // One seed in six has spare machines, and not each of these uses them: of a few fresh seeds it may be none.
     assert!(!is_fixed || changes > 0, "members come and go");
     assert!(!is_fixed || lies > 0, "disks lie");
     assert!(!is_fixed || dead > 0, "replays are sliced");
+    assert!(!is_fixed || backward > 0, "what was missed is executed from its end");
 }
 
 #[test]

@@ -69,6 +69,31 @@ pub fn random_request(random: &mut Random, number: u64) -> Request {
     }
 }
 
+/// The same of clients that do little else than overwrite and read.
+pub fn mostly_overwriting(random: &mut Random, number: u64) -> Request {
+    let (object, action, command) = match random.below(100) {
+        0..5 => return random_request(random, number),
+        5..25 => {
+            let numbers = [0; 2].map(|_| random.below(ACCOUNTS as u64) as usize);
+            let entries = numbers.map(|it| (account(it), number.to_string().into())).into();
+            let command = Command::PutMany { entries, only_if_none_exists: false };
+            ("accounts".to_owned(), Action::SetBalances(numbers, number as i64), command)
+        }
+        25..35 => {
+            ("accounts".to_owned(), Action::GetAll, Command::ReadMany { keys: (0..ACCOUNTS).map(account).collect() })
+        }
+        35..55 => {
+            let object = format!("key/{}", random.below(24));
+            (object.clone(), Action::Get, Command::Read { key: object.into() })
+        }
+        _ => {
+            let (object, value) = (format!("key/{}", random.below(24)), Bytes::from(number.to_string()));
+            (object.clone(), Action::Set(value.clone()), put(&object, value))
+        }
+    };
+    Request { tracked: Some((object, action)), commands: vec![ordered(command)] }
+}
+
 fn on_value(random: &mut Random, number: u64) -> Request {
     let object = format!("key/{}", random.below(8));
     let key = Bytes::from(object.clone());
@@ -155,7 +180,7 @@ fn expiring(random: &mut Random, number: u64) -> Request {
 /// What a client makes of the replies to its commands.
 pub fn outcome_of(action: &Action, replies: &[Reply]) -> Result<Outcome, String> {
     let outcome = match (action, replies) {
-        (Action::Set(_), [Reply::Written(_)]) => Some(Outcome::Done),
+        (Action::Set(_), [Reply::Written(_)]) | (Action::SetBalances(..), [Reply::Integer(1)]) => Some(Outcome::Done),
         (Action::Get, [value]) | (Action::SetAndGet(_), [Reply::Written(_), value]) => {
             value_of(value).map(Outcome::Value)
         }

@@ -31,6 +31,8 @@ pub struct Plan {
     /// Some disks say that something is durable which is not.
     pub has_lies: bool,
     pub clients: usize,
+    /// They do little else than overwrite and read.
+    pub overwrites: bool,
     pub gate: Gate,
     pub rules: Rules,
     pub mistake: Option<Mistake>,
@@ -58,6 +60,7 @@ impl Plan {
             spares,
             has_lies,
             clients: 4 + (seed / 3 % 3) as usize * 3,
+            overwrites: seed % 13 < 3 && is_usual,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             mistake,

@@ -211,7 +211,7 @@ impl World {
         Ok(())
     }
 
-    /// What is moved between accounts is neither made nor lost.
+    /// What is moved between accounts is neither made nor lost, where nobody overwrites them.
     fn check_accounts(&self) -> Result<(), String> {
         let balances = (0..ACCOUNTS).map(|account| {
             let key = format!("account/{account}");
@@ -220,7 +220,7 @@ impl World {
         });
         let balances: Option<Vec<i64>> = balances.collect();
         match balances {
-            Some(balances) if balances.iter().sum::<i64>() == 0 => Ok(()),
+            Some(balances) if self.plan.overwrites || balances.iter().sum::<i64>() == 0 => Ok(()),
             other => Err(format!("ACCOUNTS: {other:?}")),
         }
     }

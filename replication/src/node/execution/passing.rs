@@ -86,15 +86,18 @@ impl Node {
         if self.execution.floor.is_some() {
             let Touches::Keys(keys) = touches else { return Ok(Ready::At(upto)) };
             // All of them are asked for at once.
-            let missing = keys.iter().filter(|key| !self.is_handed_over(**key)).count();
+            let missing = keys.iter().filter(|key| !self.is_handed_over(key.hash)).count();
             if missing > 0 {
                 return Ok(Ready::At(upto));
             }
         }
-        if self.execution.plan.ready_at(touches, upto).is_some() {
+        let ready_at = |node: &Node| node.execution.plan.ready_at(touches, upto, |key| node.last_written(key));
+        let mut waits_for = ready_at(self);
+        if waits_for.is_some() {
             self.demand(touches, upto, reader)?;
+            waits_for = ready_at(self);
         }
-        let ready = self.execution.plan.ready_at(touches, upto).map_or(Ready::Now, Ready::At);
+        let ready = waits_for.map_or(Ready::Now, Ready::At);
         self.execution.early.reads += u64::from(ready == Ready::Now);
         Ok(ready)
     }

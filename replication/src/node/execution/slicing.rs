@@ -105,10 +105,7 @@ impl Search {
 
     /// Bytes that executing the slice may take on the disk, about: what is live, or was not looked at, and its copies by compaction.
     fn room(&self) -> u64 {
-        let payload_len = |old: &Old| match old.header.content {
-            Content::Commands { payload_len, .. } => u64::from(payload_len),
-            Content::CheckpointMarker => 0,
-        };
+        let payload_len = |old: &Old| old.header.payload_len();
         2 * (self.live_bytes + self.batches[self.read - self.piece.len()..].iter().map(payload_len).sum::<u64>())
     }
 

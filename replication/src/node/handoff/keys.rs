@@ -30,7 +30,7 @@ impl Node {
         open.served = now;
         for touches in touches {
             if let Touches::Keys(keys) = touches {
-                self.foresee(keys);
+                self.foresee(keys.iter().map(|key| key.hash));
             }
         }
     }
@@ -42,14 +42,14 @@ impl Node {
         open.served = now;
         for local in commands.iter().filter(|local| !local.command.is_blind()) {
             if let Some(keys) = touches_of(&local.command, &|key| self.engine.hash(key)) {
-                self.foresee(&keys);
+                self.foresee(keys);
             }
         }
     }
 
-    fn foresee(&mut self, keys: &[KeyHash]) {
+    fn foresee(&mut self, keys: impl IntoIterator<Item = KeyHash>) {
         for key in keys {
-            let _ = self.is_handed_over(*key);
+            let _ = self.is_handed_over(key);
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! behind the split point, in order:  batch --> batch --> batch ...        each once
-//!   of each, a command is executed if all before it on its keys are, and
+//!   of each, a command is executed if all before it that conflict with it are, and
 //!     it only writes over them, or they are here
 //!   what is left of it is executed when all is here
 //! ```
@@ -67,16 +67,25 @@ impl Node {
             return Some(open.next);
         }
         let split = self.execution.split.filter(|split| *split > self.executed())?;
-        // A state that is in order gets a donor without holding anybody up.
-        let may_be_handed = self.options.recovery.hands_over() && self.is_in_order();
         // What stands for a dead command has no keys: its batch would be done before the live ones that later batches must wait for.
         let first = split.max(self.execution.slicing.end()).next();
-        (!may_be_handed && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(first))
+        // Without clients it is worth more that checkpoints stay possible.
+        let is_wanted = !self.stays_in_order() && (self.execution.early.has_clients || !self.is_in_order());
+        (is_wanted && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(first))
+    }
+
+    /// Whether nothing is executed ahead that nobody waits for: a state that is in order gets a donor without holding anybody up.
+    pub(in crate::node) fn stays_in_order(&self) -> bool {
+        self.options.recovery.hands_over() && self.is_in_order()
     }
 
     /// Executes what can be executed of a batch; how many commands, and the bytes of the batch. `None` where it isn't here, or
     /// there is no room on the disk.
-    fn execute_ripe(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<Option<(u64, usize)>, Fault> {
+    pub(in crate::node) fn execute_ripe(
+        &mut self,
+        instance: Instance,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Option<(u64, usize)>, Fault> {
         let plan = &self.execution.plan;
         if plan.is_executed(instance) || plan.get(instance).is_none_or(|planned| planned.header().is_none()) {
             return Ok(Some((0, 0)));
@@ -122,7 +131,7 @@ impl Node {
             let is_blind = loaded.is_blind(number);
             let is_free = |key: &KeyHash| {
                 let digest = key.digest();
-                let is_next = !left.contains(&digest) && plan.unsettled_before(instance, digest).is_none();
+                let is_next = !left.contains(&digest) && plan.last_conflict(instance, digest).is_none();
                 is_next && (is_blind || open.as_ref().is_none_or(|open| open.has(*key)))
             };
             if !is_done && !keys.iter().all(is_free) {

@@ -1,9 +1,9 @@
 //! The plan, held to a search through all batches.
 
-use super::{KEPT_ENTRIES, Plan};
-use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
+use super::{Among, KEPT_ENTRIES, Plan};
+use crate::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
 use crate::identity::IdWindow;
-use crate::node::output::Touches;
+use crate::node::output::{ReadKey, Touches};
 use crate::node::part::{LocalReads, Part};
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent, ReplicaId, StopSign};
 use crate::progress::Progress;
@@ -23,7 +23,11 @@ pub(crate) fn key(digest: u32) -> Digests {
 
 /// What a read of that key touches.
 pub(crate) fn read(digest: u32) -> Touches {
-    Touches::Keys(std::iter::once(KeyHash::from_raw(u64::from(digest))).collect())
+    Touches::Keys(std::iter::once(read_key(digest)).collect())
+}
+
+fn read_key(digest: u32) -> ReadKey {
+    ReadKey { hash: KeyHash::from_raw(u64::from(digest)), key: digest.to_string().into() }
 }
 
 fn keys(digests: &[u32]) -> Digests {
@@ -79,8 +83,8 @@ impl Planning {
     }
 
     fn ready_at(&self, digests: &[u32], upto: u64) -> Option<u64> {
-        let keys = digests.iter().map(|digest| KeyHash::from_raw(u64::from(*digest))).collect();
-        self.plan.ready_at(&Touches::Keys(keys), at(upto)).map(Instance::get)
+        let keys = digests.iter().copied().map(read_key).collect();
+        self.plan.ready_at(&Touches::Keys(keys), at(upto), |_| Instance::ZERO).map(Instance::get)
     }
 }
 
@@ -97,7 +101,7 @@ fn what_touches_a_key_is_found_from_the_last_to_the_first() {
         (planning.ready_at(&[5], 2), planning.ready_at(&[5], 3), planning.ready_at(&[9], 9)),
         (None, Some(3), None)
     );
-    assert_eq!(planning.plan.ready_at(&Touches::Everything, at(3)), Some(at(3)));
+    assert_eq!(planning.plan.ready_at(&Touches::Everything, at(3), |_| Instance::ZERO), Some(at(3)));
     planning.plan.release(at(1));
     assert_eq!((planning.chain(1, 4), planning.chain(2, 4)), (vec![4], vec![2]), "what is executed holds nobody up");
     planning.plan.release(at(4));
@@ -113,6 +117,18 @@ fn what_is_settled_is_not_waited_for() {
     planning.settle(2, 1);
     planning.settle(3, 1);
     assert_eq!((planning.ready_at(&[1], 3), planning.ready_at(&[1, 2], 3)), (None, Some(3)));
+}
+
+#[test]
+fn overwrites_that_are_executed_are_gone_through_once_and_a_batch_that_has_written_may_write_again() {
+    let mut planning = Planning::default();
+    (0..100).for_each(|_| planning.batch(Digests::Keys(KeyDigests::new([(1, Touch::Overwrite)]))));
+    planning.plan.executed_early(at(100));
+    assert_eq!(planning.plan.awaited(&read_key(1), at(100), |_| at(100)), Some(at(100)));
+    (3..=100).for_each(|instance| planning.settle(instance, 1));
+    assert_eq!(planning.plan.awaited(&read_key(1), at(100), |_| at(100)), None);
+    assert_eq!((planning.chain(1, 100), planning.chain(1, 50)), (vec![2, 1], vec![2, 1]));
+    assert_eq!(planning.plan.before(at(100), 1, Among::All), Some(at(2)));
 }
 
 #[test]
@@ -195,6 +211,47 @@ fn what_is_executed_leaves_the_table_before_it_grows() {
 }
 
 proptest! {
+    /// Batches on two keys, some of which are executed in any order that conflicts allow: held to the definition of those.
+    #[test]
+    fn only_overwrites_pass_each_other(
+        batches in prop::collection::vec((0_u32..2, prop::bool::weighted(0.7)), 1..30),
+        tries in prop::collection::vec(1_u64..30, 0..40),
+        (executed, indexed, later) in (0_u64..10, 0_usize..30, 0_usize..30),
+    ) {
+        let mut planning = Planning { is_lazy: true, ..Planning::default() };
+        for (digest, overwrites) in &batches {
+            planning.batch(Digests::Keys(KeyDigests::new([(*digest, if *overwrites { Touch::Overwrite } else { Touch::Write })])));
+        }
+        planning.plan.index(indexed, Instance::ZERO);
+        planning.plan.release(at(executed));
+        planning.plan.index(later, at(executed));
+        let of = |number: u64| batches[number as usize - 1];
+        let conflict = |one: u64, other: u64| other < one && of(one).0 == of(other).0 && !(of(one).1 && of(other).1);
+        let mut left: Vec<u64> = (executed + 1..=batches.len() as u64).rev().collect();
+        for number in executed + 1..=planning.plan.indexed.get().min(batches.len() as u64) {
+            let is_free = of(number).1 && !left.iter().any(|other| conflict(number, *other));
+            prop_assert_eq!(planning.plan.is_free(at(number)), is_free);
+        }
+        let mut written = [0; 2];
+        for number in tries {
+            let Some(place) = left.iter().position(|it| *it == number) else { continue };
+            let digest = of(number).0;
+            let mut expected: Vec<u64> = left.iter().copied().filter(|other| conflict(number, *other)).collect();
+            expected.truncate(expected.iter().position(|other| !of(*other).1).map_or(usize::MAX, |last| last + 1));
+            prop_assert_eq!(&planning.plan.conflicts(at(number), digest).map(Instance::get).collect::<Vec<_>>(), &expected);
+            if expected.is_empty() {
+                planning.settle(left.remove(place), digest);
+                planning.plan.executed_early(at(number));
+                written[digest as usize] = number.max(written[digest as usize]);
+            }
+            let on_key: Vec<u64> = left.iter().copied().filter(|other| of(*other).0 == digest).collect();
+            prop_assert_eq!(&planning.chain(digest, 30), &on_key);
+            let version = written[digest as usize];
+            let awaited = planning.plan.awaited(&read_key(digest), at(30), |_| at(version));
+            prop_assert_eq!(awaited.map(Instance::get), on_key.first().copied().filter(|last| *last > version));
+        }
+    }
+
     /// Held to the search through all batches.
     #[test]
     fn it_finds_what_a_search_finds(

@@ -40,7 +40,7 @@ fn a_command_of_very_many_keys_is_looked_at_once() {
 fn fewer_batches_are_loaded_in_a_cycle_where_they_are_large() {
     let put = Command::Put(Put::new(PutMode::Upsert, "hot", vec![1; 1000]));
     let mut cluster = back_after(|cluster| (0..60).for_each(|_| drop(replies(cluster, 1, vec![put.clone(); 1100]))));
-    let answer = cluster.write(3, "hot");
+    let answer = cluster.execute(3, Command::Delete { key: "hot".into(), condition: None });
     let mut most = 0;
     cluster.until("it is answered", |cluster| {
         for number in [1, 2, 3].repeat(30) {

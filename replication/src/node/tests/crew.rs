@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use crate::crew::simulated::Simulated;
 use crate::crew::{Crew, OnEngine};
-use crate::node::{Question, Touches, View};
+use crate::node::{Question, View};
 use crate::scheduler::Kind;
 use crate::workers::{Done, Work};
 use parking_lot::Mutex;
@@ -19,15 +19,6 @@ fn give_crew(cluster: &mut Cluster, number: u8) {
     node.set_crew(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: &[u8]| engine.hash(key))));
 }
 
-fn both(cluster: &mut Cluster, one: &str, other: &str) -> Touches {
-    let (Touches::Keys(mut one), Touches::Keys(other)) = (cluster.touches(one), cluster.touches(other)) else {
-        unreachable!("touches of keys")
-    };
-    one.extend(other);
-    one.sort_unstable();
-    Touches::Keys(one)
-}
-
 /// In the midst of a turn, commands are executed and some before them are not.
 #[test]
 fn while_several_keys_are_read_no_turn_of_the_crew_begins() {
@@ -38,7 +29,7 @@ fn while_several_keys_are_read_no_turn_of_the_crew_begins() {
     let told: Arc<Mutex<Option<View>>> = Arc::default();
     let view = Arc::clone(&told);
     let tell = Arc::new(move |_, result: Result<View, _>| *view.lock() = result.ok());
-    let touches = vec![both(&mut cluster, "a", "b")];
+    let touches = vec![cluster.touches_all(&["a", "b"])];
     cluster.node(3).when_current(Question { touches, is_present: false, tell });
     cluster.until("it is told", |_| told.lock().is_some());
     let held = told.lock().take();

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Replica 3 is away while these keys are written, each in a batch of its own; then it is back.
+/// Replica 3 is away while these keys are read and written, each in a batch of its own; then it is back.
 fn missed(cluster: &mut Cluster, keys: &[String]) {
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
-    let answers: Vec<_> = keys.iter().map(|key| cluster.write(1, key)).collect();
+    let answers: Vec<_> = keys.iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.heal();
 }
@@ -107,10 +107,7 @@ fn what_one_read_waits_for_is_not_seen_by_another_one_of_before() {
     let engine = Arc::clone(&node.engine);
     let revision = move |key: &str| engine.read(key.as_bytes(), 0, |it| it.map(|it| it.revision)).unwrap();
     let seen: Arc<Mutex<Vec<_>>> = Arc::default();
-    let both = {
-        let (Touches::Keys(x), Touches::Keys(y)) = (cluster.touches("x"), cluster.touches("y")) else { unreachable!() };
-        Touches::keys(x.into_iter().chain(y))
-    };
+    let both = cluster.touches_all(&["x", "y"]);
     let read = |cluster: &mut Cluster, touches: Touches| {
         let (seen, revision) = (Arc::clone(&seen), revision.clone());
         let tell = Arc::new(move |passes, _: Result<View, _>| {
@@ -167,15 +164,7 @@ fn from_when_on_reads_may_be_executed_is_told_with_them() {
     cluster.put(1, "quiet");
     let keys = busy(3000);
     missed(&mut cluster, &keys);
-    let several = |cluster: &mut Cluster| {
-        let (Touches::Keys(mut one), Touches::Keys(other)) = (cluster.touches("quiet"), cluster.touches("silent"))
-        else {
-            unreachable!()
-        };
-        one.extend(other);
-        one.sort_unstable();
-        Touches::Keys(one)
-    };
+    let several = |cluster: &mut Cluster| cluster.touches_all(&["quiet", "silent"]);
     let view = |cluster: &mut Cluster, touches: Touches| {
         let view: Arc<Mutex<Option<View>>> = Arc::default();
         let told = Arc::clone(&view);

@@ -19,7 +19,8 @@ fn new_commands_of_others_are_executed_beside_old_ones_unless_they_depend_on_the
     cluster.heal();
     cluster.node(3).engine.install_all().unwrap();
     cluster.put(3, "own");
-    write(&mut cluster, &["busy/400".into(), "free".into()]);
+    cluster.update(1, "busy/100");
+    write(&mut cluster, &["free".into()]);
     cluster.run(5);
     cluster.has(3, &["free".into()]);
     assert_eq!(cluster.node(3).new_commands(), 2);

@@ -2,7 +2,6 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, report, write};
-use crate::node::Touches;
 use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
 
@@ -53,8 +52,8 @@ fn most_in_a_cycle(cluster: &mut Cluster, of: impl Fn(&mut Cluster) -> u64) -> u
 #[test]
 fn the_keys_of_a_wide_read_are_asked_for_a_few_hundred_at_a_time() {
     let mut cluster = back_after(Command::Delete { key: key(0).into(), condition: None });
-    let hashes: Vec<_> = (0..5000).map(|number| cluster.node(3).engine.hash(key(number).as_bytes())).collect();
-    cluster.ask(3, vec![Touches::keys(hashes)]);
+    let touches = cluster.touches_all(&(0..5000).map(key).collect::<Vec<_>>());
+    cluster.ask(3, vec![touches]);
     let most = most_in_a_cycle(&mut cluster, |cluster| report(cluster, 3).pulled_keys);
     assert!((1..=512).contains(&most), "{most}");
     assert!(report(&mut cluster, 3).pulled_keys > 4000);

@@ -2,7 +2,7 @@
 
 use super::cluster::{at, batch, header, replica};
 use crate::golden;
-use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
+use crate::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
 use crate::paxos::{
     Ballot, Barrier, Entry, Envelope, Heartbeat, Message, MessageError, OrderingFrame, ReadId, Sequence, SessionNumber,
     Sign, StopSign, Suffix, Sync,
@@ -136,7 +136,7 @@ fn every_message_of_the_order_is_written_and_read_as_version_1_has_it() {
 }
 
 #[test]
-fn frames_of_the_log_are_written_and_read_as_version_2_has_them() {
+fn frames_of_the_log_are_written_as_version_3_has_them_and_read_as_2_does_too() {
     let stop_sign = StopSign {
         configuration: 2,
         members: vec![replica(0), replica(3)],
@@ -146,18 +146,28 @@ fn frames_of_the_log_are_written_and_read_as_version_2_has_them() {
     let payloads = vec![(batch(3), LogPosition::new(4096)), (batch(300), LogPosition::new(1 << 33))];
     let full = OrderingFrame { suffix, payloads, ..frame() };
     let last = OrderingFrame { stop_sign: Some(stop_sign), suffix: None, payloads: Vec::new(), ..frame() };
-    let encoded = [full, last].map(|frame| {
+    let keys = KeyDigests::new([(7, Touch::Read), (8, Touch::Write), (9, Touch::Overwrite)]);
+    let content = Content::Commands { payload_len: 300, payload_crc: 1, digests: Digests::Keys(keys) };
+    let entries = vec![Entry::Header(Arc::new(Header { id: batch(3), time_ms: 1, content }))];
+    let overwriting = OrderingFrame { suffix: Some(Suffix { after: at(3), entries }), ..frame() };
+    let encoded = [full, last, overwriting].map(|frame| {
         assert_eq!(OrderingFrame::decode(&frame.encode()).unwrap(), frame);
         ("OrderingFrame".into(), frame.encode())
     });
-    golden::check("ordering-frames.txt", &encoded);
-    let newer = [&[3], &encoded[0].1[1..]].concat();
+    golden::check("ordering-frames-3.txt", &encoded);
+    let older = [&encoded[0], &encoded[1]].map(|(name, bytes)| {
+        let older = [&[2], &bytes[1..]].concat();
+        assert_eq!(OrderingFrame::decode(&older).unwrap(), OrderingFrame::decode(bytes).unwrap());
+        (name.clone(), older)
+    });
+    golden::check("ordering-frames.txt", &older);
+    let newer = [&[4], &encoded[0].1[1..]].concat();
     let error = OrderingFrame::decode(&newer).unwrap_err().to_string();
-    assert!(error.contains("its version is 3, this program reads 2"), "{error}");
+    assert!(error.contains("its version is 4, this program reads 2 to 3"), "{error}");
 }
 
 #[test]
-fn messages_are_version_1_and_frames_version_2() {
+fn messages_are_version_1_and_frames_version_3() {
     let message = Message::AcceptDecide {
         ballot: Ballot::new(7, replica(1)),
         sequence: Sequence { sync: 2, number: 300 },
@@ -167,14 +177,14 @@ fn messages_are_version_1_and_frames_version_2() {
     let envelope = Envelope { configuration: 1, session: SessionNumber::new(77), message };
     assert_eq!(envelope.encode(FIRST), [1, 1, 77, 4, 7, 2, 2, 172, 2, 5, 1, 1, 3, 172, 2]);
     let small = OrderingFrame { suffix: None, payloads: Vec::new(), ..frame() };
-    assert_eq!(small.encode(), [2, 1, 2, 3, 7, 2, 6, 1, 0, 2, 1, 1, 2, 2, 0, 0]);
+    assert_eq!(small.encode(), [3, 1, 2, 3, 7, 2, 6, 1, 0, 2, 1, 1, 2, 2, 0, 0]);
     let stop_sign = StopSign {
         configuration: 2,
         members: vec![replica(0), replica(3)],
         addresses: vec![(replica(3), "c:1".into())],
     };
     let last = OrderingFrame { stop_sign: Some(stop_sign), ..small };
-    let expected = [2, 1, 2, 3, 7, 2, 6, 1, 1, 2, 2, 1, 4, 1, 4, 3, b'c', b':', b'1', 2, 1, 1, 2, 2, 0, 0];
+    let expected = [3, 1, 2, 3, 7, 2, 6, 1, 1, 2, 2, 1, 4, 1, 4, 3, b'c', b':', b'1', 2, 1, 1, 2, 2, 0, 0];
     assert_eq!(last.encode(), expected);
 }
 

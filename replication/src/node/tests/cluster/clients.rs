@@ -20,6 +20,12 @@ impl Cluster {
         self.execute(number, Command::Put(Put::new(PutMode::Upsert, key.to_owned(), key.to_owned())))
     }
 
+    /// The same, of a write that has its order with all others on its key, as its reply is the value before.
+    pub(in crate::node::tests) fn update(&mut self, number: u8, key: &str) -> Answer<BatchOutcome> {
+        let put = Put { return_previous: true, ..Put::new(PutMode::Upsert, key.to_owned(), key.to_owned()) };
+        self.execute(number, Command::Put(put))
+    }
+
     /// A command at a replica.
     pub(in crate::node::tests) fn execute(&mut self, number: u8, command: Command) -> Answer<BatchOutcome> {
         self.submit(number, vec![LocalCommand { command, is_ordered: true }])
@@ -69,9 +75,13 @@ impl Cluster {
 
     /// What a read of a key touches.
     pub(in crate::node::tests) fn touches(&mut self, key: &str) -> Touches {
-        let command = Command::Read { key: key.to_owned().into() };
-        let engine = Arc::clone(&self.node(1).engine);
-        Touches::of(&command, |key| engine.hash(key))
+        self.touches_all(&[key])
+    }
+
+    /// The same, of several at once.
+    pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> Touches {
+        let engine = &self.node(1).engine;
+        Touches::keys(keys.iter().map(|key| key.to_string().into()), |key| engine.hash(key))
     }
 
     /// The disk of a replica that is off says that it was about to jump.

@@ -1,0 +1,167 @@
+//! What was missed is fetched and executed from its end, where it only overwrites keys (`docs/decisions/0040-overwrites.md`).
+//!
+//! ```text
+//! executed | in order --> ...... | piece 3 --> | piece 2 --> | piece 1 --> | what is new
+//! ```
+//!
+//! An overwrite leaves a newer version as it is. So each key is written once, however often it was overwritten, and is right from then on. Execution
+//! in order goes on with what is left, and passes over the rest.
+
+use crate::header::BatchId;
+use crate::node::Node;
+use crate::node::burst::{Burst, Turn};
+use skink_engine::error::Fault;
+use skink_engine::log::BodyReader;
+use skink_engine::position::Instance;
+use std::sync::Arc;
+
+/// Batches of a piece. It is asked for from its start, as the system reads a log ahead in that direction.
+const PIECE: usize = 64;
+
+/// Where it stands.
+#[derive(Default)]
+pub(super) struct Backwards {
+    /// Up to here it is settled what is executed so.
+    looked: Instance,
+    /// Those batches, ascending.
+    batches: Vec<(Instance, BatchId)>,
+    /// So many of them are not begun: the first ones.
+    left: usize,
+    /// Those that are begun and not executed, in the order in which they are asked for. No other payloads are, so that those that come find room in memory.
+    begun: Vec<(Instance, BatchId)>,
+    /// Bytes of all payloads that are missing, until it is known whether the disk has room for them.
+    unchecked: Option<u64>,
+}
+
+impl Backwards {
+    /// Begins the next piece where few are left.
+    fn go_on(&mut self, executed: Instance) {
+        self.begun.retain(|(instance, _)| *instance > executed);
+        let passed = self.passed(executed);
+        while self.begun.len() < PIECE && self.left > passed {
+            let first = self.left.saturating_sub(PIECE).max(passed);
+            self.begun.extend_from_slice(&self.batches[first..self.left]);
+            self.left = first;
+        }
+    }
+
+    /// How many of them execution in order has passed.
+    fn passed(&self, executed: Instance) -> usize {
+        self.batches.partition_point(|(instance, _)| *instance <= executed)
+    }
+}
+
+impl Node {
+    /// Batches that were executed from the end, and that execution in order has not come to.
+    pub(crate) fn executed_backwards(&self) -> u64 {
+        let backwards = &self.execution.early.backwards;
+        let looked_at = backwards.batches.len() - backwards.left.max(backwards.passed(self.executed()));
+        looked_at.saturating_sub(backwards.begun.len()) as u64
+    }
+
+    /// Whether enough is missing for that, and the way of recovery allows it.
+    pub(super) fn may_go_backwards(&self) -> bool {
+        let is_replay = self.options.recovery.slices() && !self.handoffs.is_open() && !self.stays_in_order();
+        is_replay && self.protocol.missing_payloads() > self.options.early_lag
+    }
+
+    /// Executes what has come of the newest batches that are left, as far as one turn goes, and has the next ones fetched.
+    pub(in crate::node) fn execute_backwards(&mut self) -> Result<(), Fault> {
+        let executed = self.executed();
+        self.execution.early.backwards.go_on(executed);
+        if self.execution.early.backwards.begun.is_empty() {
+            self.look_for_overwrites();
+        } else if self.execution.are_installed && self.may_execute_early() {
+            self.execute_begun()?;
+        }
+        let backwards = &mut self.execution.early.backwards;
+        backwards.go_on(executed);
+        self.is_stirred |= self.protocol.fetch_first(&backwards.begun);
+        Ok(())
+    }
+
+    /// Chooses among the batches that were not looked at yet.
+    fn look_for_overwrites(&mut self) {
+        let plan = &self.execution.plan;
+        let Some(entered) = plan.entered().filter(|_| plan.is_indexed()) else { return };
+        let mut looked = self.execution.early.backwards.looked.max(self.executed());
+        let are_many = entered.get().saturating_sub(looked.get()) > self.options.early_lag as u64;
+        if !are_many || !self.may_go_backwards() {
+            return;
+        }
+        let (mut batches, mut missing, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(planned) = plan.get(looked.next()).filter(|_| plan.barrier(looked.next()).is_none()) {
+            looked = looked.next();
+            let Some(header) = planned.header().filter(|header| !self.protocol.has_payload(&header.id)) else {
+                continue;
+            };
+            missing += 1;
+            bytes += header.payload_len();
+            if plan.is_free(looked) {
+                batches.push((looked, header.id));
+            }
+        }
+        // A few here and there would have the giver read its log twice.
+        let is_worth = batches.len() > self.options.early_lag && 2 * batches.len() >= missing;
+        let backwards = &mut self.execution.early.backwards;
+        backwards.looked = looked;
+        if is_worth {
+            *backwards = Backwards { looked, left: batches.len(), batches, begun: Vec::new(), unchecked: Some(bytes) };
+        }
+    }
+
+    /// No checkpoint makes any room until all is executed. So before the first batch the disk must have it for the log, for the state, and for its copies by
+    /// compaction; that batch tells how much longer commands are than their payloads. Else all is left to execution in order.
+    fn has_room_to_go_backwards(&mut self, first: Instance) -> bool {
+        let Some(bytes) = self.execution.early.backwards.unchecked.take() else { return true };
+        let times = self.execution.plan.get(first).and_then(|planned| {
+            let plain = planned.part.as_ref()?.loaded.as_ref()?.bytes() as u64;
+            Some(plain.div_ceil(planned.header()?.payload_len().max(1)))
+        });
+        let has_room = times.is_some_and(|times| self.engine.has_room_for(bytes.saturating_mul(1 + 2 * times)));
+        let backwards = &mut self.execution.early.backwards;
+        match has_room {
+            true => tracing::info!(
+                batches = backwards.batches.len(),
+                "old batches that only overwrite keys are executed from their end"
+            ),
+            false => *backwards = Backwards { looked: backwards.looked, ..Backwards::default() },
+        }
+        has_room
+    }
+
+    fn execute_begun(&mut self) -> Result<(), Fault> {
+        let engine = Arc::clone(&self.engine);
+        let mut reader = BodyReader::new(engine.log_files());
+        let (mut burst, turn, mut at) = (Burst::default(), Turn::begin(&engine), 0);
+        if self.execution.rest.forbids(&turn) {
+            return Ok(());
+        }
+        while let Some((instance, id)) = self.execution.early.backwards.begun.get(at).copied() {
+            let is_here = self.payloads.get(&id).is_some()
+                || self.protocol.payload(&id).is_some_and(|it| self.log.is_written(it));
+            if !is_here && !self.execution.plan.is_executed(instance) {
+                at += 1;
+                continue;
+            }
+            if burst.is_over() || turn.is_slow(burst.commands()) {
+                self.is_stirred = true;
+                break;
+            }
+            if !self.load(instance, &mut reader)? || !self.has_room_to_go_backwards(instance) {
+                break;
+            }
+            let Some((commands, bytes)) = self.execute_ripe(instance, &mut reader)? else { break };
+            burst.add(1, commands, bytes);
+            self.execution.early.backwards.begun.remove(at);
+            self.execution.early.backward_batches += 1;
+            if self.protocol.has_payload(&id) {
+                self.payloads.forget(&id);
+            }
+        }
+        if turn.is_slow(burst.commands()) {
+            self.execution.rest.after(&turn, self.now);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! The commands of batches of which something is executed ahead: from memory, from the log, or from a peer.
+
+use super::MAX_LOADS;
+use crate::header::BatchId;
+use crate::node::execution::Execution;
+use crate::node::message::PeerMessage;
+use crate::node::part::{Loaded, Part};
+use crate::node::{Channel, Node};
+use crate::paxos::{ReplicaId, Request};
+use skink_engine::error::Fault;
+use skink_engine::log::BodyReader;
+use skink_engine::position::Instance;
+
+/// A batch counts once more for every so many bytes of its commands, but never for all.
+const BYTES_OF_A_LOAD: usize = 512 << 10;
+/// Ticks after which a payload that somebody waits for is asked for again.
+const ASK_AGAIN: u64 = 10;
+
+impl Node {
+    /// Brings a batch's commands to memory; whether they are there. A payload that is missing is asked for.
+    pub(in crate::node) fn load(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
+        let Some(planned) = self.execution.plan.get(instance) else { return Ok(false) };
+        if planned.part.as_ref().is_some_and(|part| part.loaded.is_some()) {
+            return Ok(true);
+        }
+        let Some(header) = planned.header().cloned() else { return Ok(false) };
+        let payload = planned.payload;
+        // Execution in order could not get there, and so there would be no checkpoint that gives the log its room.
+        let is_blocked = self.log.is_blocked() && instance > self.protocol.deliverable();
+        if self.execution.early.loads_left == 0 || self.execution.early.is_full || is_blocked {
+            return Ok(false);
+        }
+        let own = self.batches.get(&header.id).map(|own| own.commands.clone());
+        let is_own = own.is_some();
+        let commands = match own {
+            Some(commands) => Some(commands),
+            None => self.read_commands(instance, &header, payload, reader)?,
+        };
+        let Some(commands) = commands else {
+            self.ask_for_payload(instance);
+            return Ok(false);
+        };
+        let loaded = Loaded::new(commands, |key| self.engine.hash(key));
+        let Execution { plan, early, .. } = &mut self.execution;
+        let bytes = loaded.bytes();
+        early.loads_left = early.loads_left.saturating_sub((1 + bytes / BYTES_OF_A_LOAD).min(MAX_LOADS / 4));
+        early.asked.remove(&header.id);
+        if let Some(planned) = plan.get_mut(instance) {
+            planned.part.get_or_insert_with(|| Box::new(Part::default())).load(loaded, is_own);
+        }
+        early.loaded.push_back((instance, bytes));
+        early.loaded_bytes += bytes;
+        Ok(true)
+    }
+
+    /// Lets go of commands that were loaded long ago, where they are more than so many bytes. Only between two turns: within one, what was found to
+    /// be there must stay until it is executed.
+    pub(in crate::node) fn unload_beyond(&mut self, most_bytes: usize) {
+        let Execution { plan, early, .. } = &mut self.execution;
+        while early.loaded_bytes > most_bytes {
+            let Some((oldest, bytes)) = early.loaded.pop_front() else { break };
+            early.loaded_bytes -= bytes;
+            if let Some(part) = plan.get_mut(oldest).and_then(|planned| planned.part.as_mut()) {
+                part.loaded = None;
+            }
+        }
+    }
+
+    /// Asks a peer for the payload of a batch, if it is not here and was not asked for just now.
+    pub(super) fn ask_for_payload(&mut self, instance: Instance) {
+        let Some(planned) = self.execution.plan.get(instance) else { return };
+        let Some(id) = planned.header().map(|header| header.id) else { return };
+        let is_here = planned.part.as_ref().is_some_and(|part| part.loaded.is_some())
+            || planned.payload.is_some()
+            || self.protocol.has_payload(&id)
+            || self.payload_in_memory(&id).is_some();
+        let asked = self.execution.early.asked.get(&id).copied();
+        let (since, tries) = asked.unwrap_or_default();
+        // On a busy line it is likely on its way, and each copy holds up what follows.
+        let patience = ASK_AGAIN << if self.payloads.is_line_busy(self.now) { 2 * tries.min(3) } else { 0 };
+        if is_here || tries > 0 && self.now < since + patience {
+            return;
+        }
+        let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
+        // Another one each time, as one of them may not have it.
+        let turn = (instance.get() + tries) as usize;
+        let Some(peer) = peers.get(turn % peers.len().max(1)) else { return };
+        self.execution.early.asked.insert(id, (self.now, tries + 1));
+        self.payloads.want(id, self.now);
+        self.send(*peer, Channel::Control, &PeerMessage::Ask(Request::Payload { id, instance }));
+    }
+
+    /// A payload is here that somebody waits for.
+    pub(in crate::node) fn is_demanded(&mut self, id: &BatchId) -> bool {
+        self.execution.early.asked.remove(id).is_some()
+    }
+}

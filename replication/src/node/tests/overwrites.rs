@@ -1,0 +1,224 @@
+//! Overwrites need no order among each other: new ones pass old ones, a read needs the last one alone, and what was missed is executed from its end.
+
+use super::cluster::Cluster;
+use crate::batch::LocalCommand;
+use crate::node::{Passes, Question};
+use crate::recovery::RecoveryMode;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use skink_engine::command::{Command, Put, PutMode, Reply};
+use skink_engine::key::KeyHash;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const OLD: usize = 600;
+const KEYS: usize = 10;
+
+fn set(key: &str, value: impl ToString) -> Command {
+    Command::Put(Put::new(PutMode::Upsert, key.to_owned(), value.to_string()))
+}
+
+fn increment(key: &str) -> Command {
+    Command::Increment { key: key.to_owned().into(), by: 1 }
+}
+
+/// Each of a few keys gets the number of the command, again and again.
+fn overwrites(numbers: std::ops::Range<usize>) -> impl Iterator<Item = Command> {
+    numbers.map(|number| set(&format!("key/{}", number % KEYS), number))
+}
+
+/// Replica 3 is off, and has missed a batch of each of these commands. Its replay gets a payload in a tick.
+fn missed(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cluster {
+    let mut cluster = Cluster::of(3, mode);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    for number in 1..=2 {
+        let options = &mut cluster.node(number).options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+        options.handoff.per_tick = 1;
+    }
+    let answers: Vec<_> = commands.into_iter().map(|command| cluster.execute(1, command)).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    cluster
+}
+
+fn back(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cluster {
+    let mut cluster = missed(mode, commands);
+    cluster.heal();
+    cluster.node(3).engine.install_all().unwrap();
+    cluster.until("it has the headers", |cluster| cluster.node(3).execution.delivered.len() > OLD / 2);
+    cluster
+}
+
+fn catch_up(cluster: &mut Cluster) {
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+fn value(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
+    cluster.node(3).engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).unwrap()
+}
+
+/// What a client of replica 3 reads.
+fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
+    let (touches, engine, key) = (vec![cluster.touches(key)], Arc::clone(&cluster.node(3).engine), key.to_owned());
+    let seen = Arc::new(Mutex::new(None));
+    let sees = Arc::clone(&seen);
+    let tell = Arc::new(move |passes, _| {
+        if passes != Passes::Some(Vec::new()) {
+            *sees.lock() = engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
+        }
+    });
+    cluster.node(3).when_current(Question { touches, is_present: false, tell });
+    cluster.until("it is read", |_| seen.lock().is_some());
+    seen.lock().take().unwrap()
+}
+
+/// What a client of replica 3 hears.
+fn replies(cluster: &mut Cluster, commands: Vec<LocalCommand>) -> Vec<Reply> {
+    let answer = cluster.submit(3, commands);
+    cluster.until("it is answered", |_| answer.lock().is_some());
+    answer.lock().take().unwrap().unwrap()
+}
+
+fn reply(cluster: &mut Cluster, command: Command) -> Reply {
+    replies(cluster, vec![LocalCommand { command, is_ordered: true }]).remove(0)
+}
+
+#[test]
+fn a_new_overwrite_needs_no_old_one_and_a_read_the_last_one_alone() {
+    let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
+    reply(&mut cluster, set("key/1", "new"));
+    assert_eq!(read(&mut cluster, "key/1").unwrap(), "new");
+    assert_eq!(cluster.node(3).early_counts().commands, 1);
+    assert_eq!(read(&mut cluster, "key/2").unwrap(), "592");
+    assert_eq!(cluster.node(3).early_counts().commands, 2);
+    catch_up(&mut cluster);
+    assert_eq!(value(&mut cluster, "key/1").unwrap(), "new");
+}
+
+#[test]
+fn what_does_more_than_overwrite_waits_for_all_before_it_and_is_waited_for() {
+    let witness = Command::PutMany {
+        entries: vec![("key/1".into(), "0".into()), ("witness".into(), "1".into())],
+        only_if_none_exists: true,
+    };
+    let gone = Command::Delete { key: "key/1".into(), condition: None };
+    let mut cluster =
+        back(RecoveryMode::Speedy, overwrites(0..OLD - 50).chain([gone, witness]).chain(overwrites(OLD - 50..OLD)));
+    // Executed before the old ones, it would keep the witness from being written.
+    reply(&mut cluster, set("key/1", "new"));
+    assert_eq!(read(&mut cluster, "witness").unwrap(), "1");
+    assert_eq!(read(&mut cluster, "key/2").unwrap(), "592");
+    assert_eq!(reply(&mut cluster, increment("key/2")), Reply::Integer(593));
+    // Nothing old comes back.
+    assert_eq!(read(&mut cluster, "key/3").unwrap(), "593");
+    reply(&mut cluster, Command::Delete { key: "key/3".into(), condition: None });
+    let (digest, all) = (KeyHash::of(b"key/3", 8).digest(), cluster.node(3).execution.delivered());
+    assert_eq!(cluster.node(3).execution.plan.chain(digest, all).count(), 0);
+    assert!(cluster.node(3).lag() > OLD as u64 / 2);
+    catch_up(&mut cluster);
+    assert_eq!(value(&mut cluster, "key/3"), None);
+}
+
+#[test]
+fn a_delete_that_is_needed_for_another_key_comes_behind_all_overwrites() {
+    let both = Command::DeleteMany { keys: vec!["key/3".into(), "other".into()] };
+    let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD).chain([both]));
+    assert_eq!(read(&mut cluster, "other"), None);
+    assert!(cluster.node(3).early_counts().commands > (OLD / KEYS / 2) as u64);
+    catch_up(&mut cluster);
+}
+
+#[test]
+fn a_read_in_a_batch_of_overwrites_waits_for_what_is_before_it() {
+    let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
+    let local = LocalCommand { command: Command::Read { key: "key/4".into() }, is_ordered: false };
+    let replies = replies(&mut cluster, vec![LocalCommand { command: set("key/5", 1), is_ordered: true }, local]);
+    assert!(matches!(&replies[1], Reply::Value(version) if version.value == "594"), "{replies:?}");
+}
+
+#[test]
+fn a_read_looks_further_where_the_last_overwrite_was_of_another_key_or_failed() {
+    let mut seen = HashMap::new();
+    let twins = (0_u32..).map(|number| number.to_string());
+    let [one, other] = twins
+        .into_iter()
+        .find_map(|key| Some([seen.insert(KeyHash::of(key.as_bytes(), 8).digest(), key.clone())?, key]))
+        .unwrap();
+    let last = [set(&one, "one"), set(&other, "other"), set("key/1", "long".repeat(1000))];
+    let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD).chain(last));
+    assert_eq!(read(&mut cluster, &other).unwrap(), "other");
+    assert_eq!(read(&mut cluster, &one).unwrap(), "one");
+    assert_eq!(read(&mut cluster, "key/1").unwrap(), "591");
+    assert!(cluster.node(3).lag() > OLD as u64 / 2);
+}
+
+#[test]
+fn what_was_missed_is_executed_from_its_end_and_nobody_can_tell() {
+    for mode in [RecoveryMode::Classic, RecoveryMode::Speedy, RecoveryMode::OnDemand] {
+        let commands = overwrites(0..OLD / 2).chain([increment("key/1")]).chain(overwrites(OLD / 2..OLD));
+        let mut cluster = back(mode, commands);
+        cluster.run(200);
+        let is_backwards = mode == RecoveryMode::OnDemand;
+        assert!(cluster.node(3).lag() > OLD as u64 / 3);
+        assert_eq!(value(&mut cluster, "key/2").unwrap() == "592", is_backwards, "{mode}");
+        assert_ne!(value(&mut cluster, "key/1").unwrap(), "591", "it waits for the counter");
+        assert_eq!(cluster.node(3).executed_backwards() > 50, is_backwards, "{mode}");
+        catch_up(&mut cluster);
+        assert_eq!(cluster.node(3).executed_backwards(), 0);
+        assert_eq!(cluster.node(3).early_counts().backward_batches > OLD as u64 / 3, is_backwards, "{mode}");
+    }
+}
+
+#[test]
+fn nothing_is_executed_from_the_end_behind_a_flush_or_on_a_disk_that_is_nearly_full() {
+    let mut cluster =
+        back(RecoveryMode::OnDemand, overwrites(0..OLD / 2).chain([Command::Flush]).chain(overwrites(0..5)));
+    cluster.run(100);
+    assert_eq!(value(&mut cluster, "key/2").unwrap(), "292");
+    catch_up(&mut cluster);
+
+    let mut cluster = missed(
+        RecoveryMode::OnDemand,
+        (0..OLD).map(|number| Command::PutMany {
+            entries: vec![(number.to_string().into(), vec![0; 1000].into()); 8],
+            only_if_none_exists: false,
+        }),
+    );
+    cluster.heal();
+    let room = (0..).map(|step| step << 12).find(|bytes| {
+        cluster.leave_free(3, *bytes);
+        cluster.node(3).engine.has_room_for(0)
+    });
+    // Enough for the payloads, several times.
+    cluster.leave_free(3, room.unwrap() + (512 << 10));
+    cluster.run(50);
+    cluster.put(1, "new");
+    cluster.run(50);
+    assert!(cluster.node(3).is_in_order() && cluster.node(3).lag() > OLD as u64 / 2);
+    cluster.leave_free(3, 1 << 30);
+    catch_up(&mut cluster);
+    assert_eq!(cluster.node(3).early_counts().backward_batches, 0);
+}
+
+#[test]
+fn a_crash_in_the_middle_or_logs_that_go_meanwhile_lose_nothing() {
+    for crashes in [true, false] {
+        let mut cluster = back(RecoveryMode::OnDemand, overwrites(0..OLD));
+        cluster.until("some are executed", |cluster| cluster.node(3).executed_backwards() > 100);
+        assert!(!cluster.node(3).is_in_order(), "R3");
+        if crashes {
+            cluster.power_cut(3);
+            cluster.heal();
+        } else {
+            for _ in 0..3 {
+                (0..2000).for_each(|_| drop(cluster.execute(1, set("filler", "x".repeat(500)))));
+                cluster.check_equal(&[1, 2]);
+            }
+        }
+        catch_up(&mut cluster);
+        assert_eq!(value(&mut cluster, "key/9").unwrap(), "599");
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! A replica that is behind gets payloads faster than it executes them, if it keeps to what is usual. Memory then has the newest
 //! ones, and each next one must be read from the log. So its turns are longer, until it has caught up with what came; unless a client waits for
-//! something that is executed ahead.
+//! something that is executed ahead: then they are brief.
 
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;
@@ -19,6 +19,10 @@ const LONGEST_TURN: Duration = Duration::from_millis(20);
 
 /// Unless a command took less than this on average: the turn was long then, and not slow.
 const SLOW_COMMAND: Duration = Duration::from_micros(50);
+/// A turn of a replay that has clients: a request takes several round trips, and each waits for a turn of each kind.
+const BRIEF_TURN: Duration = Duration::from_micros(500);
+/// A turn that took less may have waited for a processor.
+const SHORTEST_REST: Duration = Duration::from_millis(5);
 /// A turn that took longer was held up by something else.
 const LONGEST_REST: Duration = Duration::from_millis(200);
 /// Ticks without a request after which there are no clients.
@@ -57,12 +61,22 @@ impl Rest {
         self.asked = Some(now);
     }
 
-    /// A slow turn of old commands ends, in this tick.
-    pub(super) fn after(&mut self, turn: &Turn<'_>, now: u64) {
+    /// A turn of so many old commands ends, in this tick.
+    pub(super) fn after(&mut self, turn: &Turn<'_>, commands: u64, now: u64) {
         let end = turn.clock.elapsed();
-        if self.asked.is_some_and(|asked| now.saturating_sub(asked) < QUIET_TICKS) {
-            self.until = end + end.saturating_sub(turn.began).min(LONGEST_REST);
+        let taken = end.saturating_sub(turn.began);
+        if self.has_clients(now) && taken >= SHORTEST_REST.max(SLOW_COMMAND.saturating_mul(commands as u32)) {
+            self.until = end + taken.min(LONGEST_REST);
         }
+    }
+
+    /// Whether a turn has taken as long as clients should wait, if there are any in this tick.
+    pub(super) fn cuts_short(&self, turn: &Turn<'_>, now: u64) -> bool {
+        self.has_clients(now) && turn.clock.elapsed() >= turn.began + BRIEF_TURN
+    }
+
+    fn has_clients(&self, now: u64) -> bool {
+        self.asked.is_some_and(|asked| now.saturating_sub(asked) < QUIET_TICKS)
     }
 
     /// Whether a turn that is about to begin had better not.

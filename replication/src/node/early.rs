@@ -196,6 +196,11 @@ impl Node {
         }
     }
 
+    /// Whether the replay leaves this thread to the plan's table. A few clients are served by searches; all others wait until it has the keys.
+    pub(super) fn waits_for_table(&self) -> bool {
+        self.execution.early.has_clients && self.execution.plan.unindexed() > self.options.early_lag
+    }
+
     /// Whether it is worth it, and nobody minds.
     pub(super) fn may_execute_early(&self) -> bool {
         self.is_behind()

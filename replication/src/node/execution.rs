@@ -220,7 +220,7 @@ impl Node {
         let arrived = self.payloads.take_arrived();
         let must_wait = self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking();
         self.read_ahead(!must_wait);
-        if must_wait || self.waits_for_segments() {
+        if must_wait || self.waits_for_segments() || self.waits_for_table() {
             return Ok(());
         }
         let engine = Arc::clone(&self.engine);
@@ -241,7 +241,8 @@ impl Node {
             return Ok(());
         }
         for _ in 0..MAX_PASSED {
-            if left == 0 || burst.is_over() || turn.is_slow(burst.commands()) {
+            let is_short = are_old && burst.commands() > 0 && self.execution.rest.cuts_short(&turn, self.now);
+            if left == 0 || is_short || burst.is_over() || turn.is_slow(burst.commands()) {
                 break;
             }
             let before = (self.execution.batches, self.execution.commands);
@@ -294,8 +295,8 @@ impl Node {
                 left -= 1;
             }
         }
-        if are_old && turn.is_slow(burst.commands()) {
-            self.execution.rest.after(&turn, self.now);
+        if are_old {
+            self.execution.rest.after(&turn, burst.commands(), self.now);
         }
         self.is_stirred |= self.execution.goes_on();
         Ok(())

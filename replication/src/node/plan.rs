@@ -13,7 +13,7 @@
 //! one that does more. Where that one is executed, all before it are; an overwrite that is executed says nothing of other overwrites.
 //!
 //! Whoever asks first would wait until the table has all keys. A header's keys are sorted, so the batches that it does not have yet are
-//! searched one by one: for a few who ask, that takes far less.
+//! searched one by one: for a few who ask, that takes far less. Searches get about as much time as the table does.
 
 mod planned;
 
@@ -23,9 +23,10 @@ use crate::paxos::Delivered;
 use crate::progress::Progress;
 use hashbrown::HashMap;
 use planned::{Among, Link, Planned, Touches};
+use rustc_hash::FxHashMap;
 use skink_engine::command::Reply;
 use skink_engine::position::Instance;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -48,16 +49,21 @@ impl Hasher for DigestHasher {
     }
 }
 
-/// Batches that are searched before whoever asks waits for the table: some 20 ms.
+/// Batches that are searched before whoever asks waits for the table: some 10 ms.
 const MAX_SEARCHED: usize = 1 << 18;
+/// So many more may be for each key that the table gets: searches then take about as long as that.
+const SEARCHED_FOR_A_KEY: usize = 2;
 /// Times that all of them are searched for a key.
-const SEARCHES: usize = 4;
+const SEARCHES: usize = 2;
 /// Entries that are kept from one time behind to the next.
 const KEPT_ENTRIES: usize = 1 << 16;
 
 /// Checkpoints that are passed over for what is executed ahead, beside those among the batches that were there when it
 /// began: a replica that never quite catches up must take one, as its log grows.
 const MAX_PASSED_MARKERS: u32 = 4;
+
+/// A digest, among which batches it is looked for, and the last one of those.
+type Search = (u32, Among, Instance);
 
 /// The batches that are delivered and not executed.
 #[derive(Default)]
@@ -72,8 +78,8 @@ pub(super) struct Plan {
     indexed: Instance,
     /// Batches that were searched as the table does not have them.
     searched: Cell<usize>,
-    /// The last search that found nothing: its digest, among which, and its last batch. What is found out is looked for again to be executed.
-    absent: Cell<Option<(u32, Among, Instance)>>,
+    /// What searches have found, until the table has all: a request that waits looks for the same in each cycle.
+    found: RefCell<FxHashMap<Search, Option<Instance>>>,
     /// Those that touch everything, ascending.
     everything: VecDeque<Instance>,
     /// What was delivered when the plan began, and the markers since.
@@ -99,10 +105,12 @@ impl Plan {
     /// Whether it can be asked now for what touches so many keys up to an instance: the table has it, or a search takes no longer
     /// than anybody may.
     pub(super) fn can_tell(&self, keys: usize, upto: Instance) -> bool {
-        let entered = self.entered().unwrap_or_default();
-        let searched = entered.get().saturating_sub(self.indexed.get()) as usize;
-        // Once to find out, and again to execute.
-        upto <= self.indexed || self.searched.get() + keys * SEARCHES * searched <= MAX_SEARCHED
+        upto <= self.indexed || self.searched.get() + keys * SEARCHES * self.unindexed() <= MAX_SEARCHED
+    }
+
+    /// Batches that are entered, and that the table does not have.
+    pub(super) fn unindexed(&self) -> usize {
+        self.entered().unwrap_or_default().get().saturating_sub(self.indexed.get()) as usize
     }
 
     /// Whether the table has all that is entered.
@@ -172,6 +180,7 @@ impl Plan {
                 let links: Box<[Cell<Link>]> = vec![Cell::default(); self.batches[at].key_count()].into();
                 self.make_room(links.len(), executed);
                 keys = keys.saturating_sub(links.len());
+                self.searched.set(self.searched.get().saturating_sub(SEARCHED_FOR_A_KEY * links.len()));
                 let own = u32::try_from(instance.get() - self.base).unwrap_or(u32::MAX);
                 let back = |last| if last == 0 { 0 } else { own - last };
                 let overwritten = self.batches[at].overwritten();
@@ -185,22 +194,23 @@ impl Plan {
             }
             self.indexed = instance;
         }
+        self.found.take();
         true
     }
 
     /// The last batch up to an instance that touches a key, among those that the table does not have.
     fn search(&self, digest: u32, among: Among, upto: Instance) -> Option<Instance> {
         let (first, last) = (self.indexed.next(), upto.min(self.entered()?));
-        if first > last || self.absent.get() == Some((digest, among, last)) {
+        if first > last {
             return None;
         }
         let range = self.at(first)?..self.at(last)? + 1;
-        let back = self.batches.range(range.clone()).rev().position(|it| it.number(digest, among).is_some());
-        self.searched.set(self.searched.get() + back.map_or(range.len(), |back| back + 1));
-        if back.is_none() {
-            self.absent.set(Some((digest, among, last)));
-        }
-        Instance::new(last.get() - back? as u64)
+        *self.found.borrow_mut().entry((digest, among, last)).or_insert_with(|| {
+            let candidates = self.batches.range(range).rev().zip(0..).filter(|(planned, _)| planned.may_be(among));
+            let mut searched = candidates.inspect(|_| self.searched.set(self.searched.get() + 1));
+            let (_, back) = searched.find(|(planned, _)| planned.number(digest, among).is_some())?;
+            Instance::new(last.get() - back)
+        })
     }
 
     /// The last batch that touches a key, among those that the table has.
@@ -244,7 +254,7 @@ impl Plan {
         }
         self.ahead = None;
         self.searched.set(0);
-        self.absent.set(None);
+        self.found.take();
         self.markers = 0;
         self.last_early = Instance::ZERO;
     }
@@ -373,7 +383,7 @@ impl Plan {
         let (Some(planned), Some(place)) = (self.get(instance), self.at(instance)) else { return false };
         let is_free = |link: &Cell<Link>| link.get().among(Among::Ordered).is_none_or(|back| back > place as u64);
         let links = planned.links();
-        !links.is_empty() && links.len() == planned.overwritten() && links.iter().all(is_free)
+        !links.is_empty() && !planned.may_be(Among::Ordered) && links.iter().all(is_free)
     }
 
     /// Whether nothing that touches a key is left in a batch: it is executed as a whole, or what touches that key was.

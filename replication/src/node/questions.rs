@@ -38,7 +38,9 @@ impl Node {
         let decided = self.protocol.decided();
         let is_old = decided.get().saturating_sub(instance.get()) > self.options.early_lag as u64;
         let is_sent = instance > decided && self.may_be_on_its_way(&id);
-        if is_old && self.log.defers() || !self.payloads.is_question_due(id, self.now, is_sent) {
+        if is_old && (self.log.defers() || self.waits_for_table())
+            || !self.payloads.is_question_due(id, self.now, is_sent)
+        {
             return Ok(());
         }
         // The order has gone round the peers also with the questions that were held back.

@@ -144,7 +144,8 @@ impl Node {
                 at += 1;
                 continue;
             }
-            if burst.is_over() || turn.is_slow(burst.commands()) {
+            let is_short = burst.commands() > 0 && self.execution.rest.cuts_short(&turn, self.now);
+            if is_short || burst.is_over() || turn.is_slow(burst.commands()) {
                 self.is_stirred = true;
                 break;
             }
@@ -159,9 +160,7 @@ impl Node {
                 self.payloads.forget(&id);
             }
         }
-        if turn.is_slow(burst.commands()) {
-            self.execution.rest.after(&turn, self.now);
-        }
+        self.execution.rest.after(&turn, burst.commands(), self.now);
         Ok(())
     }
 }

@@ -46,8 +46,13 @@ impl Node {
         let mut reader = BodyReader::new(engine.log_files());
         let (mut commands, mut bytes, turn) = (0, 0, Turn::begin(&engine));
         while self.execution.plan.get(next).is_some() && self.execution.plan.barrier(next).is_none() {
+            let is_short = times > 1 && commands > 0 && self.execution.rest.cuts_short(&turn, self.now);
             // No cycle follows for its sake: what is left at the end is executed then.
-            if commands >= times as u64 * MAX_COMMANDS || bytes >= times * MAX_BYTES || turn.is_slow(commands) {
+            if is_short
+                || commands >= times as u64 * MAX_COMMANDS
+                || bytes >= times * MAX_BYTES
+                || turn.is_slow(commands)
+            {
                 break;
             }
             let Some((executed, size)) = self.execute_ripe(next, &mut reader)? else { break };

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 /// Which of the batches that touch a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Among {
     All,
     /// Those that do more than [overwrite](crate::header::Touch::Overwrite) it: everything else on that key has its order with them.
@@ -47,6 +47,8 @@ pub(in crate::node) struct Planned {
     pub(in crate::node) time_ms: u64,
     pub(super) touches: Touches,
     pub(super) is_marker: bool,
+    /// It does nothing else with any key: known without a look at its header, which is elsewhere in memory.
+    only_overwrites: bool,
     header: Option<Arc<Header>>,
     /// Its keys, where they are more than those in its header, ascending.
     keys: Option<Box<[u32]>>,
@@ -63,6 +65,7 @@ impl Planned {
             time_ms,
             touches,
             is_marker,
+            only_overwrites: false,
             header: None,
             keys: None,
             payload: None,
@@ -82,7 +85,9 @@ impl Planned {
             Content::Commands { .. } | Content::CheckpointMarker => return nothing(Touches::Nothing, time_ms),
         };
         let keys = if let LocalReads::Keys(keys) = local { Some(keys) } else { None };
-        Planned { time_ms, touches, is_marker, header: Some(Arc::clone(header)), keys, payload: *payload, part: None }
+        let only_overwrites = keys.is_none() && keys_of(header).is_some_and(|keys| keys.overwritten() == keys.len());
+        let header = Some(Arc::clone(header));
+        Planned { time_ms, touches, is_marker, only_overwrites, header, keys, payload: *payload, part: None }
     }
 
     /// Its header, if it is a batch of commands that are to be executed.
@@ -93,6 +98,11 @@ impl Planned {
     /// Whether nothing that touches the key is left in it.
     pub(super) fn is_settled(&self, digest: u32) -> bool {
         self.part.as_ref().is_some_and(|part| part.is_settled(digest))
+    }
+
+    /// Whether it can be one of such batches, for any key.
+    pub(super) fn may_be(&self, among: Among) -> bool {
+        among == Among::All || !self.only_overwrites
     }
 
     /// The number of a key, if it touches that as such batches do.

@@ -132,6 +132,20 @@ fn overwrites_that_are_executed_are_gone_through_once_and_a_batch_that_has_writt
 }
 
 #[test]
+fn searches_are_made_once_and_get_as_much_time_as_the_table() {
+    let mut planning = Planning { is_lazy: true, ..Planning::default() };
+    let overwrites =
+        |first: u32| Digests::Keys(KeyDigests::new((first..first + 50).map(|key| (key, Touch::Overwrite))));
+    (0..1000).for_each(|number| planning.batch(overwrites(50 * number)));
+    assert_eq!((planning.plan.last_conflict(at(1000), 49_999), planning.plan.searched.get()), (None, 0));
+    (0..3).for_each(|_| assert_eq!((planning.chain(7, 1000), planning.plan.searched.get()), (vec![1], 1000)));
+    let refused =
+        (50_000..).find(|digest| planning.chain(*digest, 1000).is_empty() && !planning.plan.can_tell(1, at(1000)));
+    assert!(refused < Some(50_300));
+    assert!(!planning.plan.index(5000, Instance::ZERO) && planning.plan.can_tell(1, at(1000)));
+}
+
+#[test]
 fn what_touches_everything_and_the_end_of_a_configuration_hold_up_all_behind_them() {
     let mut planning = Planning::default();
     planning.batch(key(1));

@@ -54,6 +54,27 @@ fn fewer_batches_are_loaded_in_a_cycle_where_they_are_large() {
 }
 
 #[test]
+fn while_clients_wait_for_the_table_nothing_is_executed_in_order() {
+    let delete = Command::DeleteMany { keys: (0..2000).map(|number| number.to_string().into()).collect() };
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
+    cluster.node(3).options.burst = 0;
+    (0..50).for_each(|_| drop(replies(&mut cluster, 1, vec![delete.clone()])));
+    let node = cluster.node(3);
+    node.options.burst = 1;
+    node.execution.plan.clear();
+    node.execution.early.has_clients = true;
+    let before = node.executed();
+    node.enter_delivered();
+    node.execute_ready().unwrap();
+    assert_eq!(node.executed(), before);
+    (0..2).for_each(|_| node.enter_delivered());
+    node.execute_ready().unwrap();
+    assert!(node.executed() > before);
+}
+
+#[test]
 fn a_key_that_had_expired_for_a_command_that_was_executed_ahead_is_not_read() {
     let mut cluster = back_after(|cluster| {
         let put = Put { expiry: Expiry::InMs(1000), ..Put::new(PutMode::Upsert, "brief", "v") };

@@ -73,6 +73,23 @@ fn a_turn_ends_by_the_clock_too() {
 }
 
 #[test]
+fn a_turn_of_old_batches_is_brief_where_there_are_clients() {
+    for has_clients in [false, true] {
+        let mut cluster = rebooted(200);
+        cluster.run(30);
+        let node = cluster.node(3);
+        node.engine.install_all().unwrap();
+        node.look_at_segments();
+        if has_clients {
+            node.execution.rest.asked(node.now);
+        }
+        let (before, _, _) = node.counts();
+        node.execute_ready().unwrap();
+        assert_eq!(node.counts().0 - before == 1, has_clients);
+    }
+}
+
+#[test]
 fn after_a_slow_turn_of_old_batches_clients_have_as_long_if_there_are_any() {
     for has_clients in [false, true] {
         let mut cluster = rebooted(200);

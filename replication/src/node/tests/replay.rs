@@ -103,6 +103,7 @@ fn until_all_segments_are_installed_nothing_is_executed_in_order_while_a_client_
     }
     cluster.node(3).execution.has_answered = true;
     let before = cluster.node(3).executed();
+    cluster.node(3).execution.plan.index(usize::MAX, before);
     cluster.node(3).execute_ready().unwrap();
     assert_eq!(cluster.node(3).executed(), before);
     cluster.node(3).execution.are_installed = true;

@@ -103,7 +103,13 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             ],
         ),
         ("Replication", replication::info(&status)),
-        ("Recovery", replica.recovery().map(|report| recovery::info(&report, statistics)).unwrap_or_default()),
+        (
+            "Recovery",
+            replica
+                .recovery()
+                .map(|it| recovery::info(&it, statistics, recovery::keys(Some(&it), engine)))
+                .unwrap_or_default(),
+        ),
         (
             "Skink",
             vec![
@@ -249,8 +255,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         ShowTopic::Recovery => {
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();
-            let coming = report.and_then(|report| recovery::coming_keys(&report));
-            let (here, all) = coming.unwrap_or_else(|| (engine.installed_key_count(), engine.key_count()));
+            let (here, all) = recovery::keys(report.as_ref(), engine);
             fields.extend([("keys_installed", here.to_string()), ("keys", all.to_string())]);
             fields.push(("segments_installed", engine.installed_count().to_string()));
             fields.push(("segments", engine.segment_count().to_string()));

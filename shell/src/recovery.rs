@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 const ON_ITS_WAY: [&str; 2] = ["connecting", "catching up"];
 
 /// What programs are told of one.
-const FIELDS: [&str; 14] = [
+const FIELDS: [&str; 19] = [
     "state",
     "mode",
     "old_batches",
@@ -24,6 +24,11 @@ const FIELDS: [&str; 14] = [
     "keys_installed",
     "keys",
     "fallback",
+    "segments_installed",
+    "batches_per_second",
+    "handoff_bytes_per_second",
+    "early_reads",
+    "early_commands",
 ];
 
 /// What a replica tells of its start. Rows that it does not have are left out, so that servers of other versions can tell, too.
@@ -195,7 +200,8 @@ pub(crate) mod tests {
         assert_eq!(
             recovery.fields(),
             "state=catching-up mode=on-demand old_batches=20000 left_batches=1200 handoff_from= handoff_segments= segments=256 \
-             time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 keys_installed= keys= fallback="
+             time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 keys_installed= keys= fallback= \
+             segments_installed=17 batches_per_second=571 handoff_bytes_per_second= early_reads=1234 early_commands=5"
         );
     }
 

@@ -160,3 +160,16 @@ fn a_start_with_wrong_settings_ends_with_2_and_says_why() {
     }
     assert!(!std::path::Path::new(data).exists());
 }
+
+#[test]
+fn status_tells_of_a_replica_that_comes_back() {
+    let _watchdog = Watchdog::minutes(5, "status_tells_of_a_replica_that_comes_back");
+    let mut cluster = Cluster::start(&[]);
+    assert_eq!(cluster.wire(1).say("SET key value"), "+OK\\r\\n");
+    (1..=3).for_each(|replica| cluster.kill9(replica));
+    // Alone, it can't learn what it has missed.
+    cluster.restart(1);
+    let ended = run(["status", "--connect", cluster.server(1).address()]);
+    assert!(ended.text.contains("connecting") && ended.text.contains("handoff"), "{}", ended.text);
+    assert_eq!(cluster.info(1, "recovery_keys_installed").as_deref(), Some("0"));
+}

@@ -2,6 +2,7 @@
 
 use super::Fields;
 use skink_engine::command::{Command, Footprint};
+use skink_engine::engine::Engine;
 use skink_replication::node::{HandoffReport, TransferReport};
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
 use skink_replication::replica::Statistics;
@@ -52,8 +53,13 @@ fn installation(report: &RecoveryReport) -> Option<Duration> {
     report.transfer.map_or(report.installation, |transfer| transfer.installation)
 }
 
+/// The keys that are here, and all of them.
+pub(super) fn keys(report: Option<&RecoveryReport>, engine: &Engine) -> (u64, u64) {
+    report.and_then(coming_keys).unwrap_or_else(|| (engine.installed_key_count(), engine.key_count()))
+}
+
 /// While a state is handed over: the keys that are here, and about how many there are, as hashes spread them evenly.
-pub(super) fn coming_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
+fn coming_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
     let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|it| !it.is_done)?;
     Some((keys, keys * all / here.max(1)))
 }
@@ -75,13 +81,15 @@ fn handoff(report: &RecoveryReport) -> Fields {
     ]
 }
 
-/// The fields of `INFO`.
-pub(super) fn info(report: &RecoveryReport, statistics: &Statistics) -> Fields {
+/// The fields of `INFO`, with its [`keys`].
+pub(super) fn info(report: &RecoveryReport, statistics: &Statistics, (here, all): (u64, u64)) -> Fields {
     vec![
         ("recovery_mode", report.mode.to_string()),
         ("recovery_state", report.state.to_string()),
         ("recovery_old_batches", report.old_batches.to_string()),
         ("recovery_left_batches", report.left_batches.to_string()),
+        ("recovery_keys_installed", here.to_string()),
+        ("recovery_keys", all.to_string()),
         ("recovery_time_left_ms", ms(report.time_left)),
         ("recovery_handoff_segments", report.handoff.map(|it| it.segments.0.to_string()).unwrap_or_default()),
         ("recovery_handoff_bytes", report.handoff.map(|it| it.bytes.to_string()).unwrap_or_default()),
@@ -109,6 +117,9 @@ pub(super) fn waits_for(report: &RecoveryReport, command: &Command) -> Option<St
         }
         (_, Some(_)) if command.is_blind() => "nothing that was missed, as it writes over its keys".to_string(),
         (_, Some(HandoffReport { donor, .. })) => format!("its keys from replica {donor}, unless they are here"),
+        (_, None) if is_of_keys && command.is_blind() => {
+            "old commands that do more with its keys than overwrite them, which are executed first".to_string()
+        }
         (_, None) if is_of_keys => "the old commands on its keys, which are executed first".to_string(),
         (_, None) => format!("all {} old batches that are left", report.left_batches),
     };
@@ -160,7 +171,8 @@ mod tests {
             (report(), &read, "its keys from replica 1"),
             (report(), &put, "nothing that was missed"),
             (report(), &Command::Flush, "3 of 256 segments"),
-            (replay.clone(), &put, "old commands on its keys"),
+            (replay.clone(), &read, "old commands on its keys"),
+            (replay.clone(), &put, "more with its keys than overwrite"),
             (RecoveryReport { mode: RecoveryMode::Classic, ..replay }, &read, "all 300 old batches"),
         ] {
             let told = waits_for(&report, command).unwrap();
@@ -186,6 +198,8 @@ mod tests {
         );
         assert_eq!((value("handoff_bytes_per_second"), value("fallback")), (Some("5000"), Some("")));
         assert_eq!(super::coming_keys(&report), Some((90, 7680)));
-        assert!(info(&report, &Statistics::default()).contains(&("recovery_left_batches", "300".to_string())));
+        let info = info(&report, &Statistics::default(), (90, 7680));
+        assert!(info.contains(&("recovery_left_batches", "300".to_string())));
+        assert!(info.contains(&("recovery_keys_installed", "90".to_string())));
     }
 }

@@ -124,6 +124,15 @@ mod tests {
     use skink_engine::key::KeyHash;
 
     #[test]
+    fn the_headers_of_a_million_updates_in_batches_of_fifty_take_less_than_five_megabytes() {
+        let id = super::BatchId { proxy: 5 << 16, incarnation: 1 << 40, sequence: 1 << 30 };
+        let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, Touch::Overwrite))));
+        let content = super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, digests };
+        let header = postcard::to_stdvec(&super::Header { id, time_ms: 1 << 41, content }).unwrap();
+        assert!(20_000 * header.len() < 5_000_000, "{} bytes each", header.len());
+    }
+
+    #[test]
     fn digests_are_those_of_the_keys_or_everything() {
         let hash = |key: &[u8]| KeyHash::of(key, 1);
         let commands = [

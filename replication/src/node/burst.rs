@@ -21,6 +21,8 @@ const LONGEST_TURN: Duration = Duration::from_millis(20);
 const SLOW_COMMAND: Duration = Duration::from_micros(50);
 /// A turn of a replay that has clients: a request takes several round trips, and each waits for a turn of each kind.
 const BRIEF_TURN: Duration = Duration::from_micros(500);
+/// What a crew gets at a time then: nothing stops it before it is done.
+pub(super) const BRIEF_COMMANDS: u64 = 128;
 /// A turn that took less may have waited for a processor.
 const SHORTEST_REST: Duration = Duration::from_millis(5);
 /// A turn that took longer was held up by something else.
@@ -75,7 +77,8 @@ impl Rest {
         self.has_clients(now) && turn.clock.elapsed() >= turn.began + BRIEF_TURN
     }
 
-    fn has_clients(&self, now: u64) -> bool {
+    /// Whether there are any in this tick.
+    pub(super) fn has_clients(&self, now: u64) -> bool {
         self.asked.is_some_and(|asked| now.saturating_sub(asked) < QUIET_TICKS)
     }
 

@@ -170,6 +170,8 @@ impl Node {
         // Who asks first is answered by a search, which takes less than the table.
         let is_table_next = self.is_behind() && self.execution.plan.entered().is_none();
         let waits = self.log.defers();
+        // The replay goes on as soon as it is done.
+        self.is_stirred |= !waits && self.waits_for_table();
         let execution = &mut self.execution;
         if !execution.goes_on() {
             return;
@@ -198,7 +200,7 @@ impl Node {
 
     /// Whether the replay leaves this thread to the plan's table. A few clients are served by searches; all others wait until it has the keys.
     pub(super) fn waits_for_table(&self) -> bool {
-        self.execution.early.has_clients && self.execution.plan.unindexed() > self.options.early_lag
+        self.execution.early.has_clients && self.execution.plan.unindexed() > self.options.early_lag && self.is_behind()
     }
 
     /// Whether it is worth it, and nobody minds.

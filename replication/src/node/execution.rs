@@ -236,7 +236,7 @@ impl Node {
         let (mut left, durable) = (self.burst(), self.protocol.deliverable());
         let turn = Turn::begin(&engine);
         // Of what is new there is no end: who rested for that might never catch up.
-        let are_old = self.is_behind() && self.execution.split.is_some_and(|split| self.executed() < split);
+        let are_old = self.is_replaying();
         if are_old && self.execution.rest.forbids(&turn) {
             return Ok(());
         }
@@ -455,6 +455,11 @@ impl Node {
     pub(super) fn is_behind(&self) -> bool {
         let is_far = self.execution.delivered.len() > self.early_lag() || self.execution.floor.is_some();
         self.options.recovery.executes_ahead() && is_far && !self.is_over_the_old()
+    }
+
+    /// Whether it is, and what is next in order is old.
+    pub(super) fn is_replaying(&self) -> bool {
+        self.is_behind() && self.execution.split.is_some_and(|split| self.executed() < split)
     }
 
     /// Whether the state is that of what is executed: nothing was executed ahead of order, or in part.

@@ -5,7 +5,7 @@
 
 use super::Node;
 use super::batches::Asker;
-use super::burst::{MAX_BURST_BYTES, MAX_BURST_COMMANDS};
+use super::burst::{BRIEF_COMMANDS, MAX_BURST_BYTES, MAX_BURST_COMMANDS};
 use crate::batch::LocalCommand;
 use crate::crew::Crew;
 use crate::header::{Content, Digests, Header};
@@ -146,7 +146,10 @@ impl Node {
         if crew.in_flight() == 0 {
             let mut ahead = self.execution.progress.clone();
             let breadth = if self.execution.are_installed { crew.breadth() } else { 1 };
-            let (most, most_bytes) = (breadth as u64 * MAX_BURST_COMMANDS, breadth * MAX_BURST_BYTES);
+            let (most, most_bytes) = match self.is_replaying() && self.execution.rest.has_clients(self.now) {
+                true => (BRIEF_COMMANDS, MAX_BURST_BYTES),
+                false => (breadth as u64 * MAX_BURST_COMMANDS, breadth * MAX_BURST_BYTES),
+            };
             let (mut commands, burst) = (0, self.burst() * breadth);
             let durable = self.protocol.deliverable();
             crew.announce(self.expected_commands(burst).min(most as usize));

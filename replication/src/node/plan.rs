@@ -53,6 +53,8 @@ impl Hasher for DigestHasher {
 const MAX_SEARCHED: usize = 1 << 18;
 /// So many more may be for each key that the table gets: searches then take about as long as that.
 const SEARCHED_FOR_A_KEY: usize = 2;
+/// Batches that are passed without a look at their headers in the time of one that is searched, about.
+const PASSED_FOR_A_SEARCH: usize = 16;
 /// Times that all of them are searched for a key.
 const SEARCHES: usize = 2;
 /// Entries that are kept from one time behind to the next.
@@ -206,10 +208,13 @@ impl Plan {
         }
         let range = self.at(first)?..self.at(last)? + 1;
         *self.found.borrow_mut().entry((digest, among, last)).or_insert_with(|| {
-            let candidates = self.batches.range(range).rev().zip(0..).filter(|(planned, _)| planned.may_be(among));
-            let mut searched = candidates.inspect(|_| self.searched.set(self.searched.get() + 1));
-            let (_, back) = searched.find(|(planned, _)| planned.number(digest, among).is_some())?;
-            Instance::new(last.get() - back)
+            let (mut passed, mut searched) = (0, 0);
+            let back = self.batches.range(range).rev().position(|planned| {
+                *(if planned.may_be(among) { &mut searched } else { &mut passed }) += 1;
+                planned.may_be(among) && planned.number(digest, among).is_some()
+            });
+            self.searched.set(self.searched.get() + searched + passed / PASSED_FOR_A_SEARCH);
+            Instance::new(last.get() - back? as u64)
         })
     }
 

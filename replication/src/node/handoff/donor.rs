@@ -133,6 +133,12 @@ impl Donor {
         self.wishes.remove(&peer);
     }
 
+    /// For how many a cut is pinned.
+    #[cfg(test)]
+    pub(in crate::node) fn cuts(&self) -> usize {
+        self.given.len()
+    }
+
     /// Lets go of those who have vanished.
     pub(super) fn tick(&mut self, now: u64) {
         self.given.retain(|_, given| now.saturating_sub(given.heard) < PATIENCE);

@@ -137,8 +137,8 @@ fn searches_are_made_once_and_get_as_much_time_as_the_table() {
     let overwrites =
         |first: u32| Digests::Keys(KeyDigests::new((first..first + 50).map(|key| (key, Touch::Overwrite))));
     (0..1000).for_each(|number| planning.batch(overwrites(50 * number)));
-    assert_eq!((planning.plan.last_conflict(at(1000), 49_999), planning.plan.searched.get()), (None, 0));
-    (0..3).for_each(|_| assert_eq!((planning.chain(7, 1000), planning.plan.searched.get()), (vec![1], 1000)));
+    assert_eq!((planning.plan.last_conflict(at(1000), 49_999), planning.plan.searched.get()), (None, 62));
+    (0..3).for_each(|_| assert_eq!((planning.chain(7, 1000), planning.plan.searched.get()), (vec![1], 1062)));
     let refused =
         (50_000..).find(|digest| planning.chain(*digest, 1000).is_empty() && !planning.plan.can_tell(1, at(1000)));
     assert!(refused < Some(50_300));
@@ -236,7 +236,14 @@ proptest! {
         for (digest, overwrites) in &batches {
             planning.batch(Digests::Keys(KeyDigests::new([(*digest, if *overwrites { Touch::Overwrite } else { Touch::Write })])));
         }
+        // What was found before the table grew, or batches were executed, is remembered.
+        let search = |planning: &Planning| {
+            (0..2).for_each(|digest| drop(planning.chain(digest, 30)));
+            (1..).zip(&batches).for_each(|(number, (digest, _))| _ = planning.plan.last_conflict(at(number), *digest));
+        };
+        search(&planning);
         planning.plan.index(indexed, Instance::ZERO);
+        search(&planning);
         planning.plan.release(at(executed));
         planning.plan.index(later, at(executed));
         let of = |number: u64| batches[number as usize - 1];

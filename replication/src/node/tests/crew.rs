@@ -1,13 +1,16 @@
 //! A node whose batches are executed by a crew, and who reads meanwhile.
 
 use super::cluster::Cluster;
+use crate::batch::LocalCommand;
 use crate::crew::simulated::Simulated;
 use crate::crew::{Crew, OnEngine};
 use crate::node::{Question, View};
 use crate::scheduler::Kind;
 use crate::workers::{Done, Work};
 use parking_lot::Mutex;
+use skink_engine::command::Command;
 use skink_engine::error::Fault;
+use skink_engine::log::BodyReader;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +47,30 @@ fn while_several_keys_are_read_no_turn_of_the_crew_begins() {
     cluster.put(1, "afterwards");
     cluster.check_equal(&[1, 2, 3]);
     assert!(cluster.node(3).parallel_batches() > before);
+}
+
+#[test]
+fn a_crew_gets_few_old_commands_at_a_time_where_there_are_clients() {
+    let mut cluster = Cluster::new(1);
+    cluster.until("it serves", |cluster| cluster.serves(1));
+    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    let command = Command::Increment { key: "counter".into(), by: 1 };
+    let answers: Vec<_> = (0..60)
+        .map(|_| cluster.submit(1, vec![LocalCommand { command: command.clone(), is_ordered: true }; 100]))
+        .collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    cluster.kill(1);
+    cluster.heal();
+    give_crew(&mut cluster, 1);
+    cluster.node(1).options.burst = 0;
+    cluster.until("it knows what is old", |cluster| cluster.node(1).is_replaying());
+    let node = cluster.node(1);
+    (node.options.burst, node.execution.are_installed) = (64, true);
+    let engine = Arc::clone(&node.engine);
+    let mut reader = BodyReader::new(engine.log_files());
+    assert!(node.execute_by_crew(&mut reader).unwrap().0 >= 512);
+    node.execution.rest.asked(node.now);
+    assert_eq!(node.execute_by_crew(&mut reader).unwrap().0, 200);
 }
 
 /// It finds no room.

@@ -228,3 +228,24 @@ fn a_batch_that_is_damaged_where_it_was_executed_holds_up_nobody_who_asks_for_it
     cluster.until("it serves", |cluster| cluster.serves(other));
     cluster.is_there(other, &keys);
 }
+
+#[test]
+fn cuts_are_let_go_of_when_who_takes_them_is_killed_or_says_nothing_any_more() {
+    for is_killed in [true, false] {
+        let mut cluster = missed(&busy(1000));
+        (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+        let cuts =
+            |cluster: &mut Cluster| (1..=2).map(|number| cluster.node(number).handoffs.donor.cuts()).sum::<usize>();
+        cluster.until("a donor and a helper give", |cluster| cuts(cluster) == 2);
+        if is_killed {
+            cluster.kill(3);
+        }
+        for _ in 0..if is_killed { 0 } else { 600 } {
+            for number in 1..=2 {
+                cluster.node(number).tick().unwrap();
+                cluster.cycle(id(number));
+            }
+        }
+        assert_eq!(cuts(&mut cluster), 0);
+    }
+}

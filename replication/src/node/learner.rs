@@ -38,7 +38,9 @@ impl Node {
     /// Until the next tick, and once after a start for some: that is what it costs the others' clients where one of that majority fails.
     fn may_put_off_write(&self) -> bool {
         let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
-        let ticks = if self.log.defers() && self.is_just_started() { FIRST_ANSWER_TICKS } else { 1 };
+        // The first answer may be of a request that needed nothing, while the next one lacks only a payload.
+        let is_answer_near = self.is_just_started() || self.execution.early.expects_payload();
+        let ticks = if self.log.defers() && is_answer_near { FIRST_ANSWER_TICKS } else { 1 };
         self.is_learner()
             && self.log.waited() < ticks
             && self.log.gathered() < MAX_GATHERED

@@ -110,3 +110,23 @@ fn until_all_segments_are_installed_nothing_is_executed_in_order_while_a_client_
     cluster.node(3).execute_ready().unwrap();
     assert!(cluster.node(3).executed() > before);
 }
+
+#[test]
+fn behind_the_first_answer_the_headers_wait_a_little_for_a_payload_that_a_client_needs() {
+    let mut cluster = away(500);
+    cluster.heal();
+    let touches = cluster.touches("busy/499");
+    cluster.ask(3, vec![touches]);
+    for number in [1, 2, 3].repeat(100) {
+        if !cluster.node(3).execution.early.expects_payload() {
+            cluster.cycle(id(number));
+        }
+    }
+    let node = cluster.node(3);
+    node.execution.has_answered = true;
+    let are_due = [(); 4].map(|()| {
+        node.log.tick().unwrap();
+        node.is_write_due()
+    });
+    assert_eq!(are_due, [false, false, false, true]);
+}

@@ -110,12 +110,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         for (index, step) in steps.iter().enumerate() {
             eprintln!("round {round}: {}", step.label());
             let first_version = ((round * steps.len() + index + 1) as u64) << 40;
-            let mut in_turn: Vec<usize> = (0..clusters.len()).map(|turn| (round + turn) % clusters.len()).collect();
-            // Or what one leaves to do in the background would always fall to the same other one.
-            if round % 2 == 1 {
-                in_turn.reverse();
-            }
-            interleave(&in_turn, 1, |number, _| {
+            interleave(&in_turn(clusters.len(), round), 1, |number, _| {
                 let cluster = &mut clusters[*number];
                 for measurement in perform(step, cluster, &arguments, &workload, first_version)? {
                     report.add(cluster.contender().name(), round, measurement);
@@ -133,6 +128,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     clusters.into_iter().try_for_each(Cluster::stop)?;
     report.publish(common.out.as_deref())?;
     Ok(())
+}
+
+/// The contenders in the order of a round. What one leaves to do in the background falls to the next: each is first as often, and follows
+/// more than one other.
+fn in_turn(contenders: usize, round: usize) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..contenders).map(|turn| (round + turn) % contenders).collect();
+    if round % 2 == 1 {
+        order[1..].reverse();
+    }
+    order
 }
 
 impl Arguments {
@@ -270,4 +275,17 @@ fn chart(report: &Report, contenders: &[&str], figure: &str, unit: &str) -> Char
     };
     let curves = contenders.iter().map(curve).collect();
     Chart { title: format!("SET {figure} ({unit})"), x: "clients".to_owned(), curves, scale: Scale::Logarithmic }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::in_turn;
+
+    #[test]
+    fn every_contender_is_first_as_often() {
+        for contenders in 1..=6 {
+            assert!((0..contenders).map(|round| in_turn(contenders, round)[0]).eq(0..contenders));
+        }
+        assert_eq!([in_turn(3, 0), in_turn(3, 1)], [[0, 1, 2], [1, 0, 2]]);
+    }
 }

@@ -123,6 +123,8 @@ impl Node {
     pub(super) fn hand_in_change(&mut self) {
         let Some(change) = self.members.pending.as_ref().map(|pending| pending.change.clone()) else { return };
         match self.leader() {
+            // A removal that waits for the others to know of it.
+            _ if change.is_in_force(self.configuration()) => {}
             Some(leader) if leader == self.own => {
                 if let Err(error) = self.propose_change(&change) {
                     self.end_change(Err(error.to_string()));
@@ -238,28 +240,34 @@ impl Node {
         self.is_stirred = true;
     }
 
-    /// Answers a change that is in force. A replica that goes waits until the others can go on without it: whoever asked is
+    /// Answers a change that is in force. A removal waits until those who stay can go on without the one that goes: whoever asked is
     /// going to stop it, and of those that still take part in what was before it may be needed for a majority.
     fn end_change_in_force(&mut self) {
-        let configuration = self.configuration();
-        let is_in_force =
-            self.members.pending.as_ref().is_some_and(|pending| pending.change.is_in_force(configuration));
-        let can_go_on = || self.behind().count() + configuration.majority() <= configuration.members().len();
-        if is_in_force && (!self.is_removed() || can_go_on()) {
+        let Some(Pending { change, .. }) = &self.members.pending else { return };
+        let is_addition = matches!(change, MembershipChange::Add { .. });
+        if change.is_in_force(self.configuration()) && (is_addition || self.has_majority_gone_over()) {
             self.end_change(Ok(()));
         }
+    }
+
+    fn has_majority_gone_over(&self) -> bool {
+        self.behind().count() + self.configuration().majority() <= self.configuration().members().len()
     }
 
     /// Members that are not known to have gone over to this configuration.
     fn behind(&self) -> impl Iterator<Item = ReplicaId> {
         let configuration = self.configuration();
-        let is_behind = |member: &ReplicaId| self.statuses.executed(*member) < configuration.start();
+        let is_behind =
+            |member: &ReplicaId| *member != self.own && self.statuses.executed(*member) < configuration.start();
         configuration.members().iter().copied().filter(is_behind)
     }
 
-    /// Whom this replica must hear of, though it is no member any more: somebody here waits until they have gone over.
+    /// Whom this replica must hear of, though it is no member any more: somebody here waits until they have gone over, or
+    /// they may need its checkpoint for that.
     pub fn awaited(&self) -> Vec<ReplicaId> {
-        if self.is_removed() && self.members.pending.is_some() { self.behind().collect() } else { Vec::new() }
+        let may_help = self.members.pending.is_some() || self.executed() >= self.configuration().start();
+        let is_needed = self.is_removed() && may_help && !self.has_majority_gone_over();
+        if is_needed { self.behind().collect() } else { Vec::new() }
     }
 
     /// Who led goes on leading, or else the first member: an election would take some timeouts.
@@ -315,16 +323,18 @@ impl Node {
 
     pub(super) fn tick_members(&mut self) {
         self.end_change_in_force();
-        if let Some(since) = self.members.pending.as_ref().map(|pending| pending.since) {
-            let waited = self.now.saturating_sub(since);
+        if let Some(Pending { change, since, .. }) = &self.members.pending {
+            let waited = self.now.saturating_sub(*since);
+            let is_in_force = change.is_in_force(self.configuration());
             if waited >= self.options.ticks(self.options.request_timeout) {
                 let ms = self.options.request_timeout.as_millis();
-                let awaited: Vec<String> = self.awaited().iter().map(ToString::to_string).collect();
-                self.end_change(Err(match self.is_removed() {
+                let behind: Vec<String> = self.behind().map(|member| member.to_string()).collect();
+                self.end_change(Err(match is_in_force {
                     true => format!(
-                        "this replica is no member any more, but within {ms} ms it has not heard that the others know; before you \
-                         stop it, see SHOW REPLICAS at replica {}",
-                        awaited.join(", ")
+                        "replica {} is no member any more, but within {ms} ms too few of the others have said that they know; \
+                         before you stop it, see SHOW REPLICAS at replica {}",
+                        change.replica(),
+                        behind.join(", ")
                     ),
                     false => format!(
                         "the change was not in force here within {ms} ms; it may still come: see SHOW REPLICAS"

@@ -44,8 +44,9 @@ const FIXED_SEEDS: u64 = 20;
 
 /// Others that have found a fault: one stopped a replica as soon as it said that it was removed, and the rest had no majority; in
 /// one nobody handed over the rest of a state across a change of members; in one a checkpoint said that the log goes on where a file
-/// ended, and the start looked for a frame in the next one's header; in one a write that waited for room was taken for refused; in one a learner answered before the checkers knew the entry.
-const FOUND: [u64; 5] = [210, 816, 3240, 1_797_532_089_920, 1_798_181_996_337];
+/// ended, and the start looked for a frame in the next one's header; in one a write that waited for room was taken for refused; in one a learner answered before the checkers knew the entry;
+/// in one a removal was answered by the only replica that knew of it, which then lost its disk.
+const FOUND: [u64; 6] = [210, 816, 3240, 1_797_532_089_920, 1_798_181_996_337, 1_798_311_392_244];
 
 /// Rules that are switched off, and the mistake that is made.
 fn switches() -> (Rules, Option<Mistake>) {

@@ -97,11 +97,14 @@ impl World {
         self.end(at)
     }
 
-    /// Whether both run, and each is a member to the other.
+    /// Whether both run, and each is a member to the other, or one that it waits for.
     pub fn know_each_other(&self, a: usize, b: usize) -> bool {
         let knows = |one: usize, other: usize| {
             let process = self.machines[one].process.as_ref();
-            process.is_some_and(|it| [one, other].iter().all(|who| it.node.configuration().has_member(replica(*who))))
+            process.is_some_and(|it| {
+                let are_members = [one, other].iter().all(|who| it.node.configuration().has_member(replica(*who)));
+                are_members || it.node.awaited().contains(&replica(other))
+            })
         };
         knows(a, b) && knows(b, a)
     }

@@ -1,6 +1,6 @@
 //! Members come and go (rule 15).
 
-use super::cluster::{Cluster, id};
+use super::cluster::{Answer, Cluster, id};
 use crate::paxos::{Configuration, MembershipChange};
 use crate::status::{Condition, ReplicaStatus};
 use rand::rngs::StdRng;
@@ -145,6 +145,54 @@ fn who_goes_by_its_own_hand_waits_for_those_who_stay() {
     assert_eq!(*answer.lock(), Some(Ok(())));
     cluster.kill(leader);
     cluster.check_equal(&[next, late]);
+}
+
+/// Of four, the leader alone learns that the removal of another one is decided; with `goes_over`, that one does, too.
+/// Answers with the leader, who goes, and the two that are left behind, which are cut off.
+fn removal_that_two_miss(cluster: &mut Cluster, goes_over: bool) -> (u8, u8, [u8; 2], Answer<Result<(), String>>) {
+    cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
+    let leader = cluster.leader().unwrap();
+    let [goes, late @ ..] = [0, 1, 2].map(|step| (leader + step) % 4 + 1);
+    cluster.run(20);
+    let answer = cluster.begin_change(leader, remove(goes));
+    for number in [leader, goes, late[0], late[1], leader] {
+        while cluster.cycle(id(number)) {}
+    }
+    assert_eq!(cluster.node(leader).configuration().id(), 2);
+    late.into_iter().chain((!goes_over).then_some(goes)).for_each(|number| cluster.cut_off(number));
+    cluster.run(300);
+    assert!(late.iter().all(|number| cluster.node(*number).configuration().id() == 1));
+    assert_eq!(cluster.node(goes).is_removed(), goes_over);
+    (leader, goes, late, answer)
+}
+
+/// Who is told stops the one that went. The leader would then be the only one with which the others can go on.
+#[test]
+fn a_removal_is_answered_when_a_majority_of_those_who_stay_know_of_it() {
+    let (mut cluster, keys) = cluster(4);
+    let (leader, goes, late, answer) = removal_that_two_miss(&mut cluster, false);
+    assert_eq!(*answer.lock(), None);
+    cluster.heal();
+    cluster.until("it is told", |_| answer.lock().is_some());
+    assert_eq!(*answer.lock(), Some(Ok(())));
+    cluster.kill(goes);
+    cluster.kill(leader);
+    cluster.check_equal(&late);
+    cluster.is_there(late[0], &keys);
+}
+
+/// Two of four are no majority of the members that they know.
+#[test]
+fn who_was_removed_brings_over_those_who_missed_it_when_nobody_else_can() {
+    let (mut cluster, keys) = cluster(4);
+    let (leader, goes, late, _) = removal_that_two_miss(&mut cluster, true);
+    cluster.heal();
+    cluster.kill(leader);
+    cluster
+        .until("they have gone over", |cluster| late.iter().all(|late| cluster.node(*late).configuration().id() == 2));
+    cluster.check_equal(&late);
+    cluster.is_there(late[0], &keys);
+    cluster.until("it has nobody to wait for", |cluster| cluster.node(goes).awaited().is_empty());
 }
 
 #[test]

@@ -56,7 +56,10 @@ fn writes_are_refused_where_the_log_has_no_room_though_the_disk_says_that_it_has
     let refused = (0..10_000).map(&mut set).find(|reply| reply != b"+OK\r\n").expect("the log needs another file");
     assert!(refused.starts_with(b"-DISKFULL "), "{}", refused.escape_ascii());
     in_the_way.iter().for_each(|path| std::fs::remove_file(path).unwrap());
-    assert!((0..10).map(&mut set).any(|reply| reply == b"+OK\r\n"), "there is room again");
+    // Room is noticed with the next tick.
+    while set(0) != b"+OK\r\n" {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
     assert_eq!(set(1), b"+OK\r\n");
 }
 

@@ -3,11 +3,12 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
 use crate::batch::LocalCommand;
+use crate::recovery::RecoveryMode;
 use skink_engine::command::{Command, Expiry, Put, PutMode, Reply};
 
 /// Replica 3 is away, and executes nothing in order when it is back.
 fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
     for number in 1..=2 {

@@ -20,7 +20,7 @@ fn after_a_crash_it_answers_before_old_commands_are_executed_and_then_all_reads_
     assert!(!cluster.node(1).is_current_alone(), "the state lacks what the log has");
     let touches = vec![cluster.touches("busy/7"), cluster.touches("quiet")];
     let told = cluster.ask(1, touches);
-    let answer = cluster.write(1, "busy/8");
+    let answer = cluster.update(1, "busy/8");
     let is_told = |passes: &Passes| if let Passes::Some(reads) = passes { reads.len() } else { 2 };
     cluster.until("all is answered", |_| {
         answer.lock().is_some() && told.lock().iter().map(|(passes, _)| is_told(passes)).sum::<usize>() == 2

@@ -18,7 +18,8 @@ fn healed(busy_keys: usize) -> Cluster {
     (options.burst, options.handoff.busy_keys) = (1, busy_keys);
     cluster.cut_off(3);
     cluster.until("the others have a leader", |cluster| cluster.leader().is_some());
-    write(&mut cluster, &busy(MISSED));
+    let answers: Vec<_> = busy(MISSED).iter().map(|key| cluster.update(1, key)).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.run(30);
     cluster.heal();
     cluster

@@ -42,7 +42,8 @@ fn old_batches_leave_slow_installations_to_the_background_and_clients_are_served
     let mut cluster = rebooted(200);
     cluster.run(60);
     assert!(cluster.node(3).executed().get() < 10, "{}", cluster.node(3).executed());
-    cluster.put(3, "one");
+    let answer = cluster.update(3, "one");
+    cluster.until("it is answered", |_| matches!(*answer.lock(), Some(Ok(_))));
     assert!(cluster.node(3).executed().get() < 10 && cluster.node(3).now < 100);
     cluster.node(3).engine.install_all().unwrap();
     cluster.check_equal(&[1, 2, 3]);

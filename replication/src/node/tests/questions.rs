@@ -70,10 +70,11 @@ fn allow(cluster: &mut Cluster, bytes: usize) {
 
 #[test]
 fn a_replay_gets_what_a_tick_has_room_for_and_a_client_what_it_waits_for() {
-    let mut cluster = stingy(RecoveryMode::OnDemand);
+    let mut cluster = stingy(RecoveryMode::Speedy);
     cluster.heal();
     cluster.run(30);
-    cluster.put(3, "busy/400");
+    let answer = cluster.update(3, "busy/400");
+    cluster.until("it is answered", |_| matches!(*answer.lock(), Some(Ok(_))));
     assert!((400..500).contains(&cluster.node(3).lag()), "{}", cluster.node(3).lag());
     allow(&mut cluster, 1 << 20);
     cluster.check_equal(&[1, 2, 3]);

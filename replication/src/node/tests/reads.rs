@@ -188,7 +188,7 @@ fn from_when_on_reads_may_be_executed_is_told_with_them() {
     let keys = busy(500);
     let missing = |cluster: &mut Cluster| {
         cluster.cut_off(3);
-        let answers: Vec<_> = keys.iter().map(|key| cluster.write(1, key)).collect();
+        let answers: Vec<_> = keys.iter().map(|key| cluster.update(1, key)).collect();
         cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
         cluster.heal();
         let answer = cluster.write(3, "own");

@@ -25,7 +25,9 @@ fn set(key: String, value: usize) -> Command {
 /// The keys are set and counted on, again and again; once in the middle, what one of them is then decides about another key.
 fn old(number: usize) -> Command {
     if number == OLD / 2 + 3 {
-        let commands = vec![set("witness".into(), 1), Command::Increment { key: key(3).into(), by: i64::MAX - 100 }];
+        // It overflows unless the key is between 100 and 700: where it is missing, and where it is newer.
+        let add = |by| Command::Increment { key: key(3).into(), by };
+        let commands = vec![set("witness".into(), 1), add(i64::MAX - 700), add(-i64::MAX), add(i64::MIN + 600)];
         return Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
     }
     match number / KEYS % 2 {

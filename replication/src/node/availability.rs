@@ -192,11 +192,11 @@ impl Node {
         }
     }
 
-    /// This replica takes part no more: nobody who waits gets an answer from it. What it had proposed and was not executed
-    /// by now never will be, as nobody listens to it any more; who was not told so before need not rely on it.
+    /// This replica takes part no more: nobody who waits gets an answer from it. What it had proposed may have got its place in the
+    /// order without that it knows.
     pub(super) fn refuse_all(&mut self) {
         let text = self.removed_text();
-        let unknown = format!("{text}; the command may not have been executed");
+        let unknown = format!("{text}; the command may have been executed");
         for reply in self.batches.give_up() {
             self.outputs.push(Output::Answer(reply, Err(Refusal::NoMajority(unknown.clone()))));
         }

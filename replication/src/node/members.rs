@@ -19,7 +19,7 @@ use crate::paxos::{
 use rustc_hash::FxHashMap;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Is told what became of a change: it is in force here, or why not.
 pub type ChangeReply = Box<dyn FnOnce(Result<(), String>) + Send>;
@@ -51,6 +51,8 @@ pub(super) struct Members {
     put_off: Option<(u64, u64)>,
     /// Peers that take part in a later configuration, and which.
     ahead: BTreeMap<ReplicaId, u32>,
+    /// Peers that have told of members after this replica's removal.
+    know_of_removal: BTreeSet<ReplicaId>,
     /// What was executed when it was looked at last, and when that was.
     progress: (Instance, u64),
     asked: u64,
@@ -93,13 +95,18 @@ impl Node {
         !self.protocol.is_member()
     }
 
-    /// Whether it should ask around which members there are: it reaches no majority, or nobody who leads.
+    /// Whether it should ask around which members there are: it reaches no majority, or nobody who leads, or it was removed and
+    /// does not know who else knows that.
     pub fn is_looking(&self) -> bool {
-        let is_reached = |member: ReplicaId| member == self.own || self.sessions.contains_key(&member);
+        if self.is_removed() {
+            return !self.awaited().is_empty();
+        }
+        // One that was removed, or has lost its disk, talks too.
+        let has_vote = |member: ReplicaId| self.sessions.contains_key(&member) && self.statuses.has_vote(member);
+        let is_reached = |member: ReplicaId| member == self.own || has_vote(member);
         let configuration = self.configuration();
         let reached = configuration.members().iter().filter(|member| is_reached(**member)).count();
-        let is_led = reached >= configuration.majority() && self.leader().is_some_and(is_reached);
-        !self.is_removed() && !is_led
+        reached < configuration.majority() || !self.leader().is_some_and(is_reached)
     }
 
     // ---- changes ----
@@ -181,9 +188,10 @@ impl Node {
         }
     }
 
-    /// The leader does not make the change. One that is in force there, and not here yet, is no answer.
+    /// The leader does not make the change. That it is in force already, there or here, is no answer.
     pub(super) fn change_refused(&mut self, configuration: u32, why: String) {
-        if configuration == self.configuration().id() {
+        let is_in_force = |pending: &Pending| pending.change.is_in_force(self.configuration());
+        if configuration == self.configuration().id() && !self.members.pending.as_ref().is_some_and(is_in_force) {
             self.end_change(Err(why));
         }
     }
@@ -259,7 +267,8 @@ impl Node {
         let configuration = self.configuration();
         let is_behind =
             |member: &ReplicaId| *member != self.own && self.statuses.executed(*member) < configuration.start();
-        configuration.members().iter().copied().filter(is_behind)
+        let others = configuration.members().iter().copied().filter(is_behind);
+        others.filter(|member| !self.members.know_of_removal.contains(member))
     }
 
     /// Whom this replica must hear of, though it is no member any more: somebody here waits until they have gone over, or
@@ -292,6 +301,9 @@ impl Node {
     /// Another replica tells which members there are. Answers with whether to go over to them at once: this replica has no
     /// vote yet, so that it may. It must be durable that it is a member of them before it does.
     pub fn discovered(&mut self, peer: ReplicaId, configuration: &Configuration) -> bool {
+        if self.is_removed() && configuration.id() >= self.configuration().id() {
+            self.members.know_of_removal.insert(peer);
+        }
         // Who finds no majority asks again.
         if configuration.id() <= self.configuration().id() || self.is_removed() || self.has_unread_log() {
             return false;
@@ -304,8 +316,13 @@ impl Node {
                 }
                 return false;
             }
-            tracing::error!(%peer, "this replica was removed from the cluster while it was away");
-            self.go_over(configuration.clone(), None);
+            // Until a majority of them have gone over, the others may need its vote for that.
+            self.members.know_of_removal.insert(peer);
+            let is_next = configuration.id() == self.configuration().id() + 1;
+            if !is_next || self.members.know_of_removal.len() >= configuration.majority() {
+                tracing::error!(%peer, "this replica was removed from the cluster while it was away");
+                self.go_over(configuration.clone(), None);
+            }
             return false;
         }
         self.heard_of(peer, configuration.id());

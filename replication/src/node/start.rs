@@ -142,7 +142,8 @@ impl Origin {
     }
 
     fn replay(&self, files: &LogFiles, scan: &LogScan) -> Result<(Recovery, CycleNumber), Fault> {
-        let mut recovery = Recovery::new(self.configuration.clone(), self.options.order.rules);
+        let mut recovery =
+            Recovery::new(self.configuration.clone(), self.checkpoint.instance, self.options.order.rules);
         let mut last = CycleNumber::default();
         for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
             let damaged = |what: String| log::damaged(files, frame.position, what);

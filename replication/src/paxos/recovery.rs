@@ -75,6 +75,8 @@ struct Recovered {
 pub struct Recovery {
     /// The configuration that the checkpoint is of.
     first: u32,
+    /// The last instance that is in it.
+    checkpoint: Instance,
     /// Configurations that are over.
     ended: Vec<Recovered>,
     state: DurableState,
@@ -83,10 +85,10 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Of a log without frames, with a checkpoint of this configuration.
-    pub fn new(configuration: Configuration, rules: Rules) -> Recovery {
-        let first = configuration.id();
-        Recovery { first, ended: Vec::new(), state: DurableState::empty(configuration), start: None, rules }
+    /// Of a log without frames, with a checkpoint of this configuration at this instance.
+    pub fn new(configuration: Configuration, checkpoint: Instance, rules: Rules) -> Recovery {
+        let (first, state) = (configuration.id(), DurableState::empty(configuration));
+        Recovery { first, checkpoint, ended: Vec::new(), state, start: None, rules }
     }
 
     fn len_at(&self, instance: Instance) -> Result<usize, RecoveryError> {
@@ -152,7 +154,9 @@ impl Recovery {
         let state = &self.state;
         let error = RecoveryError::Configuration { found, expected: state.configuration.id() };
         let stop_sign = state.stop_sign.as_ref().filter(|stop_sign| stop_sign.configuration == found);
-        let at = state.configuration.instance(self.start.unwrap_or(state.base) + state.entries.len() + 1);
+        // Where no frame had an entry, all of them are in the checkpoint. The base may be further back, for the sake of peers.
+        let start = self.start.or_else(|| state.configuration.len_at(self.checkpoint)).unwrap_or_default();
+        let at = state.configuration.instance(start + state.entries.len() + 1);
         let next = stop_sign.and_then(|stop_sign| Configuration::after(stop_sign, at)).ok_or(error)?;
         let incarnations = incarnations_after(state.incarnations.clone(), &state.configuration, &next);
         let next = DurableState::successor(next, None, incarnations, state.last_cycle);

@@ -93,12 +93,8 @@ impl Runner {
         self.transport.set_discovery(roster.announcement.encode());
         roster.farewell = Some(Instant::now() + FAREWELL);
         // What was said to those who went is still on its way.
-        let is_removed = self.node.is_removed();
         let mut addresses = self.transport.peers();
-        addresses.retain(|peer, _| is_removed || !configuration.has_member(*peer));
-        if !is_removed {
-            addresses.extend(self.addresses());
-        }
+        addresses.extend(self.addresses());
         self.transport.set_peers(addresses);
     }
 
@@ -108,7 +104,7 @@ impl Runner {
         let Some(mut roster) = self.roster.take() else { return };
         if roster.farewell.take_if(|until| now >= *until).is_some() {
             let awaited = self.node.awaited();
-            let mut addresses = if self.node.is_removed() { self.transport.peers() } else { self.addresses() };
+            let mut addresses = self.addresses();
             addresses.retain(|peer, _| !self.node.is_removed() || awaited.contains(peer));
             self.transport.set_peers(addresses);
             roster.farewell = (!awaited.is_empty()).then(|| now + FAREWELL);

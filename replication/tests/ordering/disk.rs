@@ -97,7 +97,8 @@ impl Disk {
         configuration: Configuration,
         rules: Rules,
     ) -> Result<(DurableState, BTreeMap<u64, u64>), String> {
-        let mut recovery = Recovery::new(configuration, rules);
+        let checkpoint = self.checkpoint.map_or(Instance::ZERO, |it| it.instance);
+        let mut recovery = Recovery::new(configuration, checkpoint, rules);
         let mut cycles = BTreeMap::new();
         for (index, record) in self.records.iter().enumerate() {
             if let Record::Frame(bytes) = record {

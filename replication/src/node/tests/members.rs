@@ -195,6 +195,61 @@ fn who_was_removed_brings_over_those_who_missed_it_when_nobody_else_can() {
     cluster.until("it has nobody to wait for", |cluster| cluster.node(goes).awaited().is_empty());
 }
 
+/// They have promised to follow it, and it talks to them: that is no sign that they are led.
+#[test]
+fn a_leader_that_was_removed_brings_over_those_who_missed_it() {
+    let (mut cluster, _) = cluster(4);
+    cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
+    let leader = cluster.leader().unwrap();
+    let [lost, late @ ..] = [0, 1, 2].map(|step| (leader + step) % 4 + 1);
+    cluster.run(20);
+    cluster.begin_change(leader, remove(leader));
+    for number in [leader, lost, late[0], late[1], leader] {
+        while cluster.cycle(id(number)) {}
+    }
+    assert!(cluster.node(leader).is_removed());
+    cluster.cut_off(leader);
+    cluster.heal();
+    cluster.kill(lost);
+    cluster.check_equal(&late);
+}
+
+/// It has not executed the stop sign, so that it has no checkpoint for the others: its vote is all that can help them.
+#[test]
+fn who_hears_of_its_removal_keeps_its_vote_until_a_majority_know() {
+    let (mut cluster, _) = cluster(4);
+    let (leader, goes, late, _) = removal_that_two_miss(&mut cluster, false);
+    let next = cluster.node(leader).configuration().clone();
+    cluster.node(goes).discovered(id(leader), &next);
+    cluster.heal();
+    cluster.kill(leader);
+    cluster.check_equal(&late);
+    cluster.until("it knows", |cluster| cluster.node(goes).is_removed());
+}
+
+#[test]
+fn who_was_removed_and_starts_again_waits_for_nobody_who_knows() {
+    let (mut cluster, _) = cluster(4);
+    cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
+    assert_eq!(cluster.change(4, remove(4)), Ok(()));
+    cluster.kill(4);
+    cluster.run(300);
+    cluster.start(4);
+    cluster.until("it is no member", |cluster| cluster.node(4).is_removed());
+    cluster.until("it has nobody to wait for", |cluster| cluster.node(4).awaited().is_empty());
+}
+
+/// It may have been handed in once more just before it was in force.
+#[test]
+fn a_removal_that_is_in_force_is_not_refused() {
+    let (mut cluster, _) = cluster(4);
+    let (leader, _, _, answer) = removal_that_two_miss(&mut cluster, false);
+    cluster.node(leader).change_refused(2, "it is no member".into());
+    cluster.heal();
+    cluster.until("it is told", |_| answer.lock().is_some());
+    assert_eq!(*answer.lock(), Some(Ok(())));
+}
+
 #[test]
 fn who_comes_again_comes_with_another_disk() {
     let (mut cluster, mut keys) = cluster(4);
@@ -240,6 +295,24 @@ fn power_cuts_of_all_lose_nothing_on_either_side_of_a_stop_sign() {
         cluster.check_equal(&[1, 2, 3]);
         (1..=3).for_each(|number| cluster.is_there(number, &keys));
     }
+}
+
+/// No frame that it reads has an entry, so that the checkpoint alone says where the stop sign is.
+#[test]
+fn a_start_finds_a_stop_sign_that_is_right_behind_its_checkpoint() {
+    let (mut cluster, keys) = cluster(4);
+    // The last frames before the cuts are promises.
+    cluster.node(2).protocol.campaign();
+    cluster.run(50);
+    (1..=3).for_each(|number| cluster.node(number).cut_alone());
+    cluster.run(1);
+    cluster.slow_down();
+    assert_eq!(cluster.change(1, remove(4)), Ok(()));
+    cluster.put(1, "after");
+    (1..=3).for_each(|number| cluster.kill(number));
+    (1..=3).for_each(|number| cluster.start(number));
+    cluster.put(1, "at-last");
+    cluster.is_there(1, &[keys, vec!["after".into()]].concat());
 }
 
 /// Its log has batches from before the change, which its checkpoint does not know.

@@ -216,7 +216,7 @@ fn a_sync_never_writes_what_is_decided() {
 
 /// The ordering state of replica 1.
 fn cluster_state(cluster: &Cluster) -> crate::paxos::state::LogState {
-    let mut recovery = Recovery::new(super::cluster::configuration(3), Rules::default());
+    let mut recovery = Recovery::new(super::cluster::configuration(3), at(0), Rules::default());
     for frame in cluster.frames(1) {
         recovery.replay(frame.clone()).unwrap();
     }
@@ -275,7 +275,7 @@ fn frames_that_can_not_follow_are_damage() {
         suffix: after.map(|after| Suffix { after: at(after), entries: Vec::new() }),
         payloads: Vec::new(),
     };
-    let new = || Recovery::new(super::cluster::configuration(3), Rules::default());
+    let new = || Recovery::new(super::cluster::configuration(3), at(0), Rules::default());
     let mut recovery = new();
     recovery.replay(frame(0, Some(2))).unwrap();
     assert_eq!(recovery.replay(frame(0, Some(7))).unwrap_err(), RecoveryError::Gap { after: at(7), end: at(2) });

@@ -266,7 +266,8 @@ impl Cluster {
 
     /// A crash and a start, with the frames that are in the log, or with the first ones only.
     pub(super) fn restart(&mut self, index: usize, frames: Option<usize>, checkpoint: Option<CheckpointFacts>) {
-        let mut recovery = Recovery::new(configuration(self.len()), self.options.rules);
+        let instance = checkpoint.map_or(Instance::ZERO, |checkpoint| checkpoint.instance);
+        let mut recovery = Recovery::new(configuration(self.len()), instance, self.options.rules);
         let kept = frames.unwrap_or(self.members[index].frames.len());
         self.members[index].frames.truncate(kept);
         for frame in self.members[index].frames.clone() {

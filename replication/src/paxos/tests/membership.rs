@@ -196,7 +196,7 @@ fn frames_from_before_the_checkpoints_configuration_are_left_out() {
     cluster.settle(&ALL);
     cluster.write(0, 3, &ALL);
     let next = cluster.protocol(1).configuration().clone();
-    let mut recovery = Recovery::new(next.clone(), Rules::default());
+    let mut recovery = Recovery::new(next.clone(), at(3), Rules::default());
     for frame in cluster.frames(1) {
         recovery.replay(frame.clone()).unwrap();
     }
@@ -204,14 +204,14 @@ fn frames_from_before_the_checkpoints_configuration_are_left_out() {
     let state = recovery.finish(Some(checkpoint), LogPosition::ZERO).unwrap();
     assert_eq!((state.entries.len(), state.earlier.len()), (1, 0));
     // Without its stop sign, a configuration has no successor.
-    let mut recovery = Recovery::new(configuration(4), Rules::default());
+    let mut recovery = Recovery::new(configuration(4), at(0), Rules::default());
     for frame in old.iter().filter(|frame| frame.stop_sign.is_none()) {
         recovery.replay(frame.clone()).unwrap();
     }
     let first = cluster.frames(1).iter().find(|frame| frame.configuration == 2).unwrap().clone();
     assert_eq!(recovery.replay(first), Err(RecoveryError::Configuration { found: 2, expected: 1 }));
     // A replica that was added has nothing of before.
-    let recovery = Recovery::new(next, Rules::default());
+    let recovery = Recovery::new(next, at(0), Rules::default());
     assert!(
         recovery
             .finish(Some(crate::paxos::CheckpointFacts { instance: at(0), ..checkpoint }), LogPosition::ZERO)

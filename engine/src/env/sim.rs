@@ -39,6 +39,12 @@ enum Node {
     File(FileId),
 }
 
+impl Node {
+    fn file(&self) -> Option<FileId> {
+        if let Node::File(id) = self { Some(*id) } else { None }
+    }
+}
+
 /// An operation on a folder's names that no sync has made durable yet.
 enum NameChange {
     Set(PathBuf, Node),
@@ -322,8 +328,7 @@ impl World {
     }
 
     fn used(&self) -> u64 {
-        let id = |node: &Node| if let Node::File(id) = node { Some(*id) } else { None };
-        let named: BTreeSet<FileId> = self.names.values().filter_map(id).collect();
+        let named: BTreeSet<FileId> = self.names.values().filter_map(Node::file).collect();
         named.iter().filter_map(|id| self.files.get(id)).map(|content| content.len).sum()
     }
 
@@ -391,7 +396,8 @@ impl Disk for SimDisk {
             if world.names.get(folder) != Some(&Node::Folder) {
                 return Err(io::Error::from(io::ErrorKind::NotFound));
             }
-            let inside = world.names.keys().filter(|path| path.parent() == Some(folder));
+            let below = world.names.range(folder.to_path_buf()..).map(|(path, _)| path);
+            let inside = below.take_while(|path| path.starts_with(folder)).filter(|path| path.parent() == Some(folder));
             Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_string())).collect())
         })
     }
@@ -443,11 +449,11 @@ impl Disk for SimDisk {
             world.content(path)?;
             world.remove_name(path);
             let World { files, names, durable_names, name_changes, .. } = world;
-            files.retain(|id, _| {
-                let node = Node::File(*id);
-                names.values().chain(durable_names.values()).any(|named| *named == node)
-                    || name_changes.iter().any(|change| matches!(change, NameChange::Set(_, set) if *set == node))
-            });
+            let set =
+                name_changes.iter().filter_map(|it| if let NameChange::Set(_, node) = it { Some(node) } else { None });
+            let named = names.values().chain(durable_names.values()).chain(set);
+            let named: BTreeSet<FileId> = named.filter_map(Node::file).collect();
+            files.retain(|id, _| named.contains(id));
             Ok(())
         })
     }

@@ -217,7 +217,7 @@ impl World {
                 let ahead = self.random.between(0, 20_000) as i64 - 10_000;
                 self.machines[a].clock.jump(ahead);
             }
-            92..96 if self.may_lose_disk(a) => self.flip_bit(a),
+            92..96 if self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
             _ => {}
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! clock, with everything going wrong that they must live with. See `docs/simulator.md`.
 //!
 //! `SKINK_SIM_SEED=N` runs one seed, `SKINK_SIM_WITHOUT=Name,Name` without these rules of the order or with this mistake,
-//! `SKINK_SIM_SECONDS=N` fresh seeds for so long; `SKINK_SIM_RULES=N` makes the tables of `docs/simulator.md`, with at most N
+//! `SKINK_SIM_SECONDS=N` fresh seeds for so long, with `SKINK_SIM_STORMS=1` wilder ones; `SKINK_SIM_RULES=N` makes the tables of `docs/simulator.md`, with at most N
 //! seeds a line. `SKINK_SIM_TRACE=PATH` writes what happened in the last run to a file.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
@@ -34,7 +34,7 @@ mod world;
 
 use campaign::{number, one_run};
 use mistakes::Mistake;
-use plan::Plan;
+use plan::{FIRST_STORM, Plan};
 use skink_replication::paxos::{Rule, Rules};
 use std::time::{Duration, Instant};
 use world::World;
@@ -65,11 +65,12 @@ fn whole_replicas_keep_their_promises() {
         return println!("{done:?}");
     }
     let seconds = number("SKINK_SIM_SECONDS").map(Duration::from_secs);
-    let first = if seconds.is_some() { campaign::fresh_seed() } else { 1 };
+    let storms = number("SKINK_SIM_STORMS").map_or(0, |_| FIRST_STORM);
+    let first = if seconds.is_some() { storms + campaign::fresh_seed() } else { 1 };
     let started = Instant::now();
     let (mut runs, mut operations, mut changes, mut lies, mut dead, mut backward) = (0, 0, 0, 0, 0, 0);
     let is_fixed = seconds.is_none();
-    let fixed = (first..first + FIXED_SEEDS).chain(FOUND);
+    let fixed = (first..first + FIXED_SEEDS).chain(FOUND).chain(FIRST_STORM..FIRST_STORM + 6);
     let seeds: Box<dyn Iterator<Item = u64>> = if seconds.is_some() { Box::new(first..) } else { Box::new(fixed) };
     for seed in seeds.take_while(|_| seconds.is_none_or(|seconds| started.elapsed() < seconds)) {
         let again =

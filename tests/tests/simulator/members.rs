@@ -1,6 +1,7 @@
 //! Members that come and go while all else goes wrong: somebody asks a replica for a change, and an operator does what that
 //! takes, an empty disk for who comes in, an end for who went.
 
+use crate::disk_log::Slot;
 use crate::machine::Machine;
 use crate::plan::{MS, TICK, index, replica};
 use crate::process::Input;
@@ -21,7 +22,7 @@ impl World {
         if !self.has_faults {
             return;
         }
-        let pause = self.random.between(200 * MS, 1200 * MS);
+        let pause = self.random.between(self.plan.change_ms * MS, 6 * self.plan.change_ms * MS);
         self.plan_in(pause, Next::Change);
         let machines = self.machines.len() as u64;
         let (at, whose) = (self.random.below(machines) as usize, self.random.below(machines) as usize);
@@ -39,15 +40,24 @@ impl World {
         self.input(at, Input::Change(change));
     }
 
-    /// Whether another loss would come before a leader can know of the last: of three, one removed and one without its disk leave no
-    /// majority for good.
+    /// Whether another loss would come before a leader can know of the last, or of a change: of three, one without its disk and one that is
+    /// removed, or is added and has no vote yet, leave no majority for good.
     pub fn has_just_lost_one_of_three(&self) -> bool {
-        self.members().len() == 3 && self.last_loss.is_some_and(|at| self.now < at + 200 * MS)
+        let last = self.reference.last();
+        let is_changing = |machine: &Machine| matches!(machine.log.entries.last_key_value(), Some((at, Slot::StopSign(_))) if *at > last);
+        let is_recent = self.last_loss.is_some_and(|at| self.now < at + 200 * MS);
+        self.members().len() == 3 && (is_recent || self.machines.iter().any(is_changing))
+    }
+
+    /// Whether a removal that was asked for may still leave two. Nobody knows of damage before it is met, and two can't make up for it.
+    pub fn may_soon_be_two(&self) -> bool {
+        self.plan.spares > 0 && self.members().len() <= 4 && self.last_loss.is_some_and(|at| self.now < at + 1500 * MS)
     }
 
     /// Asks a replica for another member.
     pub fn add_member(&mut self, at: usize, whose: usize) {
         let change = MembershipChange::Add { replica: replica(whose), address: "machine:1".into() };
+        self.last_loss = Some(self.now);
         self.input(at, Input::Change(change));
     }
 

@@ -18,6 +18,9 @@ pub const MAX_VALUE_LEN: u32 = 32 << 10;
 /// No file of a simulated disk can be longer.
 pub const MAX_FILE_LEN: usize = 4 << 20;
 
+/// From this seed on every run is a storm: in two of three, members change five times as often as in others; the third has more faults than any.
+pub const FIRST_STORM: u64 = 1_000_000_000_000_000;
+
 /// From a crash of the leader to a new one it is two to three election timeouts.
 const TICKS: Ticks = Ticks { election: 10, resend: 15, retry: 5, probe: 8, stall: 15 };
 
@@ -40,6 +43,8 @@ pub struct Plan {
     pub faulty_ms: u64,
     /// Mean pause between two faults, in milliseconds: some runs are calm, some are wild.
     pub calm_ms: u64,
+    /// Shortest pause between two changes of members that are asked for, in milliseconds; the longest is six times that.
+    pub change_ms: u64,
 }
 
 impl Plan {
@@ -52,8 +57,14 @@ impl Plan {
             4 | 9 => 5,
             _ => 3,
         };
-        let spares = if seed.is_multiple_of(6) && is_usual { 2 } else { 0 };
+        let is_storm = seed >= FIRST_STORM;
+        let spares = if (if is_storm { seed % 3 > 0 } else { seed.is_multiple_of(6) }) && is_usual { 2 } else { 0 };
         let has_lies = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
+        let pauses = match (is_storm, spares) {
+            (false, _) => [60, 150, 400, 1000],
+            (true, 0) => [25, 40, 15, 60],
+            (true, _) => [60, 30, 100, 60],
+        };
         Plan {
             seed,
             members,
@@ -65,7 +76,8 @@ impl Plan {
             rules,
             mistake,
             faulty_ms: 5_000,
-            calm_ms: [60, 150, 400, 1000][(if has_lies { seed / 8 } else { seed } % 4) as usize],
+            calm_ms: pauses[(if has_lies { seed / 8 } else { seed } % 4) as usize],
+            change_ms: if is_storm { 40 } else { 200 },
         }
     }
 

@@ -76,6 +76,11 @@ impl World {
         let PeerMessage::Order(envelope) = message else { return Ok(()) };
         self.unrest += u64::from(matches!(envelope.message, Message::Prepare { .. }));
         o2::check_sent(&envelope, &self.machines[at].log)?;
+        if matches!(envelope.message, Message::Seed { .. }) {
+            // Who sends it may be the only one to know that the barrier is decided, and not live to the end of its cycle.
+            let own = self.machines[at].process.as_ref().and_then(|process| process.node.status().own().copied());
+            let _ = self.look_at_order(at, own.map_or(Instance::ZERO, |own| own.decided.min(own.durable)))?;
+        }
         o4::check_sent(&envelope.message, &self.machines[at], self.reference.barriers())
     }
 

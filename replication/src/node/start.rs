@@ -195,8 +195,9 @@ impl Node {
                 "this data directory is from before replica {own} was removed from the cluster: start it with an empty one"
             )));
         }
-        let configuration =
-            facts.as_ref().map_or_else(|| membership.configuration.clone(), |facts| facts.configuration.clone());
+        // Without a vote it may have joined later members than those of its checkpoint.
+        let current = facts.as_ref().filter(|facts| facts.configuration.id() >= membership.configuration.id());
+        let configuration = current.map_or(&membership.configuration, |facts| &facts.configuration).clone();
         // A disk that has its own barrier, or what came after, has forgotten nothing since.
         let is_known = membership.is_founder || known == Some(&(own, incarnation));
         let origin = Origin {
@@ -205,7 +206,7 @@ impl Node {
             configuration,
             checkpoint: CheckpointFacts {
                 instance: progress.instance,
-                promise: facts.as_ref().map_or(Ballot::NONE, |it| it.promise),
+                promise: current.map_or(Ballot::NONE, |it| it.promise),
             },
             incarnations: facts.as_ref().map(|facts| facts.incarnations.clone()).unwrap_or_default(),
             log_position: manifest.log_position,

@@ -23,6 +23,7 @@ mod overwrites;
 mod parts;
 mod questions;
 mod reads;
+mod removals;
 mod replay;
 mod slicing;
 mod unread;

@@ -127,6 +127,11 @@ impl Recovery {
             }
             self.state.entries.extend(suffix.entries.into_iter().map(|entry| (entry, cycle)));
         }
+        if self.start.is_some_and(|start| start + self.state.entries.len() < base) {
+            // A checkpoint took the place of the log, and a crash came before the frame that says so.
+            self.state.entries.clear();
+            self.start = Some(base);
+        }
         let state = &mut self.state;
         (state.base, state.decided, state.last_cycle) = (base, decided, cycle);
         (state.promise, state.accepted_round) = (frame.promise, frame.accepted_round);

@@ -257,15 +257,14 @@ impl LogState {
         self.replaced.iter().map(|replaced| replaced.cycle).chain(first).fold(self.durability.durable().cycle, Ord::min)
     }
 
-    /// The earliest payload that must stay in the log, of entries from here on; of all if everything is pinned.
+    /// The earliest payload that must stay in the log, of entries from here on; if everything is pinned, also of all that a start reads.
     pub(super) fn needed_payload(&self, from: usize, is_pinned: bool) -> Option<LogPosition> {
-        if is_pinned {
-            return self.payloads.values().min().copied();
-        }
+        let pinned = is_pinned.then(|| self.payloads.values().copied().filter(|at| *at >= self.read_from).min());
         let named = self.entries_from(from).filter_map(Entry::payload);
         named
             .filter_map(|id| self.payload(&id))
             .chain(self.replaced.iter().filter_map(|replaced| replaced.payload))
+            .chain(pinned.flatten())
             .min()
     }
 

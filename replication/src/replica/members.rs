@@ -107,7 +107,8 @@ impl Runner {
             let mut addresses = self.addresses();
             addresses.retain(|peer, _| !self.node.is_removed() || awaited.contains(peer));
             self.transport.set_peers(addresses);
-            roster.farewell = (!awaited.is_empty()).then(|| now + FAREWELL);
+            // After a start it knows only later whether it can be of help.
+            roster.farewell = self.node.is_removed().then(|| now + FAREWELL);
         }
         let incarnations = self.node.known_incarnations();
         if roster.announcement.incarnations != incarnations {

@@ -1,7 +1,9 @@
 //! Members come and go (rule 15).
 
-use super::cluster::{Answer, Cluster, id};
+use super::cluster::{Cluster, id};
+use crate::header::BatchId;
 use crate::paxos::{Configuration, MembershipChange};
+use crate::recovery::RecoveryMode;
 use crate::status::{Condition, ReplicaStatus};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -11,12 +13,12 @@ fn add(number: u8) -> MembershipChange {
     MembershipChange::Add { replica: id(number), address: format!("127.0.0.1:{number}") }
 }
 
-fn remove(number: u8) -> MembershipChange {
+pub(super) fn remove(number: u8) -> MembershipChange {
     MembershipChange::Remove { replica: id(number) }
 }
 
 /// A cluster that has a leader, and some keys.
-fn cluster(members: u8) -> (Cluster, Vec<String>) {
+pub(super) fn cluster(members: u8) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::new(members);
     cluster.until("somebody leads", |cluster| cluster.leader().is_some());
     let keys: Vec<String> = (0..20).map(|number| format!("first-{number}")).collect();
@@ -145,109 +147,6 @@ fn who_goes_by_its_own_hand_waits_for_those_who_stay() {
     assert_eq!(*answer.lock(), Some(Ok(())));
     cluster.kill(leader);
     cluster.check_equal(&[next, late]);
-}
-
-/// Of four, the leader alone learns that the removal of another one is decided; with `goes_over`, that one does, too.
-/// Answers with the leader, who goes, and the two that are left behind, which are cut off.
-fn removal_that_two_miss(cluster: &mut Cluster, goes_over: bool) -> (u8, u8, [u8; 2], Answer<Result<(), String>>) {
-    cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
-    let leader = cluster.leader().unwrap();
-    let [goes, late @ ..] = [0, 1, 2].map(|step| (leader + step) % 4 + 1);
-    cluster.run(20);
-    let answer = cluster.begin_change(leader, remove(goes));
-    for number in [leader, goes, late[0], late[1], leader] {
-        while cluster.cycle(id(number)) {}
-    }
-    assert_eq!(cluster.node(leader).configuration().id(), 2);
-    late.into_iter().chain((!goes_over).then_some(goes)).for_each(|number| cluster.cut_off(number));
-    cluster.run(300);
-    assert!(late.iter().all(|number| cluster.node(*number).configuration().id() == 1));
-    assert_eq!(cluster.node(goes).is_removed(), goes_over);
-    (leader, goes, late, answer)
-}
-
-/// Who is told stops the one that went. The leader would then be the only one with which the others can go on.
-#[test]
-fn a_removal_is_answered_when_a_majority_of_those_who_stay_know_of_it() {
-    let (mut cluster, keys) = cluster(4);
-    let (leader, goes, late, answer) = removal_that_two_miss(&mut cluster, false);
-    assert_eq!(*answer.lock(), None);
-    cluster.heal();
-    cluster.until("it is told", |_| answer.lock().is_some());
-    assert_eq!(*answer.lock(), Some(Ok(())));
-    cluster.kill(goes);
-    cluster.kill(leader);
-    cluster.check_equal(&late);
-    cluster.is_there(late[0], &keys);
-}
-
-/// Two of four are no majority of the members that they know.
-#[test]
-fn who_was_removed_brings_over_those_who_missed_it_when_nobody_else_can() {
-    let (mut cluster, keys) = cluster(4);
-    let (leader, goes, late, _) = removal_that_two_miss(&mut cluster, true);
-    cluster.heal();
-    cluster.kill(leader);
-    cluster
-        .until("they have gone over", |cluster| late.iter().all(|late| cluster.node(*late).configuration().id() == 2));
-    cluster.check_equal(&late);
-    cluster.is_there(late[0], &keys);
-    cluster.until("it has nobody to wait for", |cluster| cluster.node(goes).awaited().is_empty());
-}
-
-/// They have promised to follow it, and it talks to them: that is no sign that they are led.
-#[test]
-fn a_leader_that_was_removed_brings_over_those_who_missed_it() {
-    let (mut cluster, _) = cluster(4);
-    cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
-    let leader = cluster.leader().unwrap();
-    let [lost, late @ ..] = [0, 1, 2].map(|step| (leader + step) % 4 + 1);
-    cluster.run(20);
-    cluster.begin_change(leader, remove(leader));
-    for number in [leader, lost, late[0], late[1], leader] {
-        while cluster.cycle(id(number)) {}
-    }
-    assert!(cluster.node(leader).is_removed());
-    cluster.cut_off(leader);
-    cluster.heal();
-    cluster.kill(lost);
-    cluster.check_equal(&late);
-}
-
-/// It has not executed the stop sign, so that it has no checkpoint for the others: its vote is all that can help them.
-#[test]
-fn who_hears_of_its_removal_keeps_its_vote_until_a_majority_know() {
-    let (mut cluster, _) = cluster(4);
-    let (leader, goes, late, _) = removal_that_two_miss(&mut cluster, false);
-    let next = cluster.node(leader).configuration().clone();
-    cluster.node(goes).discovered(id(leader), &next);
-    cluster.heal();
-    cluster.kill(leader);
-    cluster.check_equal(&late);
-    cluster.until("it knows", |cluster| cluster.node(goes).is_removed());
-}
-
-#[test]
-fn who_was_removed_and_starts_again_waits_for_nobody_who_knows() {
-    let (mut cluster, _) = cluster(4);
-    cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
-    assert_eq!(cluster.change(4, remove(4)), Ok(()));
-    cluster.kill(4);
-    cluster.run(300);
-    cluster.start(4);
-    cluster.until("it is no member", |cluster| cluster.node(4).is_removed());
-    cluster.until("it has nobody to wait for", |cluster| cluster.node(4).awaited().is_empty());
-}
-
-/// It may have been handed in once more just before it was in force.
-#[test]
-fn a_removal_that_is_in_force_is_not_refused() {
-    let (mut cluster, _) = cluster(4);
-    let (leader, _, _, answer) = removal_that_two_miss(&mut cluster, false);
-    cluster.node(leader).change_refused(2, "it is no member".into());
-    cluster.heal();
-    cluster.until("it is told", |_| answer.lock().is_some());
-    assert_eq!(*answer.lock(), Some(Ok(())));
 }
 
 #[test]
@@ -498,4 +397,45 @@ fn an_empty_disk_is_handed_the_state_also_when_members_have_changed() {
         assert_eq!(cluster.node(4).transfer(), None);
         cluster.is_there(4, &[keys, vec!["own".into()]].concat());
     }
+}
+
+/// It has no vote again, as the last that it wrote has no promise, and so goes over by what it is told.
+#[test]
+fn who_was_added_starts_with_the_members_that_it_has_joined_though_its_checkpoint_has_older_ones() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Classic);
+    cluster.put(1, "k");
+    assert_eq!(cluster.change(1, add(4)), Ok(()));
+    cluster.run(20);
+    cluster.slow_down();
+    cluster.start_empty(4, 1);
+    cluster.until("it serves", |cluster| cluster.serves(4));
+    cluster.run(20);
+    let leader = cluster.leader().unwrap();
+    cluster.begin_change(leader, add(5));
+    for number in [leader, 1, 2, 3, 4, leader, 4] {
+        while cluster.node(4).configuration().id() == 2 && cluster.cycle(id(number)) {}
+    }
+    assert_eq!(cluster.node(4).configuration().id(), 3);
+    cluster.cut_off(4);
+    let write_a_frame = |cluster: &mut Cluster, sequence| {
+        let batch = BatchId { proxy: 1, incarnation: 9, sequence };
+        cluster.node(4).payload_arrived(batch, "p".into()).unwrap();
+        assert!(cluster.node(4).store_payload(batch).unwrap());
+        cluster.cycle(id(4));
+        cluster.kill(4);
+        cluster.start(4);
+    };
+    write_a_frame(&mut cluster, 1);
+    assert!(cluster.node(4).protocol.is_silent());
+    cluster.run(200);
+    assert_eq!(cluster.change(leader, remove(5)), Ok(()));
+    cluster.run(200);
+    cluster.heal();
+    cluster.until("it has joined", |cluster| cluster.node(4).configuration().id() == 4);
+    assert!(cluster.node(4).lacks_start());
+    write_a_frame(&mut cluster, 2);
+    cluster.node(leader).cut_alone();
+    cluster.run(1);
+    cluster.speed_up();
+    cluster.check_equal(&[1, 2, 3, 4]);
 }

@@ -25,6 +25,18 @@ fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
     assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), other);
 }
 
+/// The files before that cut may be gone by the time that this one is durable.
+#[test]
+fn a_cut_while_all_is_pinned_needs_nothing_from_before_the_last_one() {
+    let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
+    let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
+    for sequence in [10, 30] {
+        state.add_payload(BatchId { proxy: 1, incarnation: 1, sequence }, LogPosition::new(sequence));
+    }
+    state.set_read_from(LogPosition::new(20));
+    assert_eq!(state.needed_payload(0, true), Some(LogPosition::new(30)));
+}
+
 #[test]
 fn entries_are_no_longer_than_their_keys_say() {
     let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();

@@ -5,7 +5,7 @@ use crate::paxos::admission::{Fit, Role, Verdict, View};
 use crate::paxos::recovery::RecoveryError;
 use crate::paxos::{
     Ballot, CheckpointFacts, DurableState, Effect, Leadership, Message, Options, OrderingFrame, Recovery, Request,
-    Rule, Rules, Sequence, Suffix, Sync,
+    Rule, Rules, Sequence, StopSign, Suffix, Sync,
 };
 use skink_engine::position::LogPosition;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -262,9 +262,27 @@ fn a_start_finds_what_the_log_says() {
     assert_eq!(cluster.delivered(2), [1, 2, 3, 4]);
 }
 
+/// The frame that would have said so was lost in a crash, and the next one with anything new has a stop sign alone.
 #[test]
-fn frames_that_can_not_follow_are_damage() {
-    let frame = |base, after: Option<u64>| OrderingFrame {
+fn a_stop_sign_is_behind_a_checkpoint_that_took_the_place_of_a_shorter_log() {
+    let stop_sign = StopSign { configuration: 2, members: vec![replica(0), replica(1)], addresses: Vec::new() };
+    for goes_over in [false, true] {
+        let mut recovery = Recovery::new(super::cluster::configuration(3), at(9), Rules::default());
+        recovery.replay(frame(0, Some(2))).unwrap();
+        recovery.replay(OrderingFrame { stop_sign: Some(stop_sign.clone()), ..frame(9, None) }).unwrap();
+        if goes_over {
+            recovery.replay(OrderingFrame { configuration: 2, ..frame(10, None) }).unwrap();
+        }
+        let checkpoint = CheckpointFacts { instance: at(9), promise: Ballot::NONE };
+        let state = recovery.finish(Some(checkpoint), LogPosition::ZERO).unwrap();
+        assert_eq!(state.stop_sign.is_some(), !goes_over);
+        assert_eq!(state.configuration.start(), at(if goes_over { 10 } else { 0 }));
+    }
+}
+
+/// One without entries; with `after`, it says where the log ends.
+fn frame(base: u64, after: Option<u64>) -> OrderingFrame {
+    OrderingFrame {
         configuration: 1,
         base: at(base),
         decided: at(base),
@@ -274,7 +292,11 @@ fn frames_that_can_not_follow_are_damage() {
         incarnations: Vec::new(),
         suffix: after.map(|after| Suffix { after: at(after), entries: Vec::new() }),
         payloads: Vec::new(),
-    };
+    }
+}
+
+#[test]
+fn frames_that_can_not_follow_are_damage() {
     let new = || Recovery::new(super::cluster::configuration(3), at(0), Rules::default());
     let mut recovery = new();
     recovery.replay(frame(0, Some(2))).unwrap();

@@ -12,6 +12,7 @@
 //! After a failed write the log is poisoned: nothing is known of what the disk holds, so nothing is tried again.
 
 mod file;
+mod flusher;
 mod frame;
 mod outline;
 mod reader;

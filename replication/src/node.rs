@@ -109,6 +109,8 @@ pub struct NodeOptions {
     /// Bytes of commands that are kept from one turn to the next as something of them was executed ahead, so that their payloads need
     /// not be read again.
     pub early_bytes: usize,
+    /// Bytes from which on a log write is worth to go on while batches are executed.
+    pub long_write: usize,
     /// Times that old batches touch each of their keys, on average, from which on it is worth to look for dead commands among them: that
     /// reads all of them once more.
     pub slice_repeats: usize,

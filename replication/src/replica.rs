@@ -280,6 +280,7 @@ impl Replica {
         let wake = move || drop(wakes.wake());
         node.set_payload_readers(|| PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
         node.set_part_reader(PartReader::new(wake));
+        node.allow_log_thread();
         if let Some(crew) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_crew(crew);
         }

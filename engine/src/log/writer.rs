@@ -1,6 +1,7 @@
 //! The writer: gathers frames and makes them durable, one write at a time.
 
 use super::file::{LogFile, LogFiles};
+use super::flusher::{Flusher, Write, Written};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN, frame_len};
 use super::outline::OutlineWriter;
 use super::reader::LogScan;
@@ -8,7 +9,6 @@ use crate::env::{BLOCK, BlockBuffer};
 use crate::error::Fault;
 use crate::position::LogPosition;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Memory that the buffer keeps between writes, in bytes.
 const KEEP_BUFFER: usize = 4 << 20;
@@ -36,6 +36,16 @@ pub struct LogWriter {
     /// write after it, so that damage of a process' first write is not taken for an empty log.
     has_sealed_start: bool,
     outline: Option<OutlineWriter>,
+    flusher: Flusher,
+    /// The write that the flusher has, with the buffer.
+    begun: Option<Sent>,
+}
+
+/// What is kept of a write until it is over.
+struct Sent {
+    /// Its bytes, without zeros that go ahead.
+    len: usize,
+    ends_file: bool,
 }
 
 impl LogWriter {
@@ -81,6 +91,8 @@ impl LogWriter {
             durable: start,
             poisoned: None,
             has_sealed_start: false,
+            flusher: Flusher::default(),
+            begun: None,
         }
     }
 
@@ -134,7 +146,7 @@ impl LogWriter {
     /// # Panics
     /// If a file can't hold so much.
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
-        self.check()?;
+        self.end_flush()?;
         if !self.file.is_whole {
             let made = self.file.file.allocate(self.files.options.file_len);
             made.map_err(Fault::io("extending", &self.file.path))?;
@@ -199,14 +211,49 @@ impl LogWriter {
         position
     }
 
-    /// Makes all that was appended durable, in one write; answers with the durable position.
+    /// Makes all that was appended durable, in one write behind any that was begun; answers with the durable position.
     ///
     /// # Errors
     /// A failed write. The log takes no more then.
     pub fn flush(&mut self) -> Result<LogPosition, Fault> {
+        self.end_flush()?;
+        if let Some((write, sent)) = self.next_write() {
+            self.written(write.perform(), sent)?;
+        }
+        Ok(self.durable)
+    }
+
+    /// Lets [begun](LogWriter::begin_flush) writes go on in a thread of their own. Without one they are made when they are waited for.
+    pub fn allow_thread(&mut self) {
+        self.flusher.may_have_thread = true;
+    }
+
+    /// Begins to write what was appended, and does not wait for it. The next [flush](LogWriter::flush) does, and so does whatever is
+    /// appended: nothing of it counts as durable before, and its failure is told then.
+    ///
+    /// # Errors
+    /// The write that was begun before has failed.
+    pub fn begin_flush(&mut self) -> Result<(), Fault> {
+        self.end_flush()?;
+        if let Some((write, sent)) = self.next_write() {
+            self.begun = Some(sent);
+            self.flusher.begin(write);
+        }
+        Ok(())
+    }
+
+    /// Waits for a write that was begun.
+    fn end_flush(&mut self) -> Result<(), Fault> {
         self.check()?;
+        let Some(sent) = self.begun.take() else { return Ok(()) };
+        let written = self.flusher.wait();
+        self.written(written, sent)
+    }
+
+    /// Closes what has gathered, if anything has.
+    fn next_write(&mut self) -> Option<(Write, Sent)> {
         if self.buffer.is_empty() {
-            return Ok(self.durable);
+            return None;
         }
         let at = self.last_frame..self.last_frame + HEAD_LEN;
         let head = self.buffer.as_slice()[at.clone()].try_into().ok().and_then(FrameHead::decode);
@@ -217,23 +264,31 @@ impl LogWriter {
         if let Some(outline) = &mut self.outline {
             outline.note(self.file.first, self.write_start, self.buffer.as_slice());
         }
-        let len = self.buffer.len();
+        let sent = Sent { len: self.buffer.len(), ends_file: head.kind == FrameKind::End };
         self.zero_ahead(offset);
-        self.files.writes.fetch_add(1, Ordering::Relaxed);
-        let written = self.file.file.write_all_at(self.buffer.as_slice(), offset);
-        if let Err(error) = written {
+        self.write_start = self.write_start.plus(sent.len as u64);
+        let (files, file) = (Arc::clone(&self.files), Arc::clone(&self.file.file));
+        Some((Write { files, file, offset, buffer: std::mem::take(&mut self.buffer) }, sent))
+    }
+
+    fn written(&mut self, (mut buffer, result): Written, sent: Sent) -> Result<(), Fault> {
+        if let Err(error) = result {
             self.poisoned = Some(error.to_string());
             // Not a full disk, even if the system says so: the file was allocated before.
             return Err(Fault::Io { action: "writing", path: self.file.path.clone(), source: error });
         }
-        self.files.writes.fetch_add(1, Ordering::Relaxed);
-        self.write_start = self.write_start.plus(len as u64);
-        if head.kind != FrameKind::End {
-            self.files.note_write_len(len);
+        if !sent.ends_file {
+            self.files.note_write_len(sent.len);
         }
-        self.clear_buffer(len > BLOCK);
         self.durable = self.write_start;
-        Ok(self.durable)
+        let is_long = sent.len > BLOCK;
+        self.long_writes += u64::from(is_long);
+        if is_long && self.long_writes == BUSY_WRITES {
+            buffer = BlockBuffer::of_huge_pages();
+        }
+        buffer.clear(KEEP_BUFFER);
+        self.buffer = buffer;
+        Ok(())
     }
 
     /// Makes up for zeros that a file did not get, as there was no time or writes were long then. It reads as zeros there anyway.
@@ -244,14 +299,6 @@ impl LogWriter {
             self.buffer.resize((unwritten - offset) as usize);
             self.file.unwritten = Some(unwritten);
         }
-    }
-
-    fn clear_buffer(&mut self, is_long: bool) {
-        self.long_writes += u64::from(is_long);
-        if is_long && self.long_writes == BUSY_WRITES {
-            self.buffer = BlockBuffer::of_huge_pages();
-        }
-        self.buffer.clear(KEEP_BUFFER);
     }
 
     /// Writes a seal, so that damage of what is before it can't be taken for a torn write.

@@ -6,6 +6,8 @@
 //!                   | frames to the log   | hold is executed      | log write     | and is executed and answered;
 //!                   | what may leave now  | and answered          |               | cuts, jumps, what nobody waits for
 //! ```
+//!
+//! A long write is begun before what is decided is executed, and goes on meanwhile (`docs/decisions/0041-long-writes.md`).
 
 use super::Node;
 use crate::header::Content;
@@ -55,13 +57,26 @@ impl Node {
             self.pass_reads()?;
             self.pull();
         } else if is_plain && self.is_in_order() {
-            if !delivered.is_empty() {
+            let is_own = |id| self.batches.get(&id).is_some();
+            let is_read = self.reads.parked() > 0 || self.reads.highest_index(self.execution.delivered()).is_some();
+            let is_awaited = is_read || delivered.iter().filter_map(Delivered::batch).any(is_own);
+            let is_long = self.log.gathered() >= self.options.long_write && self.is_write_due();
+            // A short write is what the others wait for. A long one goes on meanwhile.
+            if !delivered.is_empty() && (is_awaited || is_long) {
+                if is_long {
+                    self.log.begin_write()?;
+                }
                 self.execute_ready()?;
                 self.plan_ahead();
             }
             self.pass_reads()?;
         }
         Ok(!self.outputs.is_empty())
+    }
+
+    /// From now on a long log write may go on in a thread of its own.
+    pub(crate) fn allow_log_thread(&mut self) {
+        self.log.allow_thread();
     }
 
     /// One durable write of what was appended, unless nobody needs that yet; it blocks. Whether there was one.

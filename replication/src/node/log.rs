@@ -180,6 +180,16 @@ impl NodeLog {
         self.writer.pending()
     }
 
+    /// Lets writes that are begun go on in a thread of their own.
+    pub(super) fn allow_thread(&mut self) {
+        self.writer.allow_thread();
+    }
+
+    /// Begins the write that [`NodeLog::write`] waits for.
+    pub(super) fn begin_write(&mut self) -> Result<(), Fault> {
+        if self.defers() { Ok(()) } else { self.writer.begin_flush() }
+    }
+
     /// Writes what has gathered. Answers with the cycle that is durable now, if that is another one.
     pub(super) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
         if self.defers() {

@@ -44,6 +44,8 @@ const STANDSTILL: Duration = Duration::from_millis(500);
 const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stall: 40 };
 /// Bytes of a checkpoint that may wait to be sent to a peer.
 const DONATION_BACKLOG: usize = 1 << 20;
+/// Bytes of a log write that takes the disk much longer than it takes to wake a thread.
+const LONG_WRITE: usize = 128 << 10;
 /// Cycles between two looks at how all stand.
 const STATUS_STEP: Duration = Duration::from_millis(50);
 /// Time for what clients have asked to be answered when the replica stops.
@@ -71,6 +73,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         burst: DEFAULT_BURST,
         early_lag: DEFAULT_EARLY_LAG,
         early_bytes: DEFAULT_EARLY_BYTES,
+        long_write: LONG_WRITE,
         slice_repeats: 4,
         handoff: HandoffOptions::default(),
     }

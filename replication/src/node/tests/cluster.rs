@@ -82,6 +82,7 @@ fn options() -> NodeOptions {
         burst: 8,
         early_lag: 20,
         early_bytes: 1 << 10,
+        long_write: 4 << 10,
         slice_repeats: 4,
         handoff: HandoffOptions {
             lag: 100,

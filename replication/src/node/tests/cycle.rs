@@ -41,6 +41,26 @@ fn a_batch_that_is_decided_does_not_wait_for_the_write_of_the_next_one() {
 }
 
 #[test]
+fn what_nobody_here_waits_for_is_executed_after_a_short_write_and_during_a_long_one() {
+    for is_long in [false, true] {
+        let (mut cluster, leader) = at_rest();
+        let follower = leader % 3 + 1;
+        cluster.node(follower).options.long_write = if is_long { 1 } else { usize::MAX };
+        let before = cluster.node(follower).executed();
+        cluster.write(leader, "first");
+        vote(&mut cluster, leader);
+        cluster.write(leader, "second");
+        cluster.cycle(id(leader));
+        run_up_to_the_write(&mut cluster, follower);
+        let node = cluster.node(follower);
+        assert_eq!(node.execution.delivered(), before.next());
+        assert_eq!((node.executed() > before, node.log.gathered() == 0), (is_long, is_long));
+        assert_eq!(node.protocol.durable(), before.next(), "O2: what is begun is not durable");
+        cluster.check_equal(&[1, 2, 3]);
+    }
+}
+
+#[test]
 fn a_cut_waits_for_the_write() {
     let (mut cluster, leader) = at_rest();
     let before = cluster.node(leader).executed();

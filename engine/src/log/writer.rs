@@ -111,9 +111,9 @@ impl LogWriter {
         self.write_start
     }
 
-    /// Bytes that wait to be written.
+    /// Bytes that wait to be written, or whose write is begun and was not waited for.
     pub fn pending(&self) -> usize {
-        self.buffer.len()
+        self.begun.as_ref().map_or(self.buffer.len(), |begun| begun.len)
     }
 
     /// The first position of the file after the present one, to be [prepared](LogFiles::prepare).

@@ -10,6 +10,7 @@
 //! A long write is begun before what is decided is executed, and goes on meanwhile (`docs/decisions/0041-long-writes.md`).
 
 use super::Node;
+use super::burst::MAX_BURST_COMMANDS;
 use crate::header::Content;
 use crate::paxos::{Delivered, DeliveredContent, Event};
 use skink_engine::error::Fault;
@@ -57,12 +58,9 @@ impl Node {
             self.pass_reads()?;
             self.pull();
         } else if is_plain && self.is_in_order() {
-            let is_own = |id| self.batches.get(&id).is_some();
-            let is_read = self.reads.parked() > 0 || self.reads.highest_index(self.execution.delivered()).is_some();
-            let is_awaited = is_read || delivered.iter().filter_map(Delivered::batch).any(is_own);
             let is_long = self.log.gathered() >= self.options.long_write && self.is_write_due();
             // A short write is what the others wait for. A long one goes on meanwhile.
-            if !delivered.is_empty() && (is_awaited || is_long) {
+            if !delivered.is_empty() && (is_long || self.is_execution_urgent()) {
                 if is_long {
                     self.log.begin_write()?;
                 }
@@ -72,6 +70,15 @@ impl Node {
             self.pass_reads()?;
         }
         Ok(!self.outputs.is_empty())
+    }
+
+    /// Whether somebody here waits for what is delivered, or the turn after the write would not be enough for it.
+    fn is_execution_urgent(&self) -> bool {
+        let delivered = &self.execution.delivered;
+        let is_read = self.reads.parked() > 0 || self.reads.highest_index(self.execution.delivered()).is_some();
+        is_read
+            || delivered.iter().filter_map(Delivered::batch).any(|id| self.batches.get(&id).is_some())
+            || self.expected_commands(delivered.len()) as u64 > MAX_BURST_COMMANDS
     }
 
     /// From now on a long log write may go on in a thread of its own.

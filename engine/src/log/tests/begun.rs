@@ -1,6 +1,7 @@
 //! Writes that are begun, and waited for later: with a thread, and without.
 
 use super::{FrameKind, Log, first, scan};
+use crate::env::BLOCK;
 use crate::env::sim::Faults;
 
 fn log(has_thread: bool) -> Log {
@@ -18,7 +19,7 @@ fn a_write_that_is_begun_counts_when_it_was_waited_for_and_the_next_one_is_behin
         let mut log = log(has_thread);
         let before = log.writer.durable();
         log.writer.begin_flush().unwrap();
-        assert_eq!((log.writer.durable(), log.writer.pending()), (before, 0));
+        assert_eq!((log.writer.durable(), log.writer.pending()), (before, BLOCK), "it is as due as it was");
         // Across the ends of files.
         for _ in 0..20 {
             let position = log.writer.append(FrameKind::Payload, &[&[7; 10_000]]).unwrap();

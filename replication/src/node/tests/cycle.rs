@@ -1,6 +1,9 @@
 //! What is answered before a cycle's log write, and what after it.
 
 use super::cluster::{Cluster, id};
+use crate::batch::LocalCommand;
+use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::env::BLOCK;
 
 /// A cluster at rest, and its leader.
 fn at_rest() -> (Cluster, u8) {
@@ -54,10 +57,27 @@ fn what_nobody_here_waits_for_is_executed_after_a_short_write_and_during_a_long_
         run_up_to_the_write(&mut cluster, follower);
         let node = cluster.node(follower);
         assert_eq!(node.execution.delivered(), before.next());
-        assert_eq!((node.executed() > before, node.log.gathered() == 0), (is_long, is_long));
+        let is_begun = node.log.gathered().is_multiple_of(BLOCK);
+        assert_eq!((node.executed() > before, is_begun), (is_long, is_long));
         assert_eq!(node.protocol.durable(), before.next(), "O2: what is begun is not durable");
         cluster.check_equal(&[1, 2, 3]);
     }
+}
+
+/// Else a follower without clients would execute half as much in a cycle as the leader orders.
+#[test]
+fn what_is_more_than_a_turn_is_begun_before_a_short_write_too() {
+    let (mut cluster, leader) = at_rest();
+    let follower = leader % 3 + 1;
+    cluster.node(follower).options.long_write = usize::MAX;
+    let before = cluster.node(follower).executed();
+    let put = |number| Command::Put(Put::new(PutMode::Upsert, format!("{number}"), "v"));
+    cluster.submit(leader, (0..600).map(|number| LocalCommand { command: put(number), is_ordered: true }).collect());
+    vote(&mut cluster, leader);
+    cluster.write(leader, "second");
+    cluster.cycle(id(leader));
+    run_up_to_the_write(&mut cluster, follower);
+    assert!(cluster.node(follower).executed() > before);
 }
 
 #[test]

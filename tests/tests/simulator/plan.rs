@@ -58,7 +58,8 @@ impl Plan {
             _ => 3,
         };
         let is_storm = seed >= FIRST_STORM;
-        let spares = if (if is_storm { seed % 3 > 0 } else { seed.is_multiple_of(6) }) && is_usual { 2 } else { 0 };
+        let has_changes = if is_storm { !seed.is_multiple_of(3) } else { seed.is_multiple_of(6) };
+        let spares = if has_changes && is_usual { 2 } else { 0 };
         let has_lies = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
         let pauses = match (is_storm, spares) {
             (false, _) => [60, 150, 400, 1000],

@@ -2,8 +2,12 @@
 
 use crate::SMALL;
 use crate::load::Load;
-use skink_tests::cluster::{REPLICAS, others};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::wire::{Wire, request};
 use skink_tests::{Cluster, Watchdog, seed};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Clients of each replica.
@@ -50,6 +54,55 @@ fn a_kill_of_all_replicas_at_once_loses_nothing() {
             progress.wait_for(&REPLICAS, SOME);
         });
         load.check(&cluster);
+    }
+    cluster.finish();
+}
+
+/// Long enough for a log write that goes on in a thread of its own, and nothing compresses it.
+fn long_value(number: u64) -> Vec<u8> {
+    let mut value = vec![0; 150 << 10];
+    StdRng::seed_from_u64(number).fill_bytes(&mut value);
+    value
+}
+
+fn has_log_thread(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    threads.filter_map(|thread| std::fs::read(thread.path().join("comm")).ok()).any(|name| name == b"skink-log\n")
+}
+
+#[test]
+fn nor_does_one_while_long_writes_go_on() {
+    let _watchdog = Watchdog::minutes(5, "nor_does_one_while_long_writes_go_on");
+    let mut cluster = Cluster::start(SMALL);
+    let acknowledged: [AtomicU64; 9] = Default::default();
+    let write = |mut wire: Wire, key: u8, acknowledged: &AtomicU64| {
+        for number in 1.. {
+            let reply = wire.try_send(&request(&[b"SET", &[key], &long_value(number)])).and_then(|()| wire.try_reply());
+            match reply {
+                Ok(reply) if reply == b"+OK\r\n" => acknowledged.store(number, Ordering::Relaxed),
+                _ => break,
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for (key, acknowledged) in (0..).zip(&acknowledged) {
+            let wire = cluster.wire(REPLICAS[usize::from(key) % 3]);
+            scope.spawn(move || write(wire, key, acknowledged));
+        }
+        let all = || acknowledged.iter().map(|count| count.load(Ordering::Relaxed)).sum::<u64>();
+        let is_busy = || all() >= SOME && REPLICAS.iter().any(|replica| has_log_thread(cluster.server(*replica).pid()));
+        wait_until("long writes", is_busy, || all().to_string());
+        cluster.kill9_all();
+    });
+    cluster.restart_all();
+    for replica in REPLICAS {
+        let answer = || cluster.wire(replica).say("GET none");
+        wait_until("an answer", || answer() == "$-1\\r\\n", answer);
+        for (key, last) in (0..).zip(acknowledged.iter().map(|count| count.load(Ordering::Relaxed))) {
+            let reply = cluster.wire(replica).call(&[b"GET", &[key]]);
+            let is = |number| reply.ends_with(&[&long_value(number)[..], b"\r\n"].concat());
+            assert!(last == 0 || is(last) || is(last + 1), "key {key} at replica {replica}, after {last} writes");
+        }
     }
     cluster.finish();
 }

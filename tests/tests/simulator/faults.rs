@@ -105,7 +105,7 @@ impl World {
 
     /// Whether the disk may be lost: all others have everything then, and are sound.
     pub fn may_lose_disk(&self, at: usize) -> bool {
-        if self.machines.iter().any(|machine| machine.is_damaged) || self.has_just_lost_one_of_three() {
+        if self.machines.iter().any(|machine| machine.is_damaged) || self.needs_all_three() {
             return false;
         }
         let last = self.reference.last().get();

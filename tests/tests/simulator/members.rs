@@ -32,7 +32,7 @@ impl World {
         }
         let Some(process) = &self.machines[at].process else { return };
         let change = match process.node.configuration().has_member(replica(whose)) {
-            true if self.has_just_lost_one_of_three() => return,
+            true if self.needs_all_three() => return,
             true => MembershipChange::Remove { replica: replica(whose) },
             false => return self.add_member(at, whose),
         };
@@ -42,7 +42,7 @@ impl World {
 
     /// Whether another loss would come before a leader can know of the last, or of a change: of three, one without its disk and one that is
     /// removed, or is added and has no vote yet, leave no majority for good.
-    pub fn has_just_lost_one_of_three(&self) -> bool {
+    pub fn needs_all_three(&self) -> bool {
         let last = self.reference.last();
         let is_changing = |machine: &Machine| matches!(machine.log.entries.last_key_value(), Some((at, Slot::StopSign(_))) if *at > last);
         let is_recent = self.last_loss.is_some_and(|at| self.now < at + 200 * MS);

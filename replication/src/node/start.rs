@@ -20,8 +20,8 @@ use super::{Node, NodeOptions, OwnBatches, older_copy};
 use crate::batch::BatchEncoder;
 use crate::encoding::extend;
 use crate::paxos::{
-    Ballot, CheckpointFacts, Configuration, CycleNumber, DurableState, OrderingFrame, Protocol, Recovery, ReplicaId,
-    Start,
+    Ballot, CheckpointFacts, Configuration, CycleNumber, DurableState, Event, OrderingFrame, Protocol, Recovery,
+    ReplicaId, Start,
 };
 use crate::progress::Progress;
 use serde::{Deserialize, Serialize};
@@ -156,6 +156,8 @@ impl Origin {
     pub(super) fn protocol(&self, state: DurableState) -> Protocol {
         let mut protocol = Protocol::start(self.own, self.start, state, self.options.order);
         protocol.learn_incarnations(&self.incarnations);
+        // A frame may name a payload of the write before it.
+        protocol.handle(Event::Cut { log_position: self.log_position });
         protocol
     }
 }

@@ -278,11 +278,15 @@ impl LogState {
         let cycle = self.durability.last_closed().next();
         self.kept.reserve(entries.len());
         for entry in entries {
-            assert!(
-                self.entries_len() < self.decided || self.is_complete(&entry),
-                "O1: a header is accepted only with its payload in the log ({entry:?} at {})",
-                self.entries_len()
-            );
+            if let Some(id) = entry.payload().filter(|id| !self.has_payload(id)) {
+                let at = self.entries_len();
+                assert!(
+                    at < self.decided,
+                    "O1: a header is accepted only with its payload in the log ({entry:?} at {at})"
+                );
+                // A copy that a cut left behind goes with its file, maybe before the entry is executed.
+                self.payloads.remove(&id);
+            }
             self.push(entry, cycle);
         }
     }

@@ -166,6 +166,21 @@ fn a_payload_that_a_start_would_not_find_counts_no_more() {
     assert!(cluster.protocol(0).has_payload(&batch(9)));
 }
 
+/// Its file goes with the cut's checkpoint: the entry could not be executed then, and the next checkpoint would name a file that is gone.
+#[test]
+fn nor_does_it_count_for_an_entry_that_comes_decided() {
+    let mut cluster = cluster(Options::default());
+    cluster.store(2, 9);
+    cluster.event(2, Event::Cut { log_position: skink_engine::position::LogPosition::new(2) });
+    cluster.write(0, 9, &[0, 1]);
+    cluster.connect(0, 2);
+    cluster.settle(&ALL);
+    assert_eq!(cluster.delivered(2), [9]);
+    assert_eq!(cluster.protocol(2).needed_by(at(0)).payload, None);
+    let request = Request::Payload { id: batch(9), instance: at(1) };
+    assert!(cluster.has_effect(2, |effect| *effect == Effect::Ask { peer: replica(0), request }));
+}
+
 #[test]
 fn strictly_nothing_leaves_before_it_is_durable() {
     let mut cluster = cluster(Options { gate: Gate::Strict, ..Options::default() });

@@ -58,6 +58,7 @@ impl Engine {
     }
 
     fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.drop_retired();
         // The checkpoint that there is needs the file that a segment has now.
         if self.bring_lent()? {
             return Ok(true);

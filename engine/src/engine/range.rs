@@ -116,8 +116,12 @@ impl Drop for PinnedCut {
         let no_swap = self.engine.layout.lock();
         self.engine.pins.remove(&self.segments);
         drop(no_swap);
-        self.engine.pins.lasting.fetch_sub(usize::from(self.is_lasting), Ordering::Relaxed);
-        self.engine.drop_retired();
+        if self.is_lasting {
+            // It may have kept all of an old state, which takes long to give back: that is left to maintenance.
+            self.engine.pins.lasting.fetch_sub(1, Ordering::Relaxed);
+        } else {
+            self.engine.drop_retired();
+        }
     }
 }
 

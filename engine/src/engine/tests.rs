@@ -212,6 +212,13 @@ fn what_was_replaced_stays_only_for_cuts_that_name_it() {
         assert_eq!(kept(), Some(0), "nobody reads what was there before the cut that is pinned");
     }
     drop(pinned);
+    // To give back all that a hand-off has kept takes long, and who lets go of its cut has clients.
+    let lasting = engine.pin_lasting(overwrite(), 1_000);
+    overwrite();
+    drop(lasting);
+    assert_eq!(kept(), Some(1));
+    engine.maintain(&|_| ()).unwrap();
+    assert_eq!(kept(), Some(0));
     // A generation that came and went while a cut was pinned is nobody's.
     let pinned = pin(overwrite());
     for _ in 0..3 {

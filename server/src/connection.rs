@@ -457,6 +457,7 @@ impl Connection {
                 self.reply(|writer| writer.error(text));
             }
             OperationResult::Frame(frame) => self.reply(|writer| frame.write(writer)),
+            OperationResult::Submit(command, shape) => self.submit(command, shape, false),
             OperationResult::Watch(Ok(found)) => self.watched(found),
             OperationResult::Watch(Err(refusal)) | OperationResult::Refused(refusal) => {
                 self.reply(|writer| writer.error(refusal_text(&refusal)));

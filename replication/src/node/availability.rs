@@ -29,12 +29,17 @@ impl Node {
     pub fn is_ready(&self) -> bool {
         let answers = match self.own_status().condition {
             Condition::Serving => true,
-            Condition::CatchingUp => self.options.recovery.executes_ahead() && self.is_led(),
+            Condition::CatchingUp => self.options.recovery.executes_ahead() && self.is_led() && !self.needs_all(),
             // Reads go on where nobody else has anything that they must see.
             Condition::DiskFull => self.protocol.is_alone(),
             _ => false,
         };
         answers && self.refusal().is_none()
+    }
+
+    /// Whether something that touches everything was ordered during a hand-off: all that comes after it waits for the whole state.
+    fn needs_all(&self) -> bool {
+        self.handoffs.is_open() && self.execution.plan.barrier(Instance::MAX).is_some()
     }
 
     /// Reads wait, each for itself, until the state of what they touch is here as new as all that was acknowledged by

@@ -44,6 +44,8 @@ const LONG_CHAIN: usize = 4 * MAX_LOADS;
 const MAX_LONG_CHAINS: usize = 64;
 /// Batches that one command may depend on by way of others' keys; more are left to execution in order.
 const MAX_CLOSURE: usize = 256;
+/// Keys that one such command may have while the state is handed over: nothing is executed in order then, and a sweep has hundreds.
+const MAX_WIDTH: usize = 4096;
 /// Own batches that wait for old commands, of which each cycle looks at so many.
 const MAX_TRIES: usize = 64;
 
@@ -345,7 +347,8 @@ impl Node {
         let mut heap: BinaryHeap<Goal> = goals.iter().copied().collect();
         let mut seen: FxHashSet<Goal> = goals.iter().copied().collect();
         let mut commands: BTreeSet<(Instance, usize)> = BTreeSet::new();
-        let most = MAX_CLOSURE.max(2 * goals.len());
+        let mut most = MAX_CLOSURE.max(2 * goals.len());
+        let widest = if self.handoffs.is_open() { MAX_WIDTH } else { 0 };
         let mut keys: Vec<KeyHash> = Vec::new();
         let mut is_complete = true;
         while let Some((instance, digest)) = heap.pop() {
@@ -363,7 +366,10 @@ impl Node {
                 if !commands.insert((instance, number)) {
                     continue;
                 }
-                let Some(touches) = loaded.touches(number).filter(|keys| keys.len() <= most) else { return Ok(false) };
+                let Some(touches) = loaded.touches(number).filter(|keys| keys.len() <= most.max(widest)) else {
+                    return Ok(false);
+                };
+                most = most.max(2 * touches.len().min(widest));
                 if !loaded.is_blind(number) {
                     keys.extend_from_slice(touches);
                 }

@@ -64,6 +64,8 @@ const PATIENCE: u64 = 200;
 const MAX_GAPS: u32 = 2;
 /// Keys whose memory is asked for at once, before they are written.
 const FORESEEN: usize = 16;
+/// Bytes of versions at which the answers to one question for keys end: who has got as many asks for the rest.
+const MAX_ANSWERS: usize = 1 << 20;
 /// Past the last digest.
 const END: u64 = 1 << 32;
 
@@ -307,8 +309,8 @@ impl Node {
             Handoff::PullKeys { instance, hashes } => self.give_keys(from, instance, hashes)?,
             Handoff::PullRange { segment, .. } if usize::from(segment) >= self.engine.segment_count() => {}
             Handoff::PullRange { instance, base, segment, from: digest } => {
-                if !self.handoffs.donor.pulled(from, instance, base, segment, digest, self.now) {
-                    self.hand(from, Channel::Control, Handoff::Refused);
+                if let Some(answer) = self.handoffs.donor.pulled(from, instance, base, segment, digest, self.now) {
+                    self.hand(from, Channel::Control, answer);
                 }
             }
             Handoff::Done { instance } => self.handoffs.donor.done(from, instance),

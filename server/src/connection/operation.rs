@@ -28,6 +28,8 @@ pub(super) enum OperationResult {
     Frame(Frame),
     /// Keys as they are in the current state.
     Watch(Result<Result<Vec<Precondition>, Fault>, Refusal>),
+    /// All of the state is here, for a read that goes through the order.
+    Submit(Command, Shape),
     /// The state can't be made current.
     Refused(Refusal),
     /// The replica has stopped.
@@ -128,6 +130,18 @@ pub(super) fn read_at_pin(replica: &Arc<Replica>, command: Command, shape: Shape
         match tokio::task::spawn_blocking(move || cut.read(&command)).await {
             Ok(result) => OperationResult::Reply(result, shape),
             Err(error) => OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
+        }
+    })
+}
+
+/// Waits for all of the state before a transaction that reads it gets a place in the order: there, all that comes later would wait with it.
+pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
+    let whole = when_current(Arc::clone(replica), Touches::Everything, false, || ());
+    Box::pin(async move {
+        match whole.await {
+            Ok(Ok(())) => OperationResult::Submit(command, shape),
+            Ok(Err(refusal)) => OperationResult::Refused(refusal),
+            Err(_) => OperationResult::Close,
         }
     })
 }

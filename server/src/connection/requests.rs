@@ -140,7 +140,7 @@ impl Connection {
     }
 
     /// Sends a command through the proxy, behind the connection's earlier ones.
-    fn submit(&mut self, command: Command, shape: Shape, is_ordered: bool) {
+    pub(super) fn submit(&mut self, command: Command, shape: Shape, is_ordered: bool) {
         // What is under way is bounded by what it makes every replica write, however short it is itself.
         let engine = self.context.server.replica.engine();
         let len_of = |key: &[u8]| engine.value_len(key).max(usize::try_from(self.most_growth).unwrap_or(usize::MAX));
@@ -179,18 +179,21 @@ impl Connection {
             });
             return;
         }
-        if self.waiting_ordered > 0 {
-            return self.submit(command, shape, false);
-        }
+        let replica = &self.context.server.replica;
         // Over everything, but inside a transaction: no command may be in flight.
         if command.footprint(&mut |_, _| ()) == Footprint::Everything {
             if !self.waiting.is_empty() {
                 self.held = Some(Request::Execute { command, shape });
-                return;
+            } else if replica.is_current() {
+                self.submit(command, shape, false);
+            } else {
+                self.operation = Some(operation::submit_when_whole(replica, command, shape));
             }
+            return;
+        }
+        if self.waiting_ordered > 0 {
             return self.submit(command, shape, false);
         }
-        let replica = &self.context.server.replica;
         let (is_present, has_workers) = (replica.is_current() || self.session.reads_stale(), replica.turns().is_some());
         if is_present && self.waiting.is_empty() && self.read_whole(&command, &shape) {
             return;

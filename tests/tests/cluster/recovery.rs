@@ -129,6 +129,34 @@ fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
 }
 
 #[test]
+fn a_transaction_that_reads_everything_waits_for_a_hand_off_alone() {
+    let _watchdog = Watchdog::minutes(8, "a_transaction_that_reads_everything_waits_for_a_hand_off_alone");
+    let mut cluster = Cluster::start(&["--request-timeout-ms", "60000"]);
+    let value = "v".repeat(64 << 10);
+    // On a slow machine all may be handed over before this thread gets to ask.
+    let is_overtaken = (0..5).any(|_| {
+        let late = cluster.follower();
+        cluster.kill9(late);
+        let mut wire = cluster.wire(others(late)[0]);
+        (0..1100).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} {value}")), "+OK\\r\\n"));
+        cluster.restart(late);
+        let mut counter = cluster.wire(late);
+        assert_eq!(counter.say("SET key/0 0"), "+OK\\r\\n");
+        assert_eq!([counter.say("MULTI"), counter.say("DBSIZE")], ["+OK\\r\\n", "+QUEUED\\r\\n"]);
+        counter.send(&request(&[b"EXEC"]));
+        let mut wire = cluster.wire(late);
+        (1..=10).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} 0")), "+OK\\r\\n"));
+        counter.stream().set_nonblocking(true).unwrap();
+        let waits = counter.stream().peek(&mut [0]).is_err();
+        counter.stream().set_nonblocking(false).unwrap();
+        assert_eq!(counter.reply(), b"*1\r\n:1100\r\n");
+        waits
+    });
+    assert!(is_overtaken, "writes were answered only after it");
+    cluster.finish();
+}
+
+#[test]
 fn a_replica_that_was_replaced_is_handed_the_state() {
     let _watchdog = Watchdog::minutes(5, "a_replica_that_was_replaced_is_handed_the_state");
     let mut cluster = Cluster::start(SMALL);

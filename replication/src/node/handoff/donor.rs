@@ -3,9 +3,9 @@
 //! What somebody there waits for is answered at once. Parts of segments are read by another thread ([`parts`](super::parts)); where there is none, one
 //! in a cycle.
 
-use super::message::{Handoff, Part, VersionsWriter};
+use super::message::{Handoff, Part, Versions, VersionsWriter};
 use super::parts::{Asked, PartReader};
-use super::{Channel, Node};
+use super::{Channel, MAX_ANSWERS, Node};
 use crate::paxos::ReplicaId;
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Ticks without a question after which a cut is let go.
 const PATIENCE: u64 = 500;
+/// Ticks that a part may take to read, record by record from a slow disk, before its donor falls silent and is left for another one.
+const READING_TICKS: u64 = 3000;
 /// Ticks in which a donor that has something left to execute may get to the end of it.
 const WISH_TICKS: u64 = 15;
 /// To look at so many keys, here and at the other end, counts as a whole part: it takes about as long, though nothing but hashes is sent.
@@ -26,8 +28,6 @@ const MAX_HASHES: usize = 4096;
 const SMALL_ANSWER: usize = 128 << 10;
 /// An answer ends with the key that gets it to this length, and the next one begins. With the longest value it fits a message.
 const LARGE_ANSWER: usize = 512 << 10;
-/// Bytes of the answers to one question, about: the other keys are asked for again.
-const MAX_ANSWERS: usize = 8 << 20;
 /// Parts that may be asked for at a time.
 const MAX_PARTS: usize = 64;
 /// Parts that are being read at a time: they count against what a tick may give only when they are there.
@@ -38,6 +38,8 @@ struct Awaited {
     base: Instance,
     segment: u16,
     from: u32,
+    /// Tick in which it was first asked for.
+    since: u64,
     is_begun: bool,
 }
 
@@ -86,7 +88,7 @@ impl Donor {
         self.wishes.insert(peer, wish);
     }
 
-    /// A peer asks for a part of a segment; whether its cut is still held.
+    /// A peer asks for a part of a segment; what it is told at once.
     pub(super) fn pulled(
         &mut self,
         peer: ReplicaId,
@@ -95,15 +97,19 @@ impl Donor {
         segment: u16,
         from: u32,
         now: u64,
-    ) -> bool {
+    ) -> Option<Handoff> {
         let given = self.given.get_mut(&peer).filter(|given| given.cut.instance() == instance);
-        let Some(given) = given else { return false };
+        let Some(given) = given else { return Some(Handoff::Refused) };
         (given.heard, given.taken) = (now, now);
-        let is_new = !given.parts.iter().any(|part| (part.segment, part.from) == (segment, from));
-        if is_new && given.parts.len() < MAX_PARTS {
-            given.parts.push_back(Awaited { base, segment, from, is_begun: false });
+        if let Some(part) = given.parts.iter().find(|part| (part.segment, part.from) == (segment, from)) {
+            // No keys: a sign of life.
+            let sign = Handoff::Keys { instance, hashes: Vec::new(), versions: Versions::default() };
+            return (now.saturating_sub(part.since) < READING_TICKS).then_some(sign);
         }
-        true
+        if given.parts.len() < MAX_PARTS {
+            given.parts.push_back(Awaited { base, segment, from, since: now, is_begun: false });
+        }
+        None
     }
 
     /// Those who have a cut, first the one whose turn it is.
@@ -116,7 +122,7 @@ impl Donor {
     /// The next part that a peer waits for, with so many bytes.
     fn begin_part(&mut self, peer: ReplicaId, bytes: usize) -> Option<Asked> {
         let Given { cut, floor, parts, .. } = self.given.get_mut(&peer)?;
-        let Awaited { base, segment, from, is_begun } = parts.iter_mut().find(|part| !part.is_begun)?;
+        let Awaited { base, segment, from, is_begun, .. } = parts.iter_mut().find(|part| !part.is_begun)?;
         (*is_begun, self.last) = (true, Some(peer));
         Some(Asked { peer, cut: Arc::clone(cut), base: *base, floor: *floor, segment: *segment, from: *from, bytes })
     }
@@ -343,6 +349,9 @@ impl Node {
         for (hashes, versions) in answers.into_iter().filter(|(hashes, _)| !hashes.is_empty()) {
             let versions = versions.finish();
             let channel = if versions.len() <= SMALL_ANSWER { Channel::Control } else { Channel::Payload };
+            if channel == Channel::Payload {
+                self.courtesy.give(versions.len());
+            }
             self.hand(peer, channel, Handoff::Keys { instance, hashes, versions });
         }
         Ok(())

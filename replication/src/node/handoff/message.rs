@@ -51,7 +51,7 @@ pub enum Handoff {
         /// The hashes.
         hashes: Vec<u64>,
     },
-    /// The versions of keys.
+    /// The versions of keys; without any hash, it says that a part is being read.
     Keys {
         /// Of which cut.
         instance: Instance,

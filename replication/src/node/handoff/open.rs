@@ -1,8 +1,8 @@
 //! A hand-off that goes on, at the end that gets the state: what is here, and what is on its way.
 
-use super::{ANSWER_TICKS, END, RETRY_TICKS, STRANDED_TICKS};
+use super::{ANSWER_TICKS, END, MAX_ANSWERS, RETRY_TICKS, STRANDED_TICKS};
 use crate::paxos::ReplicaId;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,8 +18,20 @@ const LONG_TICKS: u64 = 6000;
 
 /// Keys that are on their way at a time. The donor answers at once, and what does not fit the line would end the session.
 const MAX_ASKED: usize = 512;
-/// So few are asked for at once, up to as many again: of long values, the donor leaves most to be asked for a second time.
+/// So few are asked for at once, up to as many again: they don't wait for thousands that somebody else needs.
 const FEW_KEYS: usize = 16;
+/// Keys that one message asks for.
+const MAX_KEYS: usize = 64;
+
+/// A question for keys that is not answered in full.
+struct Question {
+    /// Those that are yet to come.
+    hashes: Vec<KeyHash>,
+    /// Bytes of the versions that have.
+    bytes: usize,
+    /// The tick in which it was asked, or something of it came.
+    heard: u64,
+}
 
 /// A part of a segment that was asked for.
 pub(super) struct OnTheWay {
@@ -62,8 +74,8 @@ pub(super) struct Open {
     unasked: VecDeque<KeyHash>,
     /// How many of these came since some were asked for.
     newly_wanted: usize,
-    /// Those that are on their way, and since when.
-    asked: FxHashMap<KeyHash, u64>,
+    /// Those that are on their way.
+    asked: Vec<Question>,
     /// Tick at which a later cut was asked for, as nobody has the headers behind this one any more.
     pub(super) gap: Option<u64>,
     /// Tick at which an own client last asked for something.
@@ -93,7 +105,7 @@ impl Open {
             wanted: FxHashSet::default(),
             unasked: VecDeque::new(),
             newly_wanted: 0,
-            asked: FxHashMap::default(),
+            asked: Vec::new(),
             gap: None,
             served: now,
             spent: Duration::ZERO,
@@ -111,7 +123,9 @@ impl Open {
             *base = if is_whole { before.floor } else { before.bases[segment] };
         }
         self.wanted.clone_from(&before.wanted);
-        self.ask_again(before.wanted.iter().copied().collect());
+        self.unasked.extend(&before.wanted);
+        // In the same order in every run: they come from a set.
+        self.unasked.make_contiguous().sort_unstable_by_key(|hash| hash.get());
     }
 
     /// Somebody waits for a key that is not here.
@@ -123,36 +137,45 @@ impl Open {
         }
     }
 
-    /// The keys that are asked for now.
-    pub(super) fn next_to_ask(&mut self, now: u64) -> Vec<u64> {
+    /// The keys that are asked for now, by questions.
+    pub(super) fn next_to_ask(&mut self, now: u64) -> Vec<Vec<u64>> {
         let mut hashes = Vec::new();
+        let asked: usize = self.asked.iter().map(|question| question.hashes.len()).sum();
         let few = Some(std::mem::take(&mut self.newly_wanted)).filter(|count| *count <= FEW_KEYS).unwrap_or(0);
-        let most = (self.asked.len() + few).clamp(MAX_ASKED, 2 * MAX_ASKED);
-        while self.asked.len() < most
+        let most = (asked + few).clamp(MAX_ASKED, 2 * MAX_ASKED);
+        while asked + hashes.len() < most
             && let Some(hash) = self.unasked.pop_front()
         {
             if self.has(hash) {
                 self.wanted.remove(&hash);
             } else {
-                self.asked.insert(hash, now);
-                hashes.push(hash.get());
+                hashes.push(hash);
             }
         }
-        hashes
+        let questions = hashes.chunks(MAX_KEYS);
+        self.asked.extend(questions.clone().map(|hashes| Question { hashes: hashes.to_vec(), bytes: 0, heard: now }));
+        questions.map(|hashes| hashes.iter().map(|hash| hash.get()).collect()).collect()
     }
 
-    /// A key is here, ahead of its segment.
-    pub(super) fn came(&mut self, hash: KeyHash) {
-        self.wanted.remove(&hash);
-        self.asked.remove(&hash);
-        self.left_out.remove(&hash);
-        self.pulled.insert(hash);
+    /// Keys are here ahead of their segments, by an answer with so many bytes of versions.
+    pub(super) fn came(&mut self, hashes: &FxHashSet<KeyHash>, bytes: usize, now: u64) {
+        for hash in hashes {
+            self.wanted.remove(hash);
+            self.left_out.remove(hash);
+            self.pulled.insert(*hash);
+        }
+        for question in &mut self.asked {
+            if question.hashes.extract_if(.., |hash| hashes.contains(hash)).count() > 0 {
+                (question.bytes, question.heard) = (question.bytes + bytes, now);
+            }
+        }
+        self.end_questions(|question| question.hashes.is_empty() || question.bytes >= MAX_ANSWERS);
     }
 
-    fn ask_again(&mut self, mut hashes: Vec<KeyHash>) {
-        // In the same order in every run: they come from a map.
-        hashes.sort_unstable_by_key(|hash| hash.get());
-        self.unasked.extend(hashes);
+    /// What has not come of these is asked for again.
+    fn end_questions(&mut self, is_over: impl Fn(&Question) -> bool) {
+        let over = self.asked.extract_if(.., |question| is_over(question));
+        self.unasked.extend(over.flat_map(|question| question.hashes));
     }
 
     pub(super) fn has(&self, hash: KeyHash) -> bool {
@@ -215,8 +238,42 @@ impl Open {
         let givers: Vec<ReplicaId> = self.on_the_way.values().filter(|way| late(way)).map(|way| way.giver).collect();
         self.on_the_way.retain(|_, way| !late(way));
         givers.into_iter().for_each(|giver| self.lose_helper(giver));
-        let late = self.asked.extract_if(|_, since| now.saturating_sub(*since) >= RETRY_TICKS);
-        let late = late.map(|(hash, _)| hash).collect();
-        self.ask_again(late);
+        self.end_questions(|question| now.saturating_sub(question.heard) >= RETRY_TICKS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Instance, KeyHash, MAX_ANSWERS, Open, RETRY_TICKS};
+
+    /// It has asked for the keys 1 to 4.
+    fn asking() -> Open {
+        let mut open = Open::new(None, Instance::ZERO, Instance::ZERO, 2, 0);
+        (1..=4).rev().for_each(|hash| open.want(KeyHash::from_raw(hash)));
+        assert_eq!(open.next_to_ask(0), [[1, 2, 3, 4]]);
+        open
+    }
+
+    fn answer(open: &mut Open, hash: u64, bytes: usize, now: u64) {
+        open.came(&[KeyHash::from_raw(hash)].into_iter().collect(), bytes, now);
+    }
+
+    #[test]
+    fn what_the_donor_left_out_of_long_answers_is_asked_for_at_once() {
+        let mut open = asking();
+        answer(&mut open, 1, MAX_ANSWERS - 1, 0);
+        assert!(open.next_to_ask(0).is_empty());
+        answer(&mut open, 2, 1, 0);
+        assert_eq!(open.next_to_ask(0), [[3, 4]]);
+    }
+
+    #[test]
+    fn a_question_is_repeated_only_when_its_answers_have_ceased() {
+        let mut open = asking();
+        answer(&mut open, 1, 100, RETRY_TICKS - 1);
+        open.forget_late(RETRY_TICKS);
+        assert!(open.next_to_ask(RETRY_TICKS).is_empty());
+        open.forget_late(2 * RETRY_TICKS);
+        assert_eq!(open.next_to_ask(2 * RETRY_TICKS), [[2, 3, 4]]);
     }
 }

@@ -21,8 +21,6 @@ const WINDOW: usize = 2;
 const FIRST_TICKS: u64 = 5;
 /// Ticks for which parts that took long are made up for, at most.
 const MAX_TICKS_SPENT: u32 = 50;
-/// Keys that one message asks for.
-const MAX_KEYS: usize = 64;
 /// Keys of this replica that are looked at for one part, about: of those that were removed meanwhile the donor knows nothing, and
 /// there may be millions between two of its own. The rest of the part is asked for again.
 const MAX_LOOKED_AT: usize = 4096;
@@ -36,8 +34,8 @@ impl Node {
         let Some(donor) = open.donor else { return };
         let instance = open.floor;
         let mut asks = Vec::new();
-        for hashes in open.next_to_ask(now).chunks(MAX_KEYS) {
-            asks.push((donor, Handoff::PullKeys { instance, hashes: hashes.to_vec() }));
+        for hashes in open.next_to_ask(now) {
+            asks.push((donor, Handoff::PullKeys { instance, hashes }));
         }
         // What is first asked for would wait for what nobody asked for, here and at the donor.
         // What came would have no room.
@@ -135,6 +133,9 @@ impl Node {
         let now = self.now;
         let Some(open) = self.handoffs.of(from, instance) else { return Ok(()) };
         open.heard = now;
+        if hashes.is_empty() {
+            return Ok(());
+        }
         let hashes: FxHashSet<KeyHash> = hashes.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         // One that was asked for twice is here when the second answer comes.
         if hashes.iter().any(|hash| !open.wanted.contains(hash) && !open.has(*hash)) {
@@ -155,10 +156,9 @@ impl Node {
             }
         }
         let Some(open) = self.handoffs.of(from, instance) else { return Ok(()) };
-        let count = hashes.len() as u64;
-        hashes.into_iter().for_each(|hash| open.came(hash));
+        open.came(&hashes, versions.len(), now);
         if let Some(report) = &mut self.handoffs.report {
-            report.pulled_keys += count;
+            report.pulled_keys += hashes.len() as u64;
         }
         self.is_stirred = true;
         Ok(())

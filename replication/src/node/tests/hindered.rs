@@ -50,6 +50,28 @@ fn a_read_of_several_keys_behind_a_write_holds_up_nobody() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
+/// Who fills a cache again writes what has just expired.
+#[test]
+fn a_sweep_of_many_keys_holds_up_none_of_them() {
+    let mut cluster = begun();
+    let leader = cluster.leader().unwrap();
+    cluster.node(leader).sweep(busy(500).into_iter().map(Into::into).collect());
+    cluster.run(5);
+    serves(&mut cluster, "busy/7", "busy/9");
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn who_answers_nothing_before_all_is_here_is_not_ready() {
+    let mut cluster = begun();
+    cluster.until("it is ready", |cluster| cluster.node(3).is_ready());
+    cluster.execute(1, Command::Flush);
+    cluster.run(5);
+    assert!(!report(&mut cluster, 3).is_done && !cluster.node(3).is_ready());
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.until("it is ready again", |cluster| cluster.node(3).is_ready());
+}
+
 #[test]
 fn nothing_is_read_ahead_while_nothing_is_executed_in_order() {
     let mut cluster = begun();

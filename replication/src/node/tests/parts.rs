@@ -57,6 +57,26 @@ fn clients_and_keys_are_served_while_a_part_is_being_read() {
     finish(&mut cluster);
 }
 
+/// The next donor would begin with the first segment again, and may have such a disk, too.
+#[test]
+fn a_donor_whose_disk_takes_seconds_for_a_part_is_waited_for_and_one_whose_disk_hangs_is_not() {
+    let mut cluster = missed(&busy(1000));
+    let threads = [1, 2].map(|number| with_thread(&mut cluster, number));
+    cluster.run(40);
+    let donor = report(&mut cluster, 3).donor;
+    for tick in 0..600 {
+        cluster.tick();
+        assert_eq!(report(&mut cluster, 3).donor, donor, "after {tick} ticks");
+    }
+    let is_left = |_| {
+        cluster.tick();
+        report(&mut cluster, 3).donor != donor
+    };
+    assert!((0..4000).any(is_left));
+    drop(threads);
+    finish(&mut cluster);
+}
+
 #[test]
 fn a_part_that_is_read_for_a_replica_that_went_meanwhile_is_nobodys() {
     let mut cluster = missed(&busy(1000));

@@ -22,7 +22,7 @@ pub struct BatchId {
 
 /// Which keys a batch touches.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "EncodedDigests")]
+#[serde(try_from = "EncodedDigests<'static>")]
 pub enum Digests {
     /// These.
     Keys(KeyDigests),
@@ -32,12 +32,12 @@ pub enum Digests {
 
 /// [`Digests`] as they are encoded.
 #[derive(Serialize, Deserialize)]
-enum EncodedDigests {
+enum EncodedDigests<'k> {
     /// None of the keys is [overwritten](Touch::Overwrite).
-    Keys(Parts),
+    Keys(Parts<'k>),
     Everything,
     /// So many of those that are written are.
-    Overwriting(u32, Parts),
+    Overwriting(u32, Parts<'k>),
 }
 
 impl Serialize for Digests {
@@ -51,10 +51,10 @@ impl Serialize for Digests {
     }
 }
 
-impl TryFrom<EncodedDigests> for Digests {
+impl TryFrom<EncodedDigests<'_>> for Digests {
     type Error = &'static str;
 
-    fn try_from(encoded: EncodedDigests) -> Result<Digests, &'static str> {
+    fn try_from(encoded: EncodedDigests<'_>) -> Result<Digests, &'static str> {
         match encoded {
             EncodedDigests::Keys(parts) => KeyDigests::from_parts(0, parts).map(Digests::Keys),
             EncodedDigests::Overwriting(count, parts) => KeyDigests::from_parts(count, parts).map(Digests::Keys),

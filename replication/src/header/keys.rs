@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::{Serialize, Serializer};
 use skink_engine::command::{Access, shared_bytes};
+use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
@@ -75,7 +76,7 @@ pub struct KeyDigests {
 
 /// How many are written, and the digests; not known to be in order.
 #[derive(Serialize, serde::Deserialize)]
-pub(super) struct Parts(u32, Encoded);
+pub(super) struct Parts<'k>(u32, Cow<'k, Encoded>);
 
 impl KeyDigests {
     /// Those of these touches. A key with different ones counts as written.
@@ -98,14 +99,17 @@ impl KeyDigests {
         KeyDigests { overwritten, written, encoded: Encoded(bytes.into()) }
     }
 
-    pub(super) fn parts(&self) -> Parts {
-        Parts(self.written, self.encoded.clone())
+    pub(super) fn parts(&self) -> Parts<'_> {
+        Parts(self.written, Cow::Borrowed(&self.encoded))
     }
 
-    pub(super) fn from_parts(overwritten: u32, Parts(written, encoded): Parts) -> Result<KeyDigests, &'static str> {
-        let keys = KeyDigests { overwritten, written, encoded };
-        let is_ascending =
-            |run: &[[u8; 4]]| run.is_sorted_by(|one, next| u32::from_le_bytes(*one) < u32::from_le_bytes(*next));
+    pub(super) fn from_parts(overwritten: u32, Parts(written, encoded): Parts<'_>) -> Result<KeyDigests, &'static str> {
+        let keys = KeyDigests { overwritten, written, encoded: encoded.into_owned() };
+        // Without an early end, so that many are compared at once.
+        let is_ascending = |run: &[[u8; 4]]| {
+            let pairs = run.iter().zip(run.iter().skip(1));
+            pairs.fold(true, |is, (one, next)| is & (u32::from_le_bytes(*one) < u32::from_le_bytes(*next)))
+        };
         let fits = overwritten <= written && written as usize <= keys.len();
         let is_right = fits && keys.runs().into_iter().all(|run| is_ascending(&keys.encoded.digests()[run]));
         is_right.then_some(keys).ok_or("digests that are not in their order")

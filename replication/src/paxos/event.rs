@@ -172,7 +172,7 @@ pub enum DeliveredContent {
     /// A replica that lost its disk is back with a new incarnation.
     Barrier(Barrier),
     /// The configuration is over.
-    StopSign(StopSign),
+    StopSign(Box<StopSign>),
 }
 
 /// Who leads, as this replica sees it.

@@ -85,13 +85,13 @@ fn sync_from_object(sync: LogSync<Slot>, configuration: &Configuration) -> Sync 
 }
 
 fn sync_to_object(sync: Sync, configuration: &Configuration) -> Option<LogSync<Slot>> {
-    let gap = match sync.gap_end {
-        Some(end) => Some(Slot::Gap(configuration.len_at(end)?)),
-        None => None,
-    };
+    let mut suffix = slots(sync.entries);
+    if let Some(end) = sync.gap_end {
+        suffix.insert(0, Slot::Gap(configuration.len_at(end)?));
+    }
     Some(LogSync {
         decided_snapshot: None,
-        suffix: gap.into_iter().chain(slots(sync.entries)).collect(),
+        suffix,
         sync_idx: configuration.len_at(sync.after)?,
         stopsign: sync.stop_sign.as_ref().map(stop_sign_to_object),
     })

@@ -362,13 +362,14 @@ impl Protocol {
                     if let (Some(id), None) = (id, payload)
                         && instance > self.skipped
                     {
+                        incomplete.reserve(last.saturating_sub(self.delivered));
                         incomplete.push((instance, id));
                     }
                     (DeliveredContent::Header { header: Arc::clone(header), payload }, cycle)
                 }
                 (Some((Entry::Barrier(barrier), cycle)), _) => (DeliveredContent::Barrier(*barrier), cycle),
                 (None, Some(stop_sign)) => {
-                    (DeliveredContent::StopSign(stop_sign.clone()), state.durability().durable().cycle)
+                    (DeliveredContent::StopSign(Box::new(stop_sign.clone())), state.durability().durable().cycle)
                 }
                 (None, None) => panic!("instance {instance} is decided and not in the log"),
             };

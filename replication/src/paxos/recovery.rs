@@ -262,7 +262,7 @@ impl DurableState {
         let end = stop_sign.map(|stop_sign| Delivered {
             instance: configuration.instance(decided),
             cycle: last_cycle,
-            content: DeliveredContent::StopSign(stop_sign),
+            content: DeliveredContent::StopSign(Box::new(stop_sign)),
         });
         let above = configuration.instance(checkpoint);
         entries.chain(end).filter(|delivered| delivered.instance > above).collect()

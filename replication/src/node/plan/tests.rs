@@ -158,7 +158,7 @@ fn what_touches_everything_and_the_end_of_a_configuration_hold_up_all_behind_the
     );
     let members = vec![ReplicaId::FIRST];
     let stop_sign = StopSign { configuration: 2, members, addresses: Vec::new() };
-    let content = DeliveredContent::StopSign(stop_sign);
+    let content = DeliveredContent::StopSign(Box::new(stop_sign));
     planning.enter(&Delivered { instance: at(4), cycle: CycleNumber::default(), content }, LocalReads::None);
     assert_eq!(planning.plan.barrier(at(9)), Some(at(4)));
     planning.plan.release(at(2));

@@ -92,7 +92,7 @@ fn a_stop_sign_is_the_last_entry() {
     cluster.settle(&ALL);
     for index in ALL {
         let last = cluster.member(index).delivered.last().unwrap().clone();
-        assert_eq!((last.instance, last.content), (at(2), DeliveredContent::StopSign(next.clone())), "{index}");
+        assert_eq!((last.instance, last.content), (at(2), DeliveredContent::StopSign(next.clone().into())), "{index}");
     }
     cluster.store(0, 2);
     cluster.propose(0, 2);
@@ -101,7 +101,7 @@ fn a_stop_sign_is_the_last_entry() {
     // It is there again after a crash.
     cluster.restart(1, None, None);
     cluster.settle(&ALL);
-    assert_eq!(cluster.member(1).delivered.last().unwrap().content, DeliveredContent::StopSign(next));
+    assert_eq!(cluster.member(1).delivered.last().unwrap().content, DeliveredContent::StopSign(next.into()));
 }
 
 /// Four members, of which 0 leads and the last one is to go; two batches, of which the second one and the stop sign are in the
@@ -242,6 +242,6 @@ fn a_stop_sign_that_is_accepted_and_not_decided_is_counted_once() {
     cluster.live(60, &ALL);
     for index in ALL {
         let last = cluster.member(index).delivered.last().unwrap().clone();
-        assert_eq!((last.instance, last.content), (at(2), DeliveredContent::StopSign(next.clone())), "{index}");
+        assert_eq!((last.instance, last.content), (at(2), DeliveredContent::StopSign(next.clone().into())), "{index}");
     }
 }

@@ -89,6 +89,8 @@ pub struct Engine {
     last_checkpoint: AtomicU64,
     /// Segment files that a checkpoint or the present state no longer names.
     garbage: Mutex<Garbage>,
+    /// Files that a flush has replaced, and that no cut names.
+    flushed: Mutex<Vec<PathBuf>>,
     leftovers: Mutex<leftovers::Leftovers>,
     /// Cuts until they are checkpoints, or never will be: files that they name stay. Changed under `layout`.
     pending_cuts: Mutex<Vec<PendingCut>>,

@@ -165,11 +165,15 @@ impl Engine {
         for (guard, new) in locked.guards.iter_mut().zip(new) {
             let (old, length) = (guard.installed().generation(), guard.installed().length());
             let is_pinned = self.pins.need(guard.id().index(), old);
+            let is_named = guard.frozen() > 0;
             replaced.push(guard.replace(new, is_pinned));
-            if length > 0 {
+            let (file, image) = (self.place.segment_path(guard.id(), old), self.place.image_path(guard.id(), old));
+            if is_named {
                 let mut garbage = self.garbage.lock();
-                garbage.push(self.place.segment_path(guard.id(), old), length);
-                garbage.push(self.place.image_path(guard.id(), old), 0);
+                garbage.push(file, length);
+                garbage.push(image, 0);
+            } else if length > 0 {
+                self.flushed.lock().extend([file, image]);
             }
         }
         drop(no_cut);

@@ -84,10 +84,7 @@ impl Engine {
         let _one_at_a_time = self.imaging.lock();
         let is_left =
             self.pending_cuts.lock().iter().any(|it| it.segments[index] == *cut && it.left_images.contains(&index));
-        match self.segments[index].lock_installed() {
-            Some(mut guard) if !is_left => guard.installed_mut().has_image_for(cut),
-            _ => Ok(is_left),
-        }
+        Ok(is_left || self.segments[index].has_image_for(cut)?)
     }
 
     /// Links, of each segment, the image that covers the most of its cut and no more, and makes them durable: a backup must not hold half of one.

@@ -61,6 +61,7 @@ impl Engine {
     pub(super) fn drop_old(&self, background: &mut Background, keep: usize, replaced: u64) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
         self.drop_folders(background, keep)?;
+        self.remove_flushed()?;
         // Nothing refers any more to files of generations that were replaced before the cut: the kept checkpoints have
         // names of their own. Not under the lock, a flush wants it.
         let garbage = self.garbage.lock().take(replaced);

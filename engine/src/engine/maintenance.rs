@@ -63,6 +63,7 @@ impl Engine {
         if self.bring_lent()? {
             return Ok(true);
         }
+        self.remove_flushed()?;
         if self.give_back_spare()? {
             return Ok(true);
         }
@@ -123,6 +124,12 @@ impl Engine {
             return Ok(true);
         }
         Ok(false)
+    }
+
+    /// Removes what flushes have left, and no checkpoint needs. Each leaves a file for every segment.
+    pub(super) fn remove_flushed(&self) -> Result<(), Fault> {
+        let flushed = std::mem::take(&mut *self.flushed.lock());
+        flushed.iter().try_for_each(|path| files::remove_gently(self.environment.disk.as_ref(), path))
     }
 
     /// The segment with the most dead bytes, if it is time to compact one.

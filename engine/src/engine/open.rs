@@ -178,6 +178,7 @@ impl Engine {
             }),
             last_checkpoint: AtomicU64::new(manifest.instance.get()),
             garbage: Mutex::default(),
+            flushed: Mutex::default(),
             leftovers: Mutex::new(leftovers),
             pending_cuts: Mutex::default(),
             is_receiving: Arc::default(),

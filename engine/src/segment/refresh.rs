@@ -10,10 +10,11 @@ use super::file::{RecordFile, SegmentFile};
 use super::image::Image;
 use super::installed::{ImageAt, Installed};
 use super::{Place, Segment, SegmentCut, install};
-use crate::env::Open;
+use crate::env::{Disk, Open};
 use crate::error::Fault;
 use crate::key::KeyHash;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Keys in a delta below which no image is made for its sake.
 const MIN_DELTA: usize = 1024;
@@ -138,7 +139,9 @@ impl NextImage {
                 assert_eq!(new.totals, old.totals, "S3: a new image says what the old index says");
                 new.file = std::mem::take(&mut old.file);
                 new.untraced = old.untraced;
-                guard.replace(new, false);
+                let old = guard.replace(new, false);
+                drop(guard);
+                drop(old);
                 return Ok(true);
             }
             drop(guard);
@@ -179,7 +182,11 @@ impl Installed {
     pub(super) fn use_image(&mut self, image: Image, covered: u64) -> Result<(), Fault> {
         let (place, id, generation) = (&self.place, self.id, self.generation);
         let path = place.image_path(id, generation);
-        if !self.write_image(&path, &image.encode(id, generation, place.seed, covered, self.totals))? {
+        if !write_image(
+            place.environment.disk.as_ref(),
+            &path,
+            &image.encode(id, generation, place.seed, covered, self.totals),
+        )? {
             (self.image, self.imaged) = (image, covered);
             return Ok(());
         }
@@ -194,55 +201,6 @@ impl Installed {
         }
     }
 
-    /// Writes the file of an image under its name; answers `false` where the disk is full.
-    fn write_image(&self, path: &Path, bytes: &[u8]) -> Result<bool, Fault> {
-        let new_path = path.with_extension("new");
-        let disk = &self.place.environment.disk;
-        let write = || -> std::io::Result<()> {
-            match disk.remove_file(&new_path) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-            let file = disk.open(&new_path, Open::CreateNew)?;
-            file.allocate(bytes.len() as u64)?;
-            file.write_all_at(bytes, 0)?;
-            disk.rename(&new_path, path)
-        };
-        match write() {
-            Ok(()) => Ok(true),
-            Err(error) if crate::env::is_disk_full(&error) => {
-                let _ = disk.remove_file(&new_path);
-                Ok(false)
-            }
-            Err(error) => Err(Fault::io("writing", path)(error)),
-        }
-    }
-
-    /// Whether the folder of images has one that a checkpoint of this cut can use: of its generation, and covering no
-    /// more than it.
-    ///
-    /// Versions that were overwritten since the image was made are still where it says, but its totals are of
-    /// before. They are written anew here. Since the cut was taken nothing that it names changes, so that they stay right.
-    ///
-    /// # Errors
-    /// Faults of the disk, damage.
-    pub(crate) fn has_image_for(&mut self, cut: &SegmentCut) -> Result<bool, Fault> {
-        if self.generation != cut.generation || self.image_at != ImageAt::Images || self.covered > cut.length {
-            return Ok(false);
-        }
-        if self.is_image_stale {
-            let path = self.place.image_path(self.id, self.generation);
-            let bytes = self.place.environment.disk.read(&path, u64::MAX).map_err(Fault::io("reading", &path))?;
-            let bytes =
-                Image::with_totals(bytes, self.covered_totals).map_err(|what| Fault::corrupt(&path, 0, what))?;
-            if !self.write_image(&path, &bytes)? {
-                return Ok(false);
-            }
-            self.is_image_stale = false;
-        }
-        Ok(true)
-    }
-
     /// How much the image covers that the folder of images has, if that is right as it is.
     pub(super) fn covered_in_images(&self) -> Option<u64> {
         (self.image_at == ImageAt::Images && !self.is_image_stale).then_some(self.covered)
@@ -254,5 +212,59 @@ impl Installed {
         if self.generation == cut.generation && self.covered_in_images().is_some_and(|covered| covered <= cut.length) {
             self.image_at = ImageAt::Checkpoint;
         }
+    }
+}
+
+/// Writes the file of an image under its name; answers `false` where the disk is full.
+fn write_image(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<bool, Fault> {
+    let new_path = path.with_extension("new");
+    let write = || -> std::io::Result<()> {
+        match disk.remove_file(&new_path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let file = disk.open(&new_path, Open::CreateNew)?;
+        file.allocate(bytes.len() as u64)?;
+        file.write_all_at(bytes, 0)?;
+        disk.rename(&new_path, path)
+    };
+    match write() {
+        Ok(()) => Ok(true),
+        Err(error) if crate::env::is_disk_full(&error) => {
+            let _ = disk.remove_file(&new_path);
+            Ok(false)
+        }
+        Err(error) => Err(Fault::io("writing", path)(error)),
+    }
+}
+
+impl Segment {
+    /// Whether the folder of images has one that a checkpoint of this cut can use: of its generation, and covering no
+    /// more than it. No other image of the segment may be made meanwhile.
+    ///
+    /// Versions that were overwritten since the image was made are still where it says, but its totals are of
+    /// before. They are written anew here, without the lock: since the cut was taken nothing that it names changes, so that they stay right.
+    ///
+    /// # Errors
+    /// Faults of the disk, damage.
+    pub(crate) fn has_image_for(&self, cut: &SegmentCut) -> Result<bool, Fault> {
+        let Some(guard) = self.lock_installed() else { return Ok(false) };
+        let it = guard.installed();
+        if it.generation != cut.generation || it.image_at != ImageAt::Images || it.covered > cut.length {
+            return Ok(false);
+        }
+        if !it.is_image_stale {
+            return Ok(true);
+        }
+        let (path, totals) = (it.place.image_path(it.id, it.generation), it.covered_totals);
+        let disk = Arc::clone(&it.place.environment.disk);
+        drop(guard);
+        let bytes = disk.read(&path, u64::MAX).map_err(Fault::io("reading", &path))?;
+        let bytes = Image::with_totals(bytes, totals).map_err(|what| Fault::corrupt(&path, 0, what))?;
+        let is_written = write_image(disk.as_ref(), &path, &bytes)?;
+        if let Some(mut guard) = self.lock_installed().filter(|guard| guard.installed().generation == cut.generation) {
+            guard.installed_mut().is_image_stale = !is_written;
+        }
+        Ok(is_written)
     }
 }

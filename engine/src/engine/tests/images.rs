@@ -12,8 +12,8 @@ use crate::testing::watched::{Touch, watched};
 use crate::verify::verify;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 const ROOT: &str = "/data";
 
@@ -159,4 +159,27 @@ fn a_short_tail_gets_none_and_an_image_is_synced_once() {
     drop(one);
     let tail = One::open(&environment).engine.lock_segment(0).unwrap().installed().tail_after_image();
     assert!((20_000..22_000).contains(&tail), "{tail}");
+}
+
+#[test]
+fn commands_need_not_wait_while_an_image_gets_its_totals_anew() {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let (engine, written) = (Arc::new(OnceLock::<Weak<Engine>>::new()), Arc::new(AtomicU64::new(0)));
+    let (there, counted) = (Arc::clone(&engine), Arc::clone(&written));
+    let disk = watched(disk, move |path, touch| {
+        let is_image = path.starts_with("/data/images") && touch == Touch::Open(Open::CreateNew);
+        if let Some(engine) = there.get().and_then(Weak::upgrade).filter(|_| is_image) {
+            assert!(engine.segments[0].slot_of(engine.hash(b"k7")).is_some(), "the segment is locked");
+            counted.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    });
+    let mut one = One::open(&Environment { disk, ..environment });
+    one.write(0..1000, 1);
+    one.engine.refresh_images(0).unwrap();
+    one.write(7..8, 1);
+    let (cut, own) = (one.cut(), Arc::new(one.engine));
+    engine.get_or_init(|| Arc::downgrade(&own));
+    own.checkpoint(&cut, false).unwrap();
+    assert_eq!(written.load(Ordering::Relaxed), 1);
 }

@@ -163,12 +163,12 @@ impl Harness {
     }
 
     fn image(&self, cut: &SegmentCut) -> Option<Vec<u8>> {
-        let mut guard = self.segment.lock(&self.place).unwrap();
-        let folder = match guard.installed().image_at {
+        let image_at = self.segment.lock(&self.place).unwrap().installed().image_at;
+        let folder = match image_at {
             ImageAt::Nowhere => return None,
             ImageAt::Checkpoint => self.place.checkpoint.lock().clone().unwrap(),
             ImageAt::Images => {
-                assert!(guard.installed_mut().has_image_for(cut).unwrap());
+                assert!(self.segment.has_image_for(cut).unwrap());
                 self.place.images.as_ref().clone()
             }
         };

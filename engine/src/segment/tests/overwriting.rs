@@ -124,7 +124,7 @@ fn an_image_says_what_was_overwritten_since_it_was_made() {
     let _ = refresh_at(&state.segment, None).unwrap();
     assert_eq!(state.write_all(100), 0, "an image by itself names nothing");
     let cut = state.segment.freeze();
-    assert!(state.segment.lock(&state.place).unwrap().installed_mut().has_image_for(&cut).unwrap());
+    assert!(state.segment.has_image_for(&cut).unwrap());
     // The image as a checkpoint of the cut has it, and what was written after the cut.
     let name = Place::image_name(SegmentId(0), cut.generation);
     let image = state.disk.read(&state.place.images.join(&name), u64::MAX).unwrap();
@@ -144,5 +144,5 @@ fn an_image_is_of_no_use_to_a_cut_before_it() {
     let cut = state.segment.freeze();
     state.write_all(100);
     let _ = refresh_at(&state.segment, None).unwrap();
-    assert!(!state.segment.lock(&state.place).unwrap().installed_mut().has_image_for(&cut).unwrap());
+    assert!(!state.segment.has_image_for(&cut).unwrap());
 }

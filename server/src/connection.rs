@@ -459,9 +459,8 @@ impl Connection {
             OperationResult::Frame(frame) => self.reply(|writer| frame.write(writer)),
             OperationResult::Submit(command, shape) => self.submit(command, shape, false),
             OperationResult::Watch(Ok(found)) => self.watched(found),
-            OperationResult::Watch(Err(refusal)) | OperationResult::Refused(refusal) => {
-                self.reply(|writer| writer.error(refusal_text(&refusal)));
-            }
+            OperationResult::Watch(Err(refusal)) => self.fail_watch(refusal_text(&refusal)),
+            OperationResult::Refused(refusal) => self.reply(|writer| writer.error(refusal_text(&refusal))),
             OperationResult::Close => self.is_closing = true,
         }
     }

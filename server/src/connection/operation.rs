@@ -59,21 +59,22 @@ fn when_current<T: Send + 'static>(
         Some(duration) => tell(Passes::Rest, Err(Standstill::of(duration).untouched)),
         None => replica.when_current(Question { touches: vec![touches], is_present, tell: Arc::new(tell) }),
     }
-    unless_it_stands_still(replica, current)
+    unless_it_stands_still(replica, current, |it| it.untouched)
 }
 
 /// What a replica tells; one that stands still can't tell that it does.
-async fn unless_it_stands_still<T>(
+async fn unless_it_stands_still<T, E>(
     replica: Arc<Replica>,
-    mut told: oneshot::Receiver<Result<T, Refusal>>,
-) -> Result<Result<T, Refusal>, RecvError> {
+    mut told: oneshot::Receiver<Result<T, E>>,
+    error: impl FnOnce(Standstill) -> E,
+) -> Result<Result<T, E>, RecvError> {
     loop {
         tokio::select! {
             told = &mut told => return told,
             () = tokio::time::sleep(LOOK) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
-            return Ok(Err(Standstill::of(duration).untouched));
+            return Ok(Err(error(Standstill::of(duration))));
         }
     }
 }
@@ -116,7 +117,7 @@ pub(super) fn read_at_pin(replica: &Arc<Replica>, command: Command, shape: Shape
                 Some(duration) => drop(sender.send(Err(Standstill::of(duration).untouched))),
                 None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
             }
-            unless_it_stands_still(replica, pinned).await
+            unless_it_stands_still(replica, pinned, |it| it.untouched).await
         } else {
             // Where the replica tells that it may be read, as later something may be executed ahead of order.
             let pins = Arc::clone(&replica);
@@ -164,6 +165,7 @@ pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Ope
 pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
+    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.unknown.to_string());
     Box::pin(async move {
         match done.await {
             Ok(Ok(_)) => OperationResult::Frame(Frame::OK),
@@ -177,6 +179,7 @@ pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
 pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
+    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.unknown.to_string());
     Box::pin(async move {
         match done.await {
             Ok(Ok(())) => OperationResult::Frame(Frame::OK),
@@ -190,6 +193,7 @@ pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -
 pub(super) fn backup(replica: &Arc<Replica>, folder: PathBuf) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
+    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.untouched.to_string());
     let replica = Arc::clone(replica);
     // Of the server's machine, where the client may not know what it is relative to.
     let whole = std::path::absolute(&folder).unwrap_or_else(|_| folder.clone());

@@ -17,6 +17,7 @@ use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::position::{Instance, Revision};
 use skink_replication::workers::Turns;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -321,7 +322,7 @@ impl Connection {
             }
             ConnectionRequest::Watch(keys) => self.watch(keys),
             ConnectionRequest::Unwatch => {
-                self.session.watched.clear();
+                self.session.unwatch();
                 self.ok();
             }
             ConnectionRequest::Statement { text, rows } => self.begin_statement(text, rows),
@@ -388,7 +389,8 @@ impl Connection {
             return self.reply(|writer| writer.error("ERR EXEC without MULTI"));
         };
         let watched = std::mem::take(&mut self.session.watched);
-        if queued.is_spoiled {
+        let has_failed_watch = self.session.failed_watch.take().is_some();
+        if queued.is_spoiled || has_failed_watch {
             return self.reply(|writer| {
                 writer.error("EXECABORT Transaction discarded because of previous errors.");
             });
@@ -404,10 +406,11 @@ impl Connection {
         if self.session.queued.is_some() {
             return self.reply(|writer| writer.error("ERR WATCH inside MULTI is not allowed"));
         }
+        self.session.last_watch = BuildHasherDefault::<DefaultHasher>::default().hash_one(&keys);
         // They are kept until EXEC, so that their number and their lengths are bounded.
         if let Some(longest) = keys.iter().map(Bytes::len).max().filter(|len| *len > MAX_KEY_LEN) {
             let error = CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN };
-            return self.reply(|writer| writer.error(format!("ERR {error}")));
+            return self.fail_watch(format!("ERR {error}"));
         }
         // What is kept must not keep all that was read with it.
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
@@ -416,7 +419,7 @@ impl Connection {
             return;
         }
         if self.session.watched.len() + keys.len() > MAX_QUEUED {
-            return self.reply(|writer| writer.error("ERR too many keys are watched"));
+            return self.fail_watch("ERR too many keys are watched".into());
         }
         let replica = &self.context.server.replica;
         let glance = replica.turns().map(Turns::look);
@@ -439,10 +442,15 @@ impl Connection {
             }
             Err(fault) => {
                 tracing::error!(%fault, "a read failed");
-                let text = self.fault_text(&fault);
-                self.reply(|writer| writer.error(text));
+                self.fail_watch(self.fault_text(&fault));
             }
         }
+    }
+
+    /// A client that has sent the transaction along, or looks only at its reply, would write without the condition that it counts on.
+    pub(super) fn fail_watch(&mut self, error: String) {
+        self.session.fail_watch();
+        self.reply(|writer| writer.error(error));
     }
 
     /// Whatever was acknowledged is durable at a majority of the replicas. Of more nothing is known, so that whoever asks for more waits.

@@ -21,6 +21,14 @@ pub(super) struct Queued {
     pub(super) bytes: usize,
 }
 
+/// Which `WATCH` has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailedWatch {
+    /// That of the keys with this hash: it is made up for when it is sent again.
+    Of(u64),
+    Several,
+}
+
 /// What a connection remembers.
 pub(super) struct Session {
     pub(super) id: u64,
@@ -31,6 +39,10 @@ pub(super) struct Session {
     pub(super) name: Bytes,
     pub(super) queued: Option<Queued>,
     pub(super) watched: Vec<Precondition>,
+    /// A `WATCH` has failed: `EXEC` is not to go on as if nothing had been asked for.
+    pub(super) failed_watch: Option<FailedWatch>,
+    /// A hash of the keys of the last `WATCH`.
+    pub(super) last_watch: u64,
     /// Bytes of the keys that are watched, if any are.
     watched_bytes: usize,
     /// `CLIENT STALE-READS`.
@@ -48,6 +60,8 @@ impl Session {
             name: Bytes::new(),
             queued: None,
             watched: Vec::new(),
+            failed_watch: None,
+            last_watch: 0,
             watched_bytes: 0,
             stale_reads: false,
             is_statement_stale: false,
@@ -71,12 +85,26 @@ impl Session {
         let before = if self.watched.is_empty() { 0 } else { self.watched_bytes };
         self.watched_bytes = before + found.iter().map(|precondition| precondition.key.len()).sum::<usize>();
         self.watched.extend(found);
+        self.failed_watch.take_if(|failed| *failed == FailedWatch::Of(self.last_watch));
     }
 
     /// Drops the transaction and what it watches.
     pub(super) fn end_transaction(&mut self) {
-        self.watched.clear();
+        self.unwatch();
         self.queued = None;
+    }
+
+    /// Nothing is watched any more.
+    pub(super) fn unwatch(&mut self) {
+        self.watched.clear();
+        self.failed_watch = None;
+    }
+
+    /// The last `WATCH` has failed.
+    pub(super) fn fail_watch(&mut self) {
+        let last = FailedWatch::Of(self.last_watch);
+        let is_only = self.failed_watch.is_none_or(|failed| failed == last);
+        self.failed_watch = Some(if is_only { last } else { FailedWatch::Several });
     }
 
     /// Notes that a command inside a transaction was refused. None of the others is needed any more.

@@ -9,7 +9,8 @@ pub const LOOK: Duration = Duration::from_millis(250);
 
 /// What clients of a replica that has stood still for so long are told: those whose commands it may still execute, and the others.
 pub struct Standstill {
-    unknown: Refusal,
+    /// The request may still be executed.
+    pub unknown: Refusal,
     /// Nothing of the request has happened.
     pub untouched: Refusal,
 }

@@ -38,6 +38,10 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
             let reply = cluster.wire(STALLED).say(words);
             assert!(is_refused(&reply), "{words}: {reply}");
         }
+        for words in ["CHECKPOINT", "REPLICA REMOVE 9"] {
+            let reply = cluster.wire(STALLED).say(words);
+            assert!(reply.starts_with("-ERR ") && reply.contains("stood still"), "{words}: {reply}");
+        }
         let mut stale = cluster.wire(STALLED);
         assert_eq!(stale.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
         for words in ["SCAN 0", "DBSIZE"] {

@@ -208,6 +208,13 @@ impl Open {
         taking + taking * ticks / 300
     }
 
+    /// Segments of which something may be on its way from each replica that gives. Own clients may wait for all of them, so it is one while
+    /// there are any, unless that has gone on for long: on a long line it halves what comes.
+    pub(super) fn window(&self, now: u64) -> usize {
+        let is_asked = now.saturating_sub(self.served) < QUIET_TICKS;
+        if is_asked && now.saturating_sub(self.opened) < IMPATIENT_TICKS { 1 } else { 2 }
+    }
+
     /// Whoever gives segments, with the cut that it has for it: the donor first.
     pub(super) fn givers(&self) -> Vec<(ReplicaId, Instance)> {
         let donor = self.donor.map(|donor| (donor, self.floor));
@@ -244,7 +251,7 @@ impl Open {
 
 #[cfg(test)]
 mod tests {
-    use super::{Instance, KeyHash, MAX_ANSWERS, Open, RETRY_TICKS};
+    use super::{IMPATIENT_TICKS, Instance, KeyHash, MAX_ANSWERS, Open, QUIET_TICKS, RETRY_TICKS};
 
     /// It has asked for the keys 1 to 4.
     fn asking() -> Open {
@@ -265,6 +272,14 @@ mod tests {
         assert!(open.next_to_ask(0).is_empty());
         answer(&mut open, 2, 1, 0);
         assert_eq!(open.next_to_ask(0), [[3, 4]]);
+    }
+
+    #[test]
+    fn less_is_on_its_way_beside_clients_but_not_for_ever() {
+        let mut open = asking();
+        assert_eq!([open.window(0), open.window(QUIET_TICKS)], [1, 2]);
+        open.served = IMPATIENT_TICKS - 1;
+        assert_eq!([open.window(IMPATIENT_TICKS - 1), open.window(IMPATIENT_TICKS)], [1, 2]);
     }
 
     #[test]

@@ -15,8 +15,6 @@ use smallvec::SmallVec;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Segments of which something is on its way at a time, from each replica that gives: own clients may wait for all of them.
-const WINDOW: usize = 2;
 /// Ticks before the first answer in which only that is asked for which somebody waits for.
 const FIRST_TICKS: u64 = 5;
 /// Ticks for which parts that took long are made up for, at most.
@@ -41,7 +39,8 @@ impl Node {
         // What came would have no room.
         let has_room = !self.execution.is_full();
         let may_begin = has_answered || now.saturating_sub(open.opened) >= FIRST_TICKS;
-        let window = if may_begin && has_room && open.spent < open.time_for_parts(now, taking) { WINDOW } else { 0 };
+        let has_time = open.spent < open.time_for_parts(now, taking);
+        let window = if may_begin && has_room && has_time { open.window(now) } else { 0 };
         let mut givers: Vec<_> = open.givers().into_iter().map(|giver| (0, giver)).collect();
         for (asked, (giver, _)) in &mut givers {
             *asked = open.on_the_way.values().filter(|way| way.giver == *giver).count();

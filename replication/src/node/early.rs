@@ -44,8 +44,10 @@ const LONG_CHAIN: usize = 4 * MAX_LOADS;
 const MAX_LONG_CHAINS: usize = 64;
 /// Batches that one command may depend on by way of others' keys; more are left to execution in order.
 const MAX_CLOSURE: usize = 256;
-/// Keys that one such command may have while the state is handed over: nothing is executed in order then, and a sweep has hundreds.
+/// Keys that one such command may have.
 const MAX_WIDTH: usize = 4096;
+/// Ticks for which what depends on too many, or on more than memory keeps, is not tried again; and one more for each MiB that it has read.
+const PAUSE_TICKS: u64 = 2;
 /// Own batches that wait for old commands, of which each cycle looks at so many.
 const MAX_TRIES: usize = 64;
 
@@ -67,6 +69,10 @@ pub(super) struct Early {
     backwards: Backwards,
     /// Of keys that many old batches touch: those that are left, latest first, up to where they were last looked for.
     long_chains: FxHashMap<u32, Vec<Instance>>,
+    /// What needs too much, by its first goal, and the tick at which it is tried again.
+    put_off: FxHashMap<Goal, u64>,
+    /// Goals that were looked at in vain, since the start.
+    walked: u64,
     /// The disk had no room.
     is_full: bool,
     /// Held by those who read several keys from a state in which nothing was executed ahead.
@@ -104,6 +110,7 @@ impl Early {
     pub(super) fn forget_chains(&mut self) {
         self.backwards = Backwards::default();
         self.long_chains.clear();
+        self.put_off.clear();
     }
 
     /// Reads may need payloads, too.
@@ -284,9 +291,12 @@ impl Node {
         if self.execution.plan.barrier(upto).is_some() || !self.may_execute_early() {
             return Ok(());
         }
+        // What the first ones lack is asked for at once.
+        let (mut unsettled, walked) = (0, self.execution.early.walked);
         for key in keys {
-            if !self.settle_for_read(key, upto, reader)? {
-                return Ok(());
+            unsettled += usize::from(!self.settle_for_read(key, upto, reader)?);
+            if unsettled == MAX_LOADS || self.execution.early.walked - walked > MAX_WIDTH as u64 / 4 {
+                break;
             }
         }
         Ok(())
@@ -344,13 +354,15 @@ impl Node {
     /// Executes what of some batches touches some keys, and before it all that it needs on other keys; whether that could
     /// be done. Else nothing is executed.
     fn settle(&mut self, goals: &[Goal], reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
+        if goals.first().is_some_and(|goal| self.execution.early.put_off.get(goal).is_some_and(|end| self.now < *end)) {
+            return Ok(false);
+        }
         let mut heap: BinaryHeap<Goal> = goals.iter().copied().collect();
         let mut seen: FxHashSet<Goal> = goals.iter().copied().collect();
         let mut commands: BTreeSet<(Instance, usize)> = BTreeSet::new();
         let mut most = MAX_CLOSURE.max(2 * goals.len());
-        let widest = if self.handoffs.is_open() { MAX_WIDTH } else { 0 };
         let mut keys: Vec<KeyHash> = Vec::new();
-        let mut is_complete = true;
+        let (mut is_complete, mut bytes, mut last) = (true, 0, Instance::ZERO);
         while let Some((instance, digest)) = heap.pop() {
             if !self.load(instance, reader)? {
                 is_complete = false;
@@ -361,15 +373,22 @@ impl Node {
             let Some((part, loaded)) = part.and_then(|part| Some((part, part.loaded.as_ref()?))) else {
                 return Ok(false);
             };
+            if std::mem::replace(&mut last, instance) != instance {
+                bytes += loaded.bytes();
+            }
             for number in loaded.touching(digest).filter(|number| !part.is_done(*number)) {
                 // A command is met once for each of its keys.
                 if !commands.insert((instance, number)) {
                     continue;
                 }
-                let Some(touches) = loaded.touches(number).filter(|keys| keys.len() <= most.max(widest)) else {
+                let Some(touches) = loaded.touches(number).filter(|keys| keys.len() <= most.max(MAX_WIDTH)) else {
                     return Ok(false);
                 };
-                most = most.max(2 * touches.len().min(widest));
+                // Without the table, each of its keys is searched in all old batches.
+                if touches.len() > MAX_CLOSURE && !plan.can_tell(touches.len(), instance) {
+                    return Ok(false);
+                }
+                most = most.max(2 * touches.len().min(MAX_WIDTH));
                 if !loaded.is_blind(number) {
                     keys.extend_from_slice(touches);
                 }
@@ -385,12 +404,16 @@ impl Node {
                 }
             }
             if seen.len() > most {
-                return Ok(false);
+                return Ok(self.put_off(goals, seen.len(), bytes));
             }
+        }
+        if !is_complete && self.execution.early.wants_loads() && bytes > self.options.early_bytes {
+            return Ok(self.put_off(goals, seen.len(), bytes));
         }
         // All of them are asked for at once.
         let missing = keys.into_iter().filter(|key| !self.is_handed_over(*key)).count();
         if !is_complete || missing > 0 {
+            self.execution.early.walked += seen.len() as u64;
             return Ok(false);
         }
         for (instance, number) in commands {
@@ -404,6 +427,18 @@ impl Node {
             }
         }
         Ok(true)
+    }
+
+    /// These need too much, of which so many goals were looked at and so many bytes read: to try in each cycle would leave nothing to others, nor to execution in order. They are
+    /// not settled.
+    fn put_off(&mut self, goals: &[Goal], walked: usize, bytes: usize) -> bool {
+        self.execution.early.walked += walked as u64;
+        let (now, put_off) = (self.now, &mut self.execution.early.put_off);
+        if put_off.len() == put_off.capacity() {
+            put_off.retain(|_, end| now < *end);
+        }
+        put_off.extend(goals.first().map(|goal| (*goal, now + PAUSE_TICKS + (bytes >> 20) as u64)));
+        false
     }
 
     /// Executes a command ahead; whether the disk had room.

@@ -38,6 +38,8 @@ const CONTACT_TICKS: u64 = 20;
 const MAX_PASSED: usize = 4096;
 /// Decided batches that wait for execution before this node takes part in no more.
 const MAX_DELIVERED: usize = 1 << 16;
+/// Bytes of payloads that a replica which keeps up does not have to execute: twice what may be undecided.
+const HEAVY_BYTES: u64 = 128 << 20;
 
 /// A batch that is being executed.
 struct Current {
@@ -50,6 +52,8 @@ struct Current {
 pub(super) struct Execution {
     pub(super) progress: Progress,
     pub(super) delivered: VecDeque<Delivered>,
+    /// Bytes of their payloads.
+    delivered_bytes: u64,
     /// The first delivered one, if it was begun.
     current: Option<Current>,
     /// The disk had no room for it.
@@ -58,6 +62,8 @@ pub(super) struct Execution {
     pub(super) has_answered: bool,
     /// All segments are installed, or it does not matter any more.
     pub(super) are_installed: bool,
+    /// They are of another replica's checkpoint.
+    pub(super) lack_images: bool,
     /// Until then: how many are, and since which tick.
     pub(super) installed: (usize, u64),
     /// The state up to here is being handed over: nothing is executed in order meanwhile.
@@ -82,10 +88,12 @@ impl Execution {
         Execution {
             progress,
             delivered: VecDeque::new(),
+            delivered_bytes: 0,
             current: None,
             is_full: false,
             has_answered: false,
             are_installed: false,
+            lack_images: false,
             installed: (0, 0),
             floor: None,
             plan: Plan::default(),
@@ -102,6 +110,7 @@ impl Execution {
     }
 
     pub(super) fn deliver(&mut self, delivered: Vec<Delivered>) {
+        self.delivered_bytes += delivered.iter().map(Delivered::payload_len).sum::<u64>();
         // All that was missed comes at once: it is not copied.
         match delivered.len() > self.delivered.capacity() && self.delivered.is_empty() {
             true => self.delivered = delivered.into(),
@@ -161,6 +170,7 @@ impl Execution {
     pub(super) fn install(&mut self, progress: Progress) {
         assert!(!self.is_within_a_batch(), "E3: no batch is executed half");
         self.delivered.retain(|delivered| delivered.instance > progress.instance);
+        self.delivered_bytes = self.delivered.iter().map(Delivered::payload_len).sum();
         // What was executed ahead is not in that state, unless the state is as new.
         self.plan.clear();
         self.early.clear();
@@ -210,7 +220,14 @@ impl Execution {
 
     /// The next delivered one up to an instance.
     pub(super) fn take_up_to(&mut self, floor: Instance) -> Option<Delivered> {
-        self.delivered.pop_front_if(|next| next.instance <= floor)
+        let next = self.delivered.pop_front_if(|next| next.instance <= floor)?;
+        self.delivered_bytes -= next.payload_len();
+        Some(next)
+    }
+
+    /// Whether what is delivered takes long to fetch and to execute, however few batches it is.
+    pub(super) fn is_heavy(&self) -> bool {
+        self.delivered_bytes > HEAVY_BYTES
     }
 }
 
@@ -228,7 +245,9 @@ impl Node {
         if self.slice(&mut reader)? {
             return Ok(());
         }
-        let has_many = self.execution.delivered.len() > self.early_lag();
+        // Long before that would count as being behind.
+        let has_many =
+            self.execution.delivered.len() > self.early_lag() || self.execution.delivered_bytes > HEAVY_BYTES / 8;
         // A request takes several round trips, and each of them would wait for a long turn.
         let is_asked = self.batches.is_any_awaited() || self.reads.parked() > 0;
         let is_unhurried = !is_asked || !self.options.recovery.executes_ahead();
@@ -289,7 +308,7 @@ impl Node {
             if !goes_on {
                 return Ok(());
             }
-            self.execution.delivered.pop_front();
+            self.execution.take_up_to(instance);
             if !is_executed {
                 burst.add(self.execution.batches - before.0, self.execution.commands - before.1, bytes);
                 left -= 1;
@@ -453,7 +472,8 @@ impl Node {
 
     /// Whether so much is to be executed that it is worth to execute ahead what somebody waits for.
     pub(super) fn is_behind(&self) -> bool {
-        let is_far = self.execution.delivered.len() > self.early_lag() || self.execution.floor.is_some();
+        let execution = &self.execution;
+        let is_far = execution.delivered.len() > self.early_lag() || execution.is_heavy() || execution.floor.is_some();
         self.options.recovery.executes_ahead() && is_far && !self.is_over_the_old()
     }
 

@@ -98,12 +98,22 @@ impl Node {
         self.execution.are_installed = is_stuck || count == self.engine.segment_count();
     }
 
+    /// A checkpoint of so many bytes has come, without images: to install a segment reads all of it. One batch needs most of them, and this thread
+    /// would say nothing to anybody meanwhile.
+    pub(super) fn await_indexes(&mut self, bytes: u64) {
+        if bytes > self.options.early_bytes as u64 {
+            let execution = &mut self.execution;
+            (execution.are_installed, execution.lack_images, execution.installed) = (false, true, (0, self.now));
+        }
+    }
+
     /// Whether execution in order waits for the segments to be installed in the background. One batch installs dozens of them: a payload that
     /// somebody waits for would wait for that, and everybody where they come from the disk.
     pub(super) fn waits_for_segments(&self) -> bool {
         let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.engine.lent_count() > 0;
         let are_slow = || self.is_behind() && self.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
-        !self.execution.are_installed && (self.execution.early.expects_payload() || are_slow())
+        !self.execution.are_installed
+            && (self.execution.lack_images || self.execution.early.expects_payload() || are_slow())
     }
 
     /// Batches that one turn executes at most.
@@ -188,7 +198,7 @@ impl Node {
             let answer = in_flight.asker.map(|asker| (asker.reply, replies));
             self.execution.count(instance, in_flight.commands);
             self.batch_executed(instance, &in_flight.header, in_flight.commands, answer);
-            self.execution.delivered.pop_front();
+            self.execution.take_up_to(instance);
         }
         self.execution.parallel.done = done;
         let stalled = outcome?;

@@ -31,8 +31,10 @@ impl Node {
         // On a full disk, or without a majority, the same keys would come again and again.
         let (count, bytes) = self.batches.unawaited();
         let has_room = !self.lacks_room() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
-        if self.leads() && self.refusal().is_none() && has_room {
-            let batch = self.own_batch(vec![Command::Sweep { keys }]);
+        // What has expired in an old state, the sweeps among the old commands remove.
+        if self.leads() && self.refusal().is_none() && has_room && !self.is_replaying() {
+            // A command each: who executes one key ahead of order needs none of the others.
+            let batch = self.own_batch(keys.into_iter().map(|key| Command::Sweep { keys: vec![key] }).collect());
             let _ = self.add_batch(OWN_PROXY, batch, None);
         }
     }

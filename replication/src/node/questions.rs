@@ -31,7 +31,7 @@ impl Node {
             }
             return Ok(());
         };
-        if self.store_payload(id)? {
+        if self.store_payload(id)? || self.transfers.bring(instance) {
             return Ok(());
         }
         // What was decided long ago comes only if it is asked for.

@@ -234,6 +234,7 @@ impl Node {
             // It refuses requests until it has the state up to where it came in.
             || self.batches.incarnation().is_none()
             || known.get().saturating_sub(executed.get()) > SMALL_BACKLOG
+            || self.execution.is_heavy() && !self.is_over_the_old()
         {
             Condition::CatchingUp
         } else {

@@ -108,6 +108,12 @@ impl Transfers {
     pub(super) fn is_receiving(&self) -> bool {
         self.receiving.is_some() || self.arrived.is_some()
     }
+
+    /// Whether that one has what an instance did. Whoever is asked for its payload, and has it no more, would send another one.
+    pub(super) fn bring(&self, instance: Instance) -> bool {
+        let manifest = self.receiving.as_ref().map(|it| &it.manifest).or(self.arrived.as_ref().map(|it| &it.manifest));
+        manifest.is_some_and(|manifest| Instance::ZERO < instance && instance <= manifest.instance)
+    }
 }
 
 impl Node {
@@ -331,6 +337,7 @@ impl Node {
             tracing::info!(%instance, bytes, ms, "a checkpoint of another replica took the place of the state");
         }
         self.execution.install(Progress::at(&manifest));
+        self.await_indexes(manifest.files().map(|(_, cut)| cut.length).sum());
         self.abandon_handoff();
         self.checkpoints.installed(instance, self.log.end());
         if facts.configuration.id() > self.configuration().id() {

@@ -145,6 +145,11 @@ impl Delivered {
         }
     }
 
+    /// Bytes of its payload as that travels; 0 where it has none.
+    pub(crate) fn payload_len(&self) -> u64 {
+        if let DeliveredContent::Header { header, .. } = &self.content { header.payload_len() } else { 0 }
+    }
+
     /// Whether it is a checkpoint's marker.
     pub fn is_marker(&self) -> bool {
         matches!(&self.content, DeliveredContent::Header { header, .. } if header.content == Content::CheckpointMarker)

@@ -17,6 +17,8 @@ const MAX_OUTBIDS: usize = 64;
 /// Payloads of the first of these decided headers are asked for. More would come in one flood, which the replica and those
 /// that send them would have to deal with before anything else.
 const MAX_INCOMPLETE: usize = 32;
+/// Nor of more than have so many bytes, but for the oldest and one other.
+const MAX_INCOMPLETE_BYTES: u64 = 16 << 20;
 
 impl Protocol {
     pub(super) fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64) {
@@ -243,8 +245,15 @@ impl Protocol {
             let most = if self.preferred.is_empty() { MAX_INCOMPLETE } else { 1 };
             let oldest = first_incomplete(&mut self.incomplete, most, is_here);
             let preferred = self.preferred.iter().copied().filter(|(_, id)| !is_here(id));
-            let incomplete = oldest.into_iter().chain(preferred).take(MAX_INCOMPLETE);
-            needs.extend(incomplete.map(|(instance, id)| (Request::Payload { id, instance }, first)));
+            let mut bytes = 0;
+            for (number, (instance, id)) in oldest.into_iter().chain(preferred).take(MAX_INCOMPLETE).enumerate() {
+                let entry = self.configuration.len_at(instance).and_then(|len| state.entry(len.checked_sub(1)?));
+                bytes += entry.map_or(0, |(entry, _)| entry.payload_len());
+                if number >= 2 && bytes > MAX_INCOMPLETE_BYTES {
+                    break;
+                }
+                needs.push((Request::Payload { id, instance }, first));
+            }
         }
         if needs.is_empty() && !self.fetch.is_waiting() {
             return;

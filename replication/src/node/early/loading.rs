@@ -78,7 +78,7 @@ impl Node {
         let (since, tries) = asked.unwrap_or_default();
         // On a busy line it is likely on its way, and each copy holds up what follows.
         let patience = ASK_AGAIN << if self.payloads.is_line_busy(self.now) { 2 * tries.min(3) } else { 0 };
-        if is_here || tries > 0 && self.now < since + patience {
+        if is_here || self.transfers.bring(instance) || tries > 0 && self.now < since + patience {
             return;
         }
         let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();

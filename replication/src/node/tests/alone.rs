@@ -97,3 +97,22 @@ fn executes_each_once(reads_ahead: bool) {
         assert!(engine.read(format!("key/{key}").as_bytes(), 0, |it| it.is_some_and(|it| is_last(it.value))).unwrap());
     }
 }
+
+/// What looks expired in an old state, the log's own sweeps have removed.
+#[test]
+fn nothing_is_swept_while_old_commands_are_left() {
+    let mut cluster = Cluster::new(1);
+    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    super::handoff::write(&mut cluster, &super::handoff::busy(3000));
+    cluster.kill(1);
+    cluster.heal();
+    cluster.cycle(super::cluster::id(1));
+    let sweeps = |cluster: &mut Cluster| {
+        cluster.node(1).sweep(vec!["busy/7".into()]);
+        cluster.node(1).outstanding()
+    };
+    assert!(cluster.node(1).is_behind() && cluster.node(1).leads());
+    assert_eq!(sweeps(&mut cluster), 0);
+    cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+    assert_eq!(sweeps(&mut cluster), 1);
+}

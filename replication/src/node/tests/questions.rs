@@ -7,6 +7,9 @@ use crate::node::message::PeerMessage;
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use skink_engine::command::Command;
 use skink_engine::position::Instance;
 
 /// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
@@ -29,7 +32,7 @@ fn questions(is_line_busy: bool) -> usize {
     asked(&mut cluster, leader, proxy)
 }
 
-fn asked(cluster: &mut Cluster, from: u8, to: u8) -> usize {
+pub(super) fn asked(cluster: &mut Cluster, from: u8, to: u8) -> usize {
     let said = cluster.on_its_way(from, to);
     said.iter()
         .filter(|body| matches!(PeerMessage::decode(body, WireVersion::new(body[0])), Ok(PeerMessage::Ask(_))))
@@ -109,4 +112,46 @@ fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
     assert!((3..30).contains(&sent), "{sent}");
     cluster.leave_free(3, 1 << 30);
     cluster.check_equal(&[1, 2, 3]);
+}
+
+/// The others have the headers of what was missed, and not their payloads.
+#[test]
+fn a_checkpoint_comes_from_one_replica_and_not_from_all() {
+    let mut cluster = stingy(RecoveryMode::Classic);
+    let mut random = StdRng::seed_from_u64(1);
+    for _ in 0..4 {
+        for _ in 0..10 {
+            let mut value = vec![0; 1000];
+            let mut entry = |key: usize| {
+                random.fill_bytes(&mut value);
+                (format!("long/{key}").into(), value.clone().into())
+            };
+            let entries = (0..100).map(&mut entry).collect();
+            cluster.execute(1, Command::PutMany { entries, only_if_none_exists: false });
+            cluster.run(2);
+        }
+        cluster.check_equal(&[1, 2]);
+    }
+    cluster.heal();
+    cluster.until("a checkpoint is installed", |cluster| {
+        let donations: usize = (1..=2).map(|number| cluster.node(number).donations().len()).sum();
+        assert!(donations <= 1, "{donations} are sent at once");
+        cluster.node(3).transfer().is_some_and(|report| report.installation.is_some())
+    });
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn the_segments_of_a_checkpoint_that_has_come_are_left_to_the_background() {
+    let mut cluster = stingy(RecoveryMode::Classic);
+    write(&mut cluster, &busy(1500));
+    cluster.check_equal(&[1, 2]);
+    write(&mut cluster, &busy(10));
+    cluster.heal();
+    cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+    cluster.run(20);
+    assert_eq!((cluster.node(3).engine.installed_count(), cluster.node(3).lag()), (0, 10));
+    cluster.node(3).engine.install_all().unwrap();
+    cluster.run(2);
+    assert_eq!(cluster.node(3).lag(), 0);
 }

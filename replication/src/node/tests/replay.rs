@@ -1,8 +1,12 @@
 //! The paper's two techniques, where no hand-off is asked for: new commands beside old ones, and segments from a donor.
 
-use super::cluster::{Cluster, id};
+use super::cluster::{Cluster, Told, id};
 use super::handoff::{busy, report, write};
+use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
+use crate::node::Passes;
+use crate::paxos::{CycleNumber, Delivered, DeliveredContent};
 use crate::recovery::RecoveryMode;
+use skink_engine::command::Command;
 
 fn away(missed: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
@@ -129,4 +133,99 @@ fn behind_the_first_answer_the_headers_wait_a_little_for_a_payload_that_a_client
         node.is_write_due()
     });
     assert_eq!(are_due, [false, false, false, true]);
+}
+
+/// Replica 3 comes back, and what nobody waits for comes one payload in a tick.
+fn back_slowly(cluster: &mut Cluster) {
+    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    cluster.heal();
+    cluster.node(3).engine.install_all().unwrap();
+}
+
+fn read(cluster: &mut Cluster, keys: &[impl ToString]) -> Told {
+    let touches = cluster.touches_all(keys);
+    cluster.ask(3, vec![touches])
+}
+
+fn is_read(told: &Told) -> bool {
+    told.lock().iter().any(|(passes, may_read)| *passes != Passes::Some(Vec::new()) && *may_read)
+}
+
+fn execute(cluster: &mut Cluster, command: Command) {
+    let answer = cluster.execute(1, command);
+    cluster.until("it is answered", |_| answer.lock().is_some());
+}
+
+#[test]
+fn a_key_of_a_wide_command_or_of_a_sweep_is_read_ahead_of_the_rest() {
+    let mut cluster = away(500);
+    let entries = (0..300).map(|number| (format!("wide/{number}").into(), "v".into())).collect();
+    execute(&mut cluster, Command::PutMany { entries, only_if_none_exists: false });
+    let leader = cluster.leader().unwrap();
+    cluster.node(leader).sweep(busy(500).into_iter().map(Into::into).collect());
+    cluster.run(5);
+    back_slowly(&mut cluster);
+    for key in ["wide/7", "busy/400"] {
+        let told = read(&mut cluster, &[key]);
+        cluster.until(key, |_| is_read(&told));
+        assert!(cluster.node(3).lag() > 400 && cluster.node(3).early_counts().commands < 10, "{key}");
+    }
+}
+
+/// It needs more batches at once than memory keeps.
+#[test]
+fn a_read_that_can_not_be_served_ahead_is_not_tried_in_every_cycle() {
+    let mut cluster = away(500);
+    let keys: Vec<String> = (0..120).map(|number| format!("deleted/{number}")).collect();
+    // No overwrites, which would be executed from the end.
+    keys.iter().for_each(|key| drop(cluster.update(1, key)));
+    execute(&mut cluster, Command::DeleteMany { keys: keys.iter().cloned().map(Into::into).collect() });
+    execute(&mut cluster, Command::Increment { key: "last".into(), by: 1 });
+    back_slowly(&mut cluster);
+    let first = read(&mut cluster, &keys[..1]);
+    cluster.run(30);
+    let second = read(&mut cluster, &["last"]);
+    cluster.run(10);
+    assert_eq!([is_read(&first), is_read(&second)], [false, true]);
+    cluster.until("the first one is answered, too", |cluster| cluster.node(3).early_counts().parked_reads == 0);
+}
+
+#[test]
+fn the_payloads_for_a_read_of_many_keys_are_asked_for_at_once() {
+    let mut cluster = away(500);
+    back_slowly(&mut cluster);
+    cluster.run(30);
+    read(&mut cluster, &busy(350)[300..]);
+    for number in [1, 2, 3].repeat(100) {
+        if !cluster.node(3).execution.early.expects_payload() {
+            cluster.cycle(id(number));
+        }
+    }
+    let asked: usize = (1..=2).map(|to| super::questions::asked(&mut cluster, 3, to)).sum();
+    assert!(asked > 40, "{asked}: some may have come by themselves");
+}
+
+#[test]
+fn few_batches_of_many_bytes_are_as_much_to_make_up_for_as_many() {
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    let node = cluster.node(3);
+    node.execution.are_installed = true;
+    assert!(!node.is_behind() && node.is_up_to_date());
+    let mut instance = node.executed();
+    let delivered = (1..=10).map(|sequence| {
+        instance = instance.next();
+        let digests = Digests::Keys(KeyDigests::default());
+        let content = Content::Commands { payload_len: 32 << 20, payload_crc: 0, digests };
+        let header = Header { id: BatchId { proxy: 9, incarnation: 1, sequence }, time_ms: 0, content }.into();
+        Delivered {
+            instance,
+            cycle: CycleNumber::default(),
+            content: DeliveredContent::Header { header, payload: None },
+        }
+    });
+    node.execution.deliver(delivered.collect());
+    assert!(node.is_behind() && !node.is_up_to_date());
+    while node.execution.take_up_to(instance).is_some() {}
+    assert!(!node.is_behind() && node.is_up_to_date());
 }

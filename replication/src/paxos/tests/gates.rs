@@ -1,6 +1,7 @@
 //! Rules 2 and 6 to 10: what waits for the log and for payloads, in both directions.
 
 use super::cluster::{Cluster, LARGE, at, batch, header, replica};
+use crate::header::{Content, Digests, Header};
 use crate::paxos::admission::{Role, Verdict, View};
 use crate::paxos::state::LogState;
 use crate::paxos::{
@@ -179,6 +180,21 @@ fn nor_does_it_count_for_an_entry_that_comes_decided() {
     assert_eq!(cluster.protocol(2).needed_by(at(0)).payload, None);
     let request = Request::Payload { id: batch(9), instance: at(1) };
     assert!(cluster.has_effect(2, |effect| *effect == Effect::Ask { peer: replica(0), request }));
+}
+
+/// More would not fit what may wait to be sent, and be read in vain.
+#[test]
+fn of_long_payloads_that_were_missed_few_are_asked_for_at_a_time() {
+    let mut cluster = cluster(Options::default());
+    for sequence in 1..=10 {
+        let content = Content::Commands { payload_len: 8 << 20, payload_crc: 0, digests: Digests::Everything };
+        (0..2).for_each(|index| cluster.store(index, sequence));
+        cluster.event(0, Event::Proposed { header: Header { id: batch(sequence), time_ms: 0, content }.into() });
+        cluster.settle(&[0, 1]);
+    }
+    cluster.connect(0, 2);
+    cluster.settle(&ALL);
+    assert_eq!(cluster.member(2).effects.iter().filter(|effect| matches!(effect, Effect::Ask { .. })).count(), 2);
 }
 
 #[test]

@@ -122,7 +122,20 @@ impl World {
         let members = self.members();
         // The others must be able to go on, or nobody tells it what it may have voted for.
         let can_go_on = members.len() > self.reference.configuration().majority();
-        can_go_on && members.contains(&at) && members.iter().all(|member| is_whole(&self.machines[*member]))
+        let are_whole = members.iter().all(|member| is_whole(&self.machines[*member]));
+        can_go_on && members.contains(&at) && are_whole && members.iter().all(|member| self.can_go_over(*member, at))
+    }
+
+    /// Whether a member that still takes part among earlier members has a majority of those without a machine's disk.
+    fn can_go_over(&self, member: usize, without: usize) -> bool {
+        let node = |at: usize| self.machines[at].process.as_ref().map(|process| &process.node);
+        let Some(own) = node(member).map(|node| node.configuration()) else { return false };
+        let has_vote = |at: &usize| {
+            let role = node(*at).and_then(|node| node.status().own().map(|own| own.role));
+            *at != without && role.is_some_and(|role| role != skink_replication::status::Role::Silent)
+        };
+        let machines = own.members().iter().map(|replica| usize::from(replica.get()) - 1);
+        own.id() == self.reference.configuration().id() || machines.filter(has_vote).count() >= own.majority()
     }
 
     /// Whether `skink status` would say of all that they serve: only then an operator relies on each of the disks.

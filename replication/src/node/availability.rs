@@ -201,18 +201,34 @@ impl Node {
     /// order without that it knows.
     pub(super) fn refuse_all(&mut self) {
         let text = self.removed_text();
-        let unknown = format!("{text}; the command may have been executed");
-        for reply in self.batches.give_up() {
-            self.outputs.push(Output::Answer(reply, Err(Refusal::NoMajority(unknown.clone()))));
+        let unknown = Refusal::NoMajority(format!("{text}; the command may have been executed"));
+        self.checkpoints.refuse(&text);
+        self.refuse_waiting(&Refusal::NoMajority(text), &unknown);
+        self.down = None;
+    }
+
+    /// The last cycle is over: all who still wait are told, and need not wait for the last checkpoint to hear nothing.
+    pub fn shut_down(&mut self) {
+        let unknown = Refusal::Late("the server is shutting down; the command may still be executed".into());
+        self.refuse_waiting(&Refusal::ShuttingDown, &unknown);
+        self.checkpoints.refuse("the server is shutting down");
+        self.end_change(Err("the server is shutting down; the change may still come: see SHOW REPLICAS".into()));
+    }
+
+    /// `unknown` is for writes, of which nobody can say that nothing has happened.
+    fn refuse_waiting(&mut self, untouched: &Refusal, unknown: &Refusal) {
+        for reply in self.batches.give_up().into_iter().chain(self.execution.take_late(self.now, 0)) {
+            self.outputs.push(Output::Answer(reply, Err(unknown.clone())));
+        }
+        for reply in self.handoffs.batches.give_up() {
+            self.outputs.push(Output::Answer(reply, Err(untouched.clone())));
         }
         for tell in self.reads.drain() {
-            self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::NoMajority(text.clone()))));
+            self.outputs.push(Output::Pass(tell, Passes::Rest, Err(untouched.clone())));
         }
         for Passing { tell, passes, .. } in self.reads.drain_parked() {
-            self.outputs.push(Output::Pass(tell, passes, Err(Refusal::NoMajority(text.clone()))));
+            self.outputs.push(Output::Pass(tell, passes, Err(untouched.clone())));
         }
-        self.checkpoints.refuse(&text);
-        self.down = None;
     }
 
     pub(super) fn is_up_again(&mut self, _: Instance) {

@@ -18,7 +18,7 @@ use crate::paxos::{Event, ReplicaId};
 use crate::replica::CheckpointReply;
 use crate::transport::MAX_BODY_LEN;
 use bytes::Bytes;
-use skink_engine::engine::CheckpointInfo;
+use skink_engine::engine::{CheckpointInfo, Cut};
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ pub(super) struct Checkpoints {
     markers: BTreeMap<BatchId, Vec<CheckpointReply>>,
     /// Who waits for the next one.
     wanted: Vec<CheckpointReply>,
-    /// Ticks for which somebody has waited, and no majority could be reached.
+    /// Ticks for which somebody has waited, and no majority could be reached or nothing executed.
     unreached: u64,
     /// Cuts that are being made durable.
     under_way: usize,
@@ -97,6 +97,11 @@ impl Checkpoints {
     }
 }
 
+fn digest_of(cut: &Cut) -> StateDigest {
+    let digest = cut.segments.iter().fold(0_u64, |sum, segment| sum.wrapping_add(segment.totals.digest));
+    StateDigest { instance: cut.instance, digest }
+}
+
 impl Node {
     /// Asks for a checkpoint of all replicas; the answer comes when the one here is durable.
     pub fn checkpoint(&mut self, reply: CheckpointReply) {
@@ -108,13 +113,17 @@ impl Node {
         self.propose_marker();
     }
 
-    /// Nobody waits for ever where a marker gets no place.
+    /// Nobody waits for ever where a marker gets no place, or is not got to.
     fn refuse_unreached(&mut self) {
         let waits = !self.checkpoints.wanted.is_empty() || !self.checkpoints.markers.is_empty();
-        self.checkpoints.unreached = if waits && self.is_looking() { self.checkpoints.unreached + 1 } else { 0 };
+        let is_stuck = waits && (self.is_looking() || self.is_full());
+        self.checkpoints.unreached = if is_stuck { self.checkpoints.unreached + 1 } else { 0 };
         if self.checkpoints.unreached >= self.options.ticks(self.options.request_timeout) {
             let ms = self.options.request_timeout.as_millis();
-            self.checkpoints.refuse(&format!("no majority of the replicas answered within {ms} ms; try again later"));
+            self.checkpoints.refuse(&match self.is_full() {
+                true => format!("this replica's disk is full, and there was no room within {ms} ms; free some space"),
+                false => format!("no majority of the replicas answered within {ms} ms; try again later"),
+            });
         }
     }
 
@@ -131,7 +140,8 @@ impl Node {
             return self.cut_alone();
         }
         let state = &self.checkpoints;
-        if self.leads() && has_news && (is_old || is_long) && state.wanted.is_empty() && state.markers.is_empty() {
+        let is_due = has_news && (is_old || is_long) && !self.is_full();
+        if self.leads() && is_due && state.wanted.is_empty() && state.markers.is_empty() {
             self.checkpoints.wanted.push(Box::new(|_| ()));
         }
         self.propose_marker();
@@ -200,8 +210,7 @@ impl Node {
     /// A cut at what was just executed, as all replicas make it there.
     pub(super) fn cut(&mut self, instance: Instance, replies: Vec<CheckpointReply>, turn: u32) {
         let cut = self.cut_here(instance);
-        let digest = cut.segments.iter().fold(0_u64, |sum, segment| sum.wrapping_add(segment.totals.digest));
-        self.tell_digest(StateDigest { instance, digest });
+        self.tell_digest(digest_of(&cut));
         self.outputs.push(Output::Checkpoint { cut, replies, turn });
     }
 
@@ -255,10 +264,11 @@ impl Node {
     /// A cut of what is executed here, of this replica alone.
     pub(super) fn cut_alone(&mut self) {
         let cut = self.cut_here(self.executed());
+        self.digests.note_alone(digest_of(&cut));
         self.outputs.push(Output::Checkpoint { cut, replies: Vec::new(), turn: 0 });
     }
 
-    fn cut_here(&mut self, instance: Instance) -> skink_engine::engine::Cut {
+    fn cut_here(&mut self, instance: Instance) -> Cut {
         let log_position = self.log.start_of(self.protocol.needed_by(instance));
         self.protocol.handle(Event::Cut { log_position });
         let state = &mut self.checkpoints;
@@ -273,7 +283,7 @@ impl Node {
 
     /// A cut of what is executed, for a stop in order: the next start has little to execute again. `None` in the middle
     /// of a batch that waits for room.
-    pub fn last_cut(&mut self) -> Option<skink_engine::engine::Cut> {
+    pub fn last_cut(&mut self) -> Option<Cut> {
         let instance = self.executed();
         let is_here = instance >= self.configuration().start();
         let has_news = instance > self.checkpoints.last || !self.has_saved_all();

@@ -54,6 +54,13 @@ impl StateDigests {
         known != Some(digest.digest)
     }
 
+    /// Of a cut of this replica alone. Where the others have cut there, too, no marker may follow for long: it was handed their state, and nobody writes.
+    pub(super) fn note_alone(&mut self, digest: StateDigest) {
+        if self.peers.contains_key(&digest.instance) {
+            self.note_own(digest);
+        }
+    }
+
     fn note_own(&mut self, digest: StateDigest) {
         self.own.insert(digest.instance, digest.digest);
         while self.own.len() > MAX_DIGESTS {

@@ -32,7 +32,7 @@ const PATIENCE: u64 = 100;
 /// Ticks between two questions for a checkpoint.
 const ASK: u64 = 50;
 
-/// Ticks for which a removal is put off, and not refused, while too few are known to have the whole state. What peers say is a moment
+/// Ticks for which a change is put off, and not refused, while too few are known to have the whole state. What peers say is a moment
 /// old, and what was handed over to one of them is on its disk a moment after it serves.
 const SETTLING: u64 = 3 * REPEAT;
 
@@ -47,7 +47,7 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Members {
     pending: Option<Pending>,
-    /// The first and the last tick at which this leader has put off a removal.
+    /// The first and the last tick at which this leader has put off a change.
     put_off: Option<(u64, u64)>,
     /// Peers that take part in a later configuration, and which.
     ahead: BTreeMap<ReplicaId, u32>,
@@ -64,7 +64,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Whether a removal that can't be made now is left to be handed in again.
+    /// Whether a change that can't be made now is left to be handed in again.
     fn puts_off(&mut self, now: u64) -> bool {
         let first = self.put_off.filter(|(_, last)| now <= last + 2 * REPEAT).map_or(now, |(first, _)| first);
         self.put_off = (now < first + SETTLING).then_some((first, now));
@@ -120,7 +120,8 @@ impl Node {
             return reply(Err(ChangeError::UnderWay.to_string()));
         }
         if let Err(error) = change.stop_sign(self.configuration()) {
-            return reply(Err(error.to_string()));
+            let is_behind = "the members have changed, and this replica has not got there yet: use another one";
+            return reply(Err(if self.members.ahead.is_empty() { error.to_string() } else { is_behind.into() }));
         }
         self.members.pending = Some(Pending { change, reply, since: self.now });
         self.hand_in_change();
@@ -143,7 +144,7 @@ impl Node {
         }
     }
 
-    fn end_change(&mut self, result: Result<(), String>) {
+    pub(super) fn end_change(&mut self, result: Result<(), String>) {
         if let Some(pending) = self.members.pending.take() {
             self.outputs.push(Output::AnswerChange(pending.reply, result));
         }
@@ -252,9 +253,18 @@ impl Node {
     /// going to stop it, and of those that still take part in what was before it may be needed for a majority.
     fn end_change_in_force(&mut self) {
         let Some(Pending { change, .. }) = &self.members.pending else { return };
-        let is_addition = matches!(change, MembershipChange::Add { .. });
-        if change.is_in_force(self.configuration()) && (is_addition || self.has_majority_gone_over()) {
-            self.end_change(Ok(()));
+        if !change.is_in_force(self.configuration()) {
+            return;
+        }
+        match change {
+            MembershipChange::Add { replica, address } => match self.configuration().address(*replica) {
+                Some(other) if other != address => {
+                    self.end_change(Err(format!("replica {replica} was added meanwhile, with the address {other}")));
+                }
+                _ => self.end_change(Ok(())),
+            },
+            MembershipChange::Remove { .. } if self.has_majority_gone_over() => self.end_change(Ok(())),
+            MembershipChange::Remove { .. } => {}
         }
     }
 

@@ -11,6 +11,7 @@ mod comeback;
 mod crew;
 mod cycle;
 mod digests;
+mod full;
 mod garbage;
 mod handoff;
 mod helpers;

@@ -54,10 +54,10 @@ pub enum ChangeError {
         /// How many are needed.
         needed: usize,
     },
-    /// The replica that goes has what too few of the others have.
+    /// Too few of those who stay have the state.
     #[error(
-        "{whole} of the replicas that would be left have the whole state, and {needed} are needed to keep it safe: wait until \
-         more of them serve (skink status), then try again"
+        "{whole} of the replicas that would stay have the whole state, and {needed} are needed: wait until more of them serve \
+         (skink status), or remove one that never will, then try again"
     )]
     TooFewWhole {
         /// How many have it.
@@ -127,15 +127,15 @@ impl MembershipChange {
     }
 
     /// Whether a majority of those who are left have the whole state, where the one that goes has it: a vote comes within a second, the
-    /// state may take hours.
+    /// state may take hours. The same before one is added: who has not executed all does not get to the change, and the new one has no vote.
     ///
     /// # Errors
     /// They don't.
     pub fn check_state(&self, next: &StopSign, is_whole: impl Fn(ReplicaId) -> bool) -> Result<(), ChangeError> {
-        let MembershipChange::Remove { replica } = self else { return Ok(()) };
-        let (whole, needed) =
-            (next.members.iter().filter(|member| is_whole(**member)).count(), next.members.len() / 2 + 1);
-        if whole >= needed || !is_whole(*replica) { Ok(()) } else { Err(ChangeError::TooFewWhole { whole, needed }) }
+        let old = next.members.iter().filter(|member| **member != self.replica());
+        let (whole, needed) = (old.filter(|member| is_whole(**member)).count(), next.members.len() / 2 + 1);
+        let is_no_loss = matches!(self, MembershipChange::Remove { replica } if !is_whole(*replica));
+        if whole >= needed || is_no_loss { Ok(()) } else { Err(ChangeError::TooFewWhole { whole, needed }) }
     }
 }
 
@@ -209,6 +209,7 @@ mod tests {
         assert_eq!(check(&remove(1), &[1, 2, 3, 4]), Ok(()));
         assert_eq!(check(&remove(5), &[1, 2, 3]), Ok(()), "what it has, others have");
         assert_eq!(check(&remove(5), &[1, 2]), Ok(()), "it would only be one more that has not");
-        assert_eq!(check(&add(6), &[1]), Ok(()));
+        assert_eq!(check(&add(6), &[1, 2, 3, 6]), Err(ChangeError::TooFewWhole { whole: 3, needed: 4 }));
+        assert_eq!(check(&add(6), &[1, 2, 3, 4]), Ok(()));
     }
 }

@@ -176,11 +176,15 @@ impl Runner {
 
     /// After a stop in order.
     pub(super) fn leave_last_checkpoint(&mut self) {
-        if !self.shared.must_stop.load(Ordering::Acquire)
-            && let Some(cut) = self.node.last_cut()
-        {
+        if self.shared.must_stop.load(Ordering::Acquire) {
+            return;
+        }
+        if let Some(cut) = self.node.last_cut() {
             self.background.push(BackgroundJob::LastCheckpoint(cut));
         }
+        self.node.shut_down();
+        self.send();
+        self.shared.close();
     }
 
     pub(super) fn is_done(&self) -> bool {

@@ -4,7 +4,7 @@ use crate::SMALL;
 use crate::load::Load;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::wire::pipeline;
-use skink_tests::{Cluster, Watchdog, seed};
+use skink_tests::{Cluster, Watchdog, Wire, seed};
 
 fn options() -> Vec<&'static str> {
     [SMALL, &["--request-timeout-ms", "700"]].concat()
@@ -83,5 +83,48 @@ fn a_lost_majority_under_load_loses_nothing() {
         });
         load.check(&cluster);
     }
+    cluster.finish();
+}
+
+#[test]
+fn a_transaction_whose_watch_was_refused_is_not_executed() {
+    let _watchdog = Watchdog::minutes(5, "a_transaction_whose_watch_was_refused_is_not_executed");
+    let mut cluster = Cluster::start(&options());
+    cluster.leader();
+    [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
+    let (mut wire, mut patient) = (cluster.wire(1), cluster.wire(1));
+    assert!(wire.say("WATCH k").starts_with("-CLUSTERDOWN ") && patient.say("WATCH k").starts_with("-CLUSTERDOWN "));
+    [2, 3].iter().for_each(|replica| cluster.restart(*replica));
+    let set = || cluster.wire(1).say("SET k other");
+    wait_until("a write", || set() == "+OK\\r\\n", set);
+    let exec = |wire: &mut Wire| ["MULTI", "SET k own", "EXEC"].map(|words| wire.say(words))[2].clone();
+    assert_eq!(wire.say("WATCH other"), "+OK\\r\\n");
+    assert!(exec(&mut wire).starts_with("-EXECABORT "));
+    assert_eq!(cluster.wire(1).say("GET k"), "$5\\r\\nother\\r\\n");
+    assert_eq!(exec(&mut wire), "*1\\r\\n+OK\\r\\n");
+    assert_eq!(patient.say("WATCH k"), "+OK\\r\\n");
+    assert_eq!(exec(&mut patient), "*1\\r\\n+OK\\r\\n");
+    cluster.finish();
+}
+
+#[test]
+fn who_waits_for_a_majority_is_told_when_the_replica_stops() {
+    let _watchdog = Watchdog::minutes(5, "who_waits_for_a_majority_is_told_when_the_replica_stops");
+    let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "600000"]].concat());
+    assert_eq!(cluster.wire(1).say("SET k v"), "+OK\\r\\n");
+    [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
+    let mut wires = ["GET k", "DBSIZE", "SET k w", "CHECKPOINT"].map(|words| {
+        let mut wire = cluster.wire(1);
+        // Both are read at once: the second has begun when the first is answered.
+        wire.send(&pipeline(&["PING", words]));
+        assert_eq!(wire.reply(), b"+PONG\r\n");
+        (words, wire)
+    });
+    cluster.server_mut(1).stop();
+    for (words, wire) in &mut wires {
+        let reply = wire.reply().escape_ascii().to_string();
+        assert!(reply.contains("the server is shutting down"), "{words}: {reply}");
+    }
+    cluster.restart_all();
     cluster.finish();
 }

@@ -42,6 +42,11 @@ impl HeldBatches {
         self.batches.push((proxy, batch, reply));
     }
 
+    /// Who waits for them; they are never proposed.
+    pub(in crate::node) fn give_up(&mut self) -> Vec<BatchReply> {
+        self.batches.drain(..).map(|(.., reply)| reply).collect()
+    }
+
     pub(in crate::node) fn len(&self) -> usize {
         self.batches.len()
     }

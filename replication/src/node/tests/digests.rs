@@ -5,6 +5,7 @@ use super::logged::Logged;
 use crate::node::Output;
 use crate::node::message::{PeerMessage, StateDigest};
 use crate::paxos::MembershipChange;
+use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Command, Put, PutMode};
@@ -76,6 +77,26 @@ fn a_replica_that_was_away_at_the_cut_is_told_when_it_is_back() {
     assert_stopped(&mut cluster, 3);
     cluster.put(1, "after");
     cluster.check_equal(&[1, 2]);
+}
+
+#[test]
+fn a_state_that_was_handed_over_is_compared_though_nobody_writes_any_more() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.put(1, "key/3");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.faults.insert(id(3), None);
+    spoil(&mut cluster, 3);
+    // A start compares its checkpoint: this one is of an instance at which nobody else has cut.
+    cluster.put(3, "later");
+    cluster.node(3).cut_alone();
+    cluster.run(5);
+    cluster.kill(3);
+    super::handoff::write(&mut cluster, &super::handoff::busy(500));
+    mark(&mut cluster, 1);
+    cluster.run(30);
+    cluster.heal();
+    cluster.until("it is handed over", |cluster| cluster.node(3).handoff().is_some_and(|report| report.is_done));
+    assert_stopped(&mut cluster, 3);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use skink_engine::position::Instance;
 
-fn add(number: u8) -> MembershipChange {
+pub(super) fn add(number: u8) -> MembershipChange {
     MembershipChange::Add { replica: id(number), address: format!("127.0.0.1:{number}") }
 }
 

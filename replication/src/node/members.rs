@@ -127,6 +127,11 @@ impl Node {
         self.hand_in_change();
     }
 
+    /// Whether somebody here waits for a change: it is handed in again and again.
+    pub fn awaits_change(&self) -> bool {
+        self.members.pending.is_some()
+    }
+
     /// Hands the change to whoever leads.
     pub(super) fn hand_in_change(&mut self) {
         let Some(change) = self.members.pending.as_ref().map(|pending| pending.change.clone()) else { return };

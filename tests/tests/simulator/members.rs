@@ -46,7 +46,8 @@ impl World {
         let last = self.reference.last();
         let is_changing = |machine: &Machine| matches!(machine.log.entries.last_key_value(), Some((at, Slot::StopSign(_))) if *at > last);
         let is_recent = self.last_loss.is_some_and(|at| self.now < at + 200 * MS);
-        self.members().len() == 3 && (is_recent || self.machines.iter().any(is_changing))
+        let is_asked = |machine: &Machine| machine.process.as_ref().is_some_and(|it| it.node.awaits_change());
+        self.members().len() == 3 && (is_recent || self.machines.iter().any(|it| is_changing(it) || is_asked(it)))
     }
 
     /// Whether a removal that was asked for may still leave two. Nobody knows of damage before it is met, and two can't make up for it.

@@ -89,8 +89,10 @@ pub struct Engine {
     last_checkpoint: AtomicU64,
     /// Segment files that a checkpoint or the present state no longer names.
     garbage: Mutex<Garbage>,
-    /// Files that a flush has replaced, and that no cut names.
+    /// Files that a flush has replaced, and that no checkpoint needs.
     flushed: Mutex<Vec<PathBuf>>,
+    /// No cut that is or becomes a checkpoint names a generation from this one on. It changes under `layout`.
+    first_unnamed: AtomicU32,
     leftovers: Mutex<leftovers::Leftovers>,
     /// Cuts until they are checkpoints, or never will be: files that they name stay. Changed under `layout`.
     pending_cuts: Mutex<Vec<PendingCut>>,
@@ -242,6 +244,11 @@ impl Engine {
 
     fn lock_segment(&self, index: usize) -> Result<Guard<'_>, Fault> {
         self.segments[index].lock(&self.place)
+    }
+
+    /// A checkpoint may name any generation that there is. Under `layout`.
+    fn name_generations(&self) {
+        self.first_unnamed.store(self.next_generation.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     fn new_generation(&self) -> Generation {

@@ -76,6 +76,7 @@ impl Engine {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "the order keeps little with a checkpoint");
         let no_swap = self.layout.lock();
         let segments = self.freeze();
+        self.name_generations();
         let replaced = self.garbage.lock().pushed();
         self.pending_cuts.lock().push(PendingCut {
             instance,

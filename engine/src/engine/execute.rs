@@ -161,11 +161,11 @@ impl Engine {
                 return Err(fault);
             }
         }
-        let mut replaced = Vec::with_capacity(locked.guards.len());
+        let (mut replaced, mut unnamed) = (Vec::with_capacity(locked.guards.len()), Vec::new());
         for (guard, new) in locked.guards.iter_mut().zip(new) {
             let (old, length) = (guard.installed().generation(), guard.installed().length());
             let is_pinned = self.pins.need(guard.id().index(), old);
-            let is_named = guard.frozen() > 0;
+            let is_named = guard.frozen() > 0 && old.0 < self.first_unnamed.load(Ordering::Relaxed);
             replaced.push(guard.replace(new, is_pinned));
             let (file, image) = (self.place.segment_path(guard.id(), old), self.place.image_path(guard.id(), old));
             if is_named {
@@ -173,10 +173,13 @@ impl Engine {
                 garbage.push(file, length);
                 garbage.push(image, 0);
             } else if length > 0 {
-                self.flushed.lock().extend([file, image]);
+                unnamed.extend([file, image]);
             }
         }
         drop(no_cut);
+        // What is mapped is not removed in steps.
+        drop(replaced);
+        self.flushed.lock().extend(unnamed);
         Ok(())
     }
 }

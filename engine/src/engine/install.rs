@@ -120,6 +120,7 @@ impl Engine {
         }
         let mut held: Vec<_> = self.segments.iter().map(Segment::hold).collect();
         let no_cut = self.layout.lock();
+        self.name_generations();
         let mut garbage = self.garbage.lock();
         let mut old_generations = Vec::with_capacity(held.len());
         for (held, cut) in held.iter_mut().zip(&manifest.segments) {

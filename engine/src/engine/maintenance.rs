@@ -128,8 +128,16 @@ impl Engine {
 
     /// Removes what flushes have left, and no checkpoint needs. Each leaves a file for every segment.
     pub(super) fn remove_flushed(&self) -> Result<(), Fault> {
-        let flushed = std::mem::take(&mut *self.flushed.lock());
-        flushed.iter().try_for_each(|path| files::remove_gently(self.environment.disk.as_ref(), path))
+        // Not under the lock, which a flush wants; nor what comes meanwhile, of which there may be no end.
+        let mut left = std::mem::take(&mut *self.flushed.lock());
+        while let Some(path) = left.last() {
+            if let Err(fault) = files::remove_gently(self.environment.disk.as_ref(), path) {
+                self.flushed.lock().extend(left);
+                return Err(fault);
+            }
+            left.pop();
+        }
+        Ok(())
     }
 
     /// The segment with the most dead bytes, if it is time to compact one.

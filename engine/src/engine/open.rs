@@ -179,6 +179,7 @@ impl Engine {
             last_checkpoint: AtomicU64::new(manifest.instance.get()),
             garbage: Mutex::default(),
             flushed: Mutex::default(),
+            first_unnamed: AtomicU32::new(highest.next().0),
             leftovers: Mutex::new(leftovers),
             pending_cuts: Mutex::default(),
             is_receiving: Arc::default(),

@@ -347,12 +347,14 @@ fn a_flush_empties_everything_and_scans_see_all_keys_once() {
 fn what_a_flush_leaves_goes_without_a_checkpoint_unless_one_names_it() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, opened) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
+    let engine = Arc::new(engine);
     let fill = |first: u64| (first..first + 99).for_each(|number| put(&engine, number, &format!("k{number}"), "v"));
     fill(1);
     let cut = engine.cut(Instance::new(99).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
     for round in 1..=10 {
         engine.execute(&Command::Flush, context(100 * round)).unwrap();
         fill(100 * round + 1);
+        drop(engine.pin(Instance::new(100 * round + 99).unwrap(), 1_000));
     }
     while engine.maintain(&|_| ()).unwrap() {}
     assert_eq!(std::fs::read_dir(engine.directory().segments()).unwrap().count(), 2 * 4);

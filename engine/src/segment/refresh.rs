@@ -259,7 +259,11 @@ impl Segment {
         let (path, totals) = (it.place.image_path(it.id, it.generation), it.covered_totals);
         let disk = Arc::clone(&it.place.environment.disk);
         drop(guard);
-        let bytes = disk.read(&path, u64::MAX).map_err(Fault::io("reading", &path))?;
+        let bytes = match disk.read(&path, u64::MAX) {
+            // Another state has taken the place of this one.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
+            result => result.map_err(Fault::io("reading", &path))?,
+        };
         let bytes = Image::with_totals(bytes, totals).map_err(|what| Fault::corrupt(&path, 0, what))?;
         let is_written = write_image(disk.as_ref(), &path, &bytes)?;
         if let Some(mut guard) = self.lock_installed().filter(|guard| guard.installed().generation == cut.generation) {

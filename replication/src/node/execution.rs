@@ -62,8 +62,8 @@ pub(super) struct Execution {
     pub(super) has_answered: bool,
     /// All segments are installed, or it does not matter any more.
     pub(super) are_installed: bool,
-    /// They are of another replica's checkpoint.
-    pub(super) lack_images: bool,
+    /// Where they are of another replica's checkpoint, and have no images: ticks that it may take to read one.
+    pub(super) reading_ticks: Option<u64>,
     /// Until then: how many are, and since which tick.
     pub(super) installed: (usize, u64),
     /// The state up to here is being handed over: nothing is executed in order meanwhile.
@@ -93,7 +93,7 @@ impl Execution {
             is_full: false,
             has_answered: false,
             are_installed: false,
-            lack_images: false,
+            reading_ticks: None,
             installed: (0, 0),
             floor: None,
             plan: Plan::default(),

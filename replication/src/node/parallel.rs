@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// Ticks without another segment installed after which it does not matter any more which ones are: the rest is damaged, or in a backup.
 const INSTALL_TICKS: u64 = 100;
+/// Bytes of a segment without an image that are indexed in a tick, at least.
+const SLOWEST_READING: u64 = 128 << 10;
 /// An installation that takes longer reads from the disk.
 const SLOW_INSTALLATION: Duration = Duration::from_millis(2);
 /// A request that has waited for so many ticks is taken to be one that only execution in order can serve, as `DBSIZE` is.
@@ -94,7 +96,8 @@ impl Node {
         if count != self.execution.installed.0 && self.engine.lent_count() == 0 {
             self.execution.installed = (count, self.now);
         }
-        let is_stuck = self.now >= self.execution.installed.1 + INSTALL_TICKS;
+        let patience = INSTALL_TICKS + self.execution.reading_ticks.unwrap_or(0);
+        let is_stuck = self.now >= self.execution.installed.1 + patience;
         self.execution.are_installed = is_stuck || count == self.engine.segment_count();
     }
 
@@ -102,8 +105,8 @@ impl Node {
     /// would say nothing to anybody meanwhile.
     pub(super) fn await_indexes(&mut self, bytes: u64) {
         if bytes > self.options.early_bytes as u64 {
-            let execution = &mut self.execution;
-            (execution.are_installed, execution.lack_images, execution.installed) = (false, true, (0, self.now));
+            self.execution.reading_ticks = Some(bytes / self.engine.segment_count() as u64 / SLOWEST_READING);
+            (self.execution.are_installed, self.execution.installed) = (false, (0, self.now));
         }
     }
 
@@ -113,7 +116,7 @@ impl Node {
         let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.engine.lent_count() > 0;
         let are_slow = || self.is_behind() && self.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
         !self.execution.are_installed
-            && (self.execution.lack_images || self.execution.early.expects_payload() || are_slow())
+            && (self.execution.reading_ticks.is_some() || self.execution.early.expects_payload() || are_slow())
     }
 
     /// Batches that one turn executes at most.

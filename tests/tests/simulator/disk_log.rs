@@ -6,7 +6,7 @@ use skink_engine::log::{Frame, FrameKind, LogFiles, LogScan, scan};
 use skink_engine::position::{Instance, LogPosition};
 use skink_replication::header::BatchId;
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame, StopSign};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// What is at an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,16 +62,17 @@ impl DiskLog {
         start: LogPosition,
         (checkpoint, configuration): (Instance, u32),
     ) -> Result<(), String> {
+        let seen = self.end;
         *self = DiskLog { start, end: scan.end, checkpoint, ..DiskLog::default() };
         self.promise.0 = configuration;
-        self.apply(&scan.frames)
+        self.apply(&scan.frames, seen)
     }
 
     /// Reads what was written since.
     pub fn go_on(&mut self, files: &LogFiles) -> Result<Result<(), String>, Fault> {
         let found = scan(files, self.end, false)?;
         self.end = found.end;
-        Ok(self.apply(&found.frames))
+        Ok(self.apply(&found.frames, LogPosition::ZERO))
     }
 
     /// Old files may be gone.
@@ -81,14 +82,19 @@ impl DiskLog {
         self.payloads.retain(|_, position| *position >= start);
     }
 
-    fn apply(&mut self, frames: &[Frame]) -> Result<(), String> {
-        for frame in frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
-            let frame = OrderingFrame::decode(&frame.body).map_err(|error| format!("FRAME {error}"))?;
+    /// Frames before `seen` were checked when they were written. Of those a checkpoint keeps no payloads for entries that others have replaced since.
+    fn apply(&mut self, frames: &[Frame], seen: LogPosition) -> Result<(), String> {
+        let decode = |frame: &Frame| OrderingFrame::decode(&frame.body).map(|decoded| (frame.position, decoded));
+        let ordering = frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).map(decode);
+        let mut ordering: VecDeque<_> = ordering.collect::<Result<_, _>>().map_err(|error| format!("FRAME {error}"))?;
+        while let Some((position, frame)) = ordering.pop_front() {
+            let later = ordering.iter().filter(|_| position < seen).filter_map(|(_, later)| later.suffix.as_ref());
+            let stays = later.map(|suffix| suffix.after).min().unwrap_or(Instance::MAX);
             o1::check_payloads(&frame, frames)?;
             for (id, position) in &frame.payloads {
                 self.payloads.insert(*id, *position);
             }
-            o1::check_frame(&frame, self.checkpoint, |id| self.payload(id).is_some())?;
+            o1::check_frame(&frame, self.checkpoint.next()..=stays, |id| self.payload(id).is_some())?;
             let configuration = frame.configuration;
             if configuration < self.promise.0 {
                 // All of it is in the checkpoint.

@@ -1,21 +1,23 @@
 //! O1: a durable log has no accepted header without its payload, unless the header was decided by then, or is in the
-//! checkpoint from which a start reads the log.
+//! checkpoint from which a start reads the log, or was replaced before that was cut.
 
 use skink_engine::log::{Frame, FrameKind};
 use skink_engine::position::Instance;
 use skink_replication::header::BatchId;
 use skink_replication::paxos::OrderingFrame;
+use std::ops::RangeInclusive;
 
 pub fn check_frame(
     frame: &OrderingFrame,
-    checkpoint: Instance,
+    counted: RangeInclusive<Instance>,
     has_payload: impl Fn(&BatchId) -> bool,
 ) -> Result<(), String> {
     let Some(suffix) = &frame.suffix else { return Ok(()) };
     let mut instance = suffix.after;
     for entry in &suffix.entries {
         instance = instance.next();
-        if instance > frame.decided.max(checkpoint) && !entry.payload().is_none_or(|id| has_payload(&id)) {
+        if instance > frame.decided && counted.contains(&instance) && !entry.payload().is_none_or(|id| has_payload(&id))
+        {
             return Err(format!("O1: {instance} is accepted without its payload"));
         }
     }

@@ -32,7 +32,7 @@ impl World {
         }
         let Some(process) = &self.machines[at].process else { return };
         let change = match process.node.configuration().has_member(replica(whose)) {
-            true if self.needs_all_three() => return,
+            _ if self.needs_all_three() => return,
             true => MembershipChange::Remove { replica: replica(whose) },
             false => return self.add_member(at, whose),
         };

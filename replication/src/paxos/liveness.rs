@@ -9,6 +9,8 @@ use super::durability::{CycleNumber, Durability};
 const HURRIED_ROUND: u64 = 3;
 /// Ticks for which rounds are so short: where answers take longer, it takes long ones to hear them.
 const HURRY: u64 = 24;
+/// Election timeouts between two ballots that are taken against rivals that can't be talked to.
+const OUTBID_PAUSE: u64 = 5;
 
 /// Times, in ticks. A round trip must stay well under the election timeout: from a leader that says nothing
 /// more to a new one it is two to three of them.
@@ -45,6 +47,9 @@ pub(super) struct Liveness {
     leads: Option<ReplicaId>,
     /// Ticks for which nobody did, while a majority could be talked to.
     leaderless: u64,
+    /// Ticks until a rival that can't be talked to may be outbid again, and the highest ballot that waits for that.
+    outbid_pause: u64,
+    rival: Option<Ballot>,
 }
 
 /// What a tick brings.
@@ -54,6 +59,8 @@ pub(super) struct Due {
     pub(super) ask_again: bool,
     /// Say how far this leader is, where nothing else was said.
     pub(super) probe: bool,
+    /// Outbid this ballot, which was put off.
+    pub(super) outbid: Option<Ballot>,
 }
 
 impl Liveness {
@@ -69,6 +76,16 @@ impl Liveness {
         if self.leaderless >= HURRY + 2 * ticks.election {
             self.leaderless = 0;
         }
+    }
+
+    /// Whether a rival that can't be talked to may be outbid now. If not, a later tick says when.
+    pub(super) fn may_outbid(&mut self, ballot: Ballot, ticks: &Ticks) -> bool {
+        if self.outbid_pause > 0 {
+            self.rival = self.rival.max(Some(ballot));
+            return false;
+        }
+        self.outbid_pause = OUTBID_PAUSE * ticks.election;
+        true
     }
 
     /// A session is over. Where a process dies, its connections end at once.
@@ -105,7 +122,9 @@ impl Liveness {
         if probe {
             self.since_probe = 0;
         }
-        Due { ask_again, probe }
+        self.outbid_pause = self.outbid_pause.saturating_sub(1);
+        let outbid = self.rival.take_if(|_| self.outbid_pause == 0).filter(|_| role.leads);
+        Due { ask_again, probe, outbid }
     }
 
     /// Whether log writes take so long that another replica should lead (rule 13).

@@ -340,6 +340,9 @@ impl Protocol {
                 self.with_object(|object| object.reconnected(peer.pid()));
             }
         }
+        if let Some(rival) = due.outbid.filter(|_| self.candidacy == Candidacy::Stands) {
+            self.outbid(rival);
+        }
         if due.probe && rules.hold(Rule::Probe) {
             self.probe();
         }

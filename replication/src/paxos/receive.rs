@@ -147,6 +147,13 @@ impl Protocol {
             Fit::Impossible(what) => return self.restart_session(peer, what),
             Fit::Over => return,
         };
+        if let Message::Promise { ballot, sync, .. } = &message
+            && (*ballot == self.role.promise && self.role.leads && !self.role.accepts)
+            && rules.hold(Rule::VoidPromise)
+            && !self.counts_promise(peer, sync.as_ref())
+        {
+            return;
+        }
         // Rule 11: a follower that promised to a candidate that died takes no part until a leader is above that.
         let above = match message {
             Message::PrepareRequest { ballot } if rules.hold(Rule::OutbidRequest) => Some(ballot),
@@ -167,17 +174,33 @@ impl Protocol {
             self.follow(peer, ballot);
         }
         if let Some(above) = above.filter(|_| has_led) {
-            for _ in 0..MAX_OUTBIDS {
-                if self.role.promise >= above {
-                    break;
-                }
-                self.with_object(Object::try_become_leader);
-            }
+            self.outbid(above);
         }
         // Until its messages are taken, the object adds new entries to the last AcceptDecide, even if a sync without
         // them stands behind that one: the follower's log would lack them, and go on.
         if !is_of_accept_phase && rules.hold(Rule::TakeBetween) {
             self.collect();
+        }
+    }
+
+    /// Rule 11: takes ballots until it is above one. A rival that it can't talk to may be alive, and do the same: with writes
+    /// at both, neither would decide anything. So the next such ballot waits for a pause to end.
+    pub(super) fn outbid(&mut self, above: Ballot) {
+        if self.role.promise >= above {
+            return;
+        }
+        let is_unheard = above.replica().is_some_and(|rival| self.sessions.get(rival).is_none());
+        if is_unheard
+            && self.options.rules.hold(Rule::OutbidSeldom)
+            && !self.liveness.may_outbid(above, &self.options.ticks)
+        {
+            return;
+        }
+        for _ in 0..MAX_OUTBIDS {
+            if self.role.promise >= above {
+                break;
+            }
+            self.with_object(Object::try_become_leader);
         }
     }
 

@@ -76,6 +76,8 @@ rules! {
     OutbidRequest,
     /// 11: a leader answers a NotAccepted above its ballot with a higher ballot.
     OutbidRefusal,
+    /// 11: a leader outbids one whom it can't talk to only now and then.
+    OutbidSeldom,
     /// 11: a leader that stays unable to accept asks its peers again.
     AskAgain,
     /// 12: messages of old sessions are dropped.
@@ -88,6 +90,8 @@ rules! {
     SilentWhenStalled,
     /// 14: a replica that lost its disk waits for a barrier.
     Barrier,
+    /// 14: a candidate that hears of a barrier does not count the promise of the disk before it.
+    VoidPromise,
     /// Reads: leadership is confirmed after the read arrived.
     ConfirmLeadership,
     /// Reads: the index isn't below what the leader had accepted when it became leader.

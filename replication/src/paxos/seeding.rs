@@ -8,12 +8,15 @@
 //!
 //! Whatever the lost disk had voted for is then in the log of a majority without it, in a ballot that is at least the
 //! one it promises now. It has no accepted round, so that its log counts least; entries come with the next sync.
+//!
+//! But among five, that majority can leave out a candidate with a higher ballot, to which the lost disk has promised. Any
+//! majority of that candidate has a member with the barrier in its log: so it learns of it in time, and the promise is void.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::{Barrier, Entry};
 use super::event::Effect;
-use super::message::Message;
-use super::object::Object;
+use super::message::{Message, Sync};
+use super::object::{self, Object};
 use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
@@ -29,6 +32,22 @@ struct Asked {
     proposed: Option<Ballot>,
 }
 
+/// What a candidate knows of the disks that promise, in one ballot.
+#[derive(Debug)]
+struct Promises {
+    ballot: Ballot,
+    /// The incarnations whose promises the object counts.
+    counted: BTreeMap<ReplicaId, u64>,
+    /// The highest incarnations that barriers in the promised logs name.
+    barriers: BTreeMap<ReplicaId, u64>,
+}
+
+impl Promises {
+    fn new(ballot: Ballot) -> Promises {
+        Promises { ballot, counted: BTreeMap::new(), barriers: BTreeMap::new() }
+    }
+}
+
 /// Who waits for a barrier.
 #[derive(Debug)]
 pub(super) struct Seeding {
@@ -36,11 +55,12 @@ pub(super) struct Seeding {
     awaits: Option<u64>,
     age: u64,
     asked: BTreeMap<ReplicaId, Asked>,
+    promises: Promises,
 }
 
 impl Seeding {
     pub(super) fn new(awaits: Option<u64>) -> Seeding {
-        Seeding { awaits, age: 0, asked: BTreeMap::new() }
+        Seeding { awaits, age: 0, asked: BTreeMap::new(), promises: Promises::new(Ballot::NONE) }
     }
 }
 
@@ -89,6 +109,36 @@ impl Protocol {
                 self.say_aside(peer, Message::SeedRequest { incarnation });
             }
         }
+    }
+
+    // ---- at a candidate ----
+
+    /// Whether a promise to this candidate counts. Those that the barriers in its log make void are taken back from the object.
+    ///
+    /// A barrier in the candidate's own log needs no look: the disk before it was gone before the candidate asked.
+    pub(super) fn counts_promise(&mut self, peer: ReplicaId, sync: Option<&Sync>) -> bool {
+        let (ballot, promises) = (self.role.promise, &mut self.seeding.promises);
+        if promises.ballot != ballot {
+            *promises = Promises::new(ballot);
+        }
+        for entry in sync.iter().flat_map(|sync| &sync.entries) {
+            if let Entry::Barrier(Barrier { replica, incarnation }) = *entry {
+                let highest = promises.barriers.entry(replica).or_default();
+                *highest = incarnation.max(*highest);
+            }
+        }
+        let Promises { counted, barriers, .. } = promises;
+        let is_void = |replica: &ReplicaId, incarnation: &u64| barriers.get(replica) > Some(incarnation);
+        let incarnation = self.sessions.get(peer).map(|session| session.incarnation).filter(|it| !is_void(&peer, it));
+        counted.extend(incarnation.map(|incarnation| (peer, incarnation)));
+        let void: Vec<ReplicaId> = counted.iter().filter(|(it, of)| is_void(it, of)).map(|(it, _)| *it).collect();
+        counted.retain(|replica, _| !void.contains(replica));
+        for replica in void {
+            // The object forgets the promise of whoever asks for a Prepare, and sends it one.
+            let request = object::to_object(Message::PrepareRequest { ballot }, replica, self.own, &self.configuration);
+            self.with_object(|object| request.into_iter().for_each(|request| object.handle_incoming(request)));
+        }
+        incarnation.is_some()
     }
 
     // ---- at the leader ----

@@ -169,6 +169,15 @@ impl Cluster {
         self.broken = Some((a, b));
     }
 
+    /// The same, and both know that their session is over.
+    pub(super) fn part(&mut self, a: usize, b: usize) {
+        self.break_link(a, b);
+        for (from, to) in [(a, b), (b, a)] {
+            let session = self.members[from].protocol.sessions.get(replica(to)).unwrap().number;
+            self.event(from, Event::Disconnected { peer: replica(to), session });
+        }
+    }
+
     fn is_broken(&self, from: usize, to: usize) -> bool {
         self.broken == Some((from, to)) || self.broken == Some((to, from))
     }

@@ -97,6 +97,38 @@ fn a_leader_outbids_those_who_ask_and_those_who_refuse() {
     assert!(!takes_ballot(refusal, Rules::without(&[Rule::OutbidRefusal])));
 }
 
+/// Two lead that can't talk to each other, and both are given batches in every tick. How often they began to prepare.
+fn rivals(rules: Rules, ticks: u64) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
+    cluster.lead(0, &ALL);
+    cluster.part(0, 1);
+    cluster.lead(1, &[1, 2]);
+    for sequence in 0..2 * ticks {
+        cluster.write(sequence as usize % 2, sequence + 1, &ALL);
+        cluster.tick(if sequence % 2 == 1 { &ALL } else { &[] });
+    }
+    let prepares = |effect: &&Effect| **effect == Effect::LeadershipChanged(Leadership::Prepares);
+    let count = ALL.iter().map(|index| cluster.member(*index).effects.iter().filter(prepares).count()).sum();
+    (cluster, count)
+}
+
+#[test]
+fn two_leaders_that_can_not_talk_to_each_other_seldom_outbid_each_other() {
+    assert!(rivals(Rules::without(&[Rule::OutbidSeldom]), 200).1 > 200, "what the rule is for");
+    let (cluster, prepares) = rivals(Rules::default(), 200);
+    assert!(prepares <= 12, "{prepares}");
+    assert!(cluster.delivered(2).len() >= 190, "{}", cluster.delivered(2).len());
+}
+
+#[test]
+fn a_rival_that_is_gone_is_outbid_when_the_pause_is_over() {
+    let (mut cluster, _) = rivals(Rules::default(), 10);
+    assert!(cluster.promise(2) > cluster.promise(0));
+    // Nobody says it again, and nobody is elected: only the first one's time passes.
+    (0..50).for_each(|_| cluster.event(0, Event::Tick));
+    assert!(cluster.promise(0) > cluster.promise(2));
+}
+
 #[test]
 fn a_leader_that_can_not_accept_asks_again() {
     let asks = |rules| {

@@ -49,6 +49,61 @@ fn without_the_rule_a_lost_vote_loses_a_write() {
     assert!(elects(Some(Rule::Barrier)), "1 and 2 lead without the write");
 }
 
+const FIVE: [usize; 5] = [0, 1, 2, 3, 4];
+
+/// Of five, the fourth campaigns, and the last one promises. That one's disk is lost, and the first three decide its barrier in a
+/// lower ballot. Then the candidate meets the third; the old disk's promise reaches it before that, or after.
+fn promise_of_a_lost_disk(rules: Rules, is_late: bool) -> Cluster {
+    let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });
+    cluster.lead(0, &FIVE);
+    cluster.write(0, 1, &FIVE);
+    cluster.campaign(3);
+    cluster.sync(3);
+    while cluster.pass(3, 4).is_some() {}
+    cluster.sync(4);
+    let promise = cluster.drop_wire(4, 3).pop().unwrap();
+    assert!(matches!(promise.message, Message::Promise { .. }));
+    let (peer, session) = (replica(4), promise.session);
+    let mut promise = Some(Event::Received { peer, envelope: promise });
+    promise.take_if(|_| !is_late).into_iter().for_each(|promise| cluster.event(3, promise));
+    cluster.lose_disk(4, 2);
+    if is_late {
+        // The candidate has not noticed anything.
+        cluster.part(3, 4);
+        cluster.event(3, Event::Connected { peer, session, incarnation: 1 });
+    }
+    cluster.settle(&[0, 1, 2, 4]);
+    assert!(!cluster.protocol(4).is_silent() && cluster.promise(4) < cluster.promise(3));
+    cluster.settle(&[2, 3]);
+    promise.into_iter().for_each(|promise| cluster.event(3, promise));
+    cluster
+}
+
+#[test]
+fn the_promise_of_a_lost_disk_does_not_count_among_five() {
+    for is_late in [false, true] {
+        let run = |rules| {
+            let mut cluster = promise_of_a_lost_disk(rules, is_late);
+            cluster.write(0, 2, &[0, 1, 4]);
+            assert_eq!(cluster.delivered(0), [1, 2]);
+            cluster.write(3, 3, &[1, 2, 3]);
+            cluster
+        };
+        assert_eq!(run(Rules::without(&[Rule::VoidPromise])).delivered(3), [1, 3], "what the rule is for");
+        let mut cluster = run(Rules::default());
+        cluster.write(3, 4, &[1, 2, 3]);
+        assert_eq!(cluster.delivered(3), [1, 2, 4]);
+    }
+}
+
+#[test]
+fn the_new_disk_promises_in_place_of_the_lost_one() {
+    let mut cluster = promise_of_a_lost_disk(Rules::default(), false);
+    assert_eq!(cluster.protocol(3).leadership(), Leadership::Prepares);
+    cluster.settle(&[2, 3, 4]);
+    assert_eq!(cluster.protocol(3).leadership(), Leadership::Leads);
+}
+
 #[test]
 fn a_disk_from_before_a_barrier_is_refused() {
     let mut cluster = Cluster::new(3, Options::default());

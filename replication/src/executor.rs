@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// What the commands that there are do to a state, and answer, and what headers say of them. Replicas with different ones have different states, so they are
 /// not in one cluster: before a release that changes this, all replicas are stopped, with nothing left to execute.
-pub const COMMANDS_VERSION: u16 = 3;
+pub const COMMANDS_VERSION: u16 = 4;
 
 /// A delivered batch.
 #[derive(Debug)]

@@ -36,8 +36,8 @@ mod tests {
     fn replicas_agree_on_what_makes_states_differ_and_on_no_version_of_messages() {
         let disks = vec![(ReplicaId::FIRST, 300)];
         let founding = Founding { cluster: 7, seed: 8, segments: 300, max_value_len: 1 << 20, disks };
-        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 3, 128, 128, 128, 1];
-        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, commands 3, --log-file-mb 2";
+        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 4, 128, 128, 128, 1];
+        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, commands 4, --log-file-mb 2";
         // A release that hashes anything else is refused by those before it.
         assert_eq!(agreement(&founding, 2 << 20), Agreement::new(&bytes, text));
     }

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Events that are kept until somebody takes them. Then it waits, and so do those that send.
 const MAX_EVENTS: usize = 1024;
+/// The same, for the bytes of their bodies.
+const MAX_BYTES: usize = 64 << 20;
 /// How long one poll waits; it is interrupted when the disk has been read.
 const STEP: Duration = Duration::from_millis(100);
 
@@ -33,6 +35,11 @@ impl Drop for Meeting {
     }
 }
 
+fn has_room(events: &[TransportEvent]) -> bool {
+    let len = |event: &TransportEvent| if let TransportEvent::Received { body, .. } = event { body.len() } else { 0 };
+    events.len() < MAX_EVENTS && events.iter().map(len).sum::<usize>() < MAX_BYTES
+}
+
 impl Meeting {
     pub(super) fn begin(mut transport: Transport) -> Result<Meeting, Fault> {
         let (is_over, waker) = (Arc::new(AtomicBool::new(false)), transport.waker());
@@ -40,7 +47,7 @@ impl Meeting {
         let thread = spawn("skink-meeting", move || {
             let mut events = Vec::new();
             while !must_end.load(Ordering::Acquire) {
-                if events.len() < MAX_EVENTS {
+                if has_room(&events) {
                     transport.poll(STEP, &mut events)?;
                 } else {
                     std::thread::sleep(Duration::from_millis(1));

@@ -6,6 +6,7 @@ use super::dial::{Dial, DialError};
 use super::event::TransportEvent;
 use super::handshake::Purpose;
 use super::host::Host;
+use super::resolve::Turn;
 use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
 use std::time::Instant;
@@ -72,14 +73,13 @@ impl Discovery {
         &mut self,
         peer: ReplicaId,
         address: &str,
+        turn: &mut Turn,
         host: &mut Host,
         now: Instant,
     ) -> Result<bool, String> {
         if let Discovery::Wanted = self {
             let Some(addresses) = host.resolver.lookup(address, now) else { return Ok(false) };
-            let addresses = addresses?;
-            let address = addresses.first().ok_or("its name has no address")?;
-            let dial = host.dial(peer, *address, Purpose::Discovery, SessionNumber::default(), now);
+            let dial = host.dial(peer, turn.next_of(&addresses?)?, Purpose::Discovery, SessionNumber::default(), now);
             *self = Discovery::Dialing(dial.map_err(|error| error.to_string())?);
         }
         if let Discovery::Dialing(dial) = self {

@@ -8,13 +8,13 @@ use super::options::TransportOptions;
 use super::resolve::Resolver;
 use super::secret::{Nonce, Secret};
 use super::stream::Stream;
-use super::trouble::Troubles;
+use super::trouble::{About, Troubles};
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use mio::{Registry, Token};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 /// What is read at once; it stays in a processor's cache until frames are cut out of it.
@@ -122,8 +122,16 @@ impl Host {
 
     /// Tells of a trouble, once.
     pub(super) fn trouble(&mut self, peer: Option<ReplicaId>, text: String, now: Instant) {
-        if self.troubles.is_news(peer, &text, now) {
+        if self.troubles.is_news(peer.map_or(About::Own, About::Peer), &text, now) {
             self.events.push(TransportEvent::Trouble { peer, text });
+        }
+    }
+
+    /// The same, of a connection that is not authenticated.
+    pub(super) fn stranger_trouble(&mut self, address: IpAddr, what: &str, now: Instant) {
+        if self.troubles.is_news(About::Stranger(address), what, now) {
+            let text = format!("a connection from {address}: {what}");
+            self.events.push(TransportEvent::Trouble { peer: None, text });
         }
     }
 

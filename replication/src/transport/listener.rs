@@ -83,8 +83,8 @@ impl Listener {
                 Ok(stream)
             });
             match entered {
-                Ok(stream) => lobby.enter(stream, now + host.options.handshake_deadline),
-                Err(error) => host.trouble(None, format!("a connection from {}: {error}", address.ip()), now),
+                Ok(stream) => lobby.enter(stream, host, now),
+                Err(error) => host.stranger_trouble(address.ip(), &error.to_string(), now),
             }
         }
     }

@@ -3,10 +3,12 @@
 use super::host::Host;
 use super::negotiation::{Acceptor, AcceptorStep, Applicant, Failure};
 use super::stream::{Stream, StreamError};
+use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::time::Instant;
 
-/// Most of them at a time; the oldest gives way.
+/// Most of them at a time. The oldest one from the address that has most gives way, so that a flood keeps no replica out.
 pub(super) const MAX_STRANGERS: usize = 64;
 
 /// A connection in its handshake.
@@ -15,8 +17,6 @@ struct Stranger {
     stream: Stream,
     acceptor: Acceptor,
     deadline: Instant,
-    /// Something came.
-    has_spoken: bool,
 }
 
 /// All of them, the oldest first.
@@ -27,11 +27,18 @@ pub(super) struct Lobby {
 
 impl Lobby {
     /// Takes a connection in.
-    pub(super) fn enter(&mut self, stream: Stream, deadline: Instant) {
-        if self.strangers.len() >= MAX_STRANGERS {
-            self.strangers.pop_front();
+    pub(super) fn enter(&mut self, stream: Stream, host: &mut Host, now: Instant) {
+        let deadline = now + host.options.handshake_deadline;
+        self.strangers.push_back(Stranger { stream, acceptor: Acceptor::Waiting, deadline });
+        if self.strangers.len() <= MAX_STRANGERS {
+            return;
         }
-        self.strangers.push_back(Stranger { stream, acceptor: Acceptor::Waiting, deadline, has_spoken: false });
+        let addresses: Vec<IpAddr> = self.strangers.iter().map(|stranger| stranger.stream.address().ip()).collect();
+        let count = |address| addresses.iter().filter(|other| *other == address).count();
+        if let Some((oldest, address)) = addresses.iter().enumerate().min_by_key(|(_, it)| Reverse(count(*it))) {
+            self.strangers.remove(oldest);
+            host.stranger_trouble(*address, "too many wait to be authenticated", now);
+        }
     }
 
     /// Goes on with all handshakes; hands out those who are who they say.
@@ -43,15 +50,12 @@ impl Lobby {
             match stranger.progress(host) {
                 Ok(Some(applicant)) => applicants.push((stranger.stream, applicant)),
                 Ok(None) if now >= stranger.deadline => {
-                    let text =
-                        format!("a connection from {} was not authenticated in time", stranger.stream.address().ip());
-                    host.trouble(None, text, now);
+                    host.stranger_trouble(stranger.stream.address().ip(), "it was not authenticated in time", now);
                 }
                 Ok(None) => self.strangers.push_back(stranger),
                 Err(text) => {
                     if let Some(text) = text {
-                        let text = format!("a connection from {}: {text}", stranger.stream.address().ip());
-                        host.trouble(None, text, now);
+                        host.stranger_trouble(stranger.stream.address().ip(), &text, now);
                     }
                 }
             }
@@ -93,14 +97,12 @@ impl Stranger {
     }
 
     fn receive(&mut self, host: &mut Host) -> Result<Option<bytes::Bytes>, Option<String>> {
-        let message = self.stream.receive_one(&mut host.scratch).map_err(|error| match error {
+        self.stream.receive_one(&mut host.scratch).map_err(|error| match error {
             // Checks whether anybody listens here do so.
-            StreamError::Closed | StreamError::Io(_) if !self.has_spoken => None,
+            StreamError::Closed | StreamError::Io(_) if !self.stream.has_spoken() => None,
             StreamError::Frame(_) => Some(Failure::Garbage.to_string()),
             error => Some(error.to_string()),
-        })?;
-        self.has_spoken |= message.is_some();
-        Ok(message)
+        })
     }
 
     fn flush(&mut self) -> Result<(), Option<String>> {

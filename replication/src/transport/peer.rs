@@ -14,6 +14,7 @@ use super::forming::Forming;
 use super::handshake::{Answer, Purpose, Terms};
 use super::host::Host;
 use super::negotiation::{Applicant, Failure};
+use super::resolve::Turn;
 use super::session::Session;
 use super::stream::{Stream, StreamError};
 use crate::paxos::{ReplicaId, SessionNumber};
@@ -48,7 +49,9 @@ pub(super) struct Peer {
     /// Its name is being looked up; the poll is woken when it is found.
     is_looked_up: bool,
     /// Counts dials: a name may have several addresses.
-    dials: usize,
+    dials: Turn,
+    /// The same, for discoveries.
+    pub(super) discoveries: Turn,
     /// Until when it gets no session with the disk that is known by this, and why.
     refused: Option<(Instant, u64, String)>,
 }
@@ -63,7 +66,8 @@ impl Peer {
             last: SessionNumber::default(),
             backoff: Backoff::new(now),
             is_looked_up: false,
-            dials: 0,
+            dials: Turn::default(),
+            discoveries: Turn::default(),
             refused: None,
         }
     }
@@ -169,13 +173,11 @@ impl Peer {
         let addresses = host.resolver.lookup(&self.address, now);
         self.is_looked_up = addresses.is_none();
         let Some(addresses) = addresses else { return Ok(()) };
-        let addresses = addresses?;
-        let address = addresses.get(self.dials % addresses.len().max(1)).ok_or("its name has no address")?;
-        self.dials += 1;
+        let address = self.dials.next_of(&addresses?)?;
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock = u64::try_from(since_1970.as_micros()).unwrap_or_default().min(MAX_NUMBER);
         let number = SessionNumber::new(self.next_number().get().max(clock));
-        let dial = host.dial(self.id, *address, Purpose::Control, number, now).map_err(|error| error.to_string())?;
+        let dial = host.dial(self.id, address, Purpose::Control, number, now).map_err(|error| error.to_string())?;
         self.link = Link::Dialing(dial);
         Ok(())
     }

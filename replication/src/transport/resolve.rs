@@ -20,6 +20,18 @@ enum Lookup {
     Done(Addresses, Instant),
 }
 
+/// Which of a name's addresses is dialed next: each in turn, as the peer may listen at only one of them.
+#[derive(Debug, Default)]
+pub(super) struct Turn(usize);
+
+impl Turn {
+    pub(super) fn next_of(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, &'static str> {
+        let address = addresses.get(self.0 % addresses.len().max(1)).ok_or("its name has no address")?;
+        self.0 += 1;
+        Ok(*address)
+    }
+}
+
 /// Looks names up.
 #[derive(Debug)]
 pub(super) struct Resolver {
@@ -34,6 +46,12 @@ impl Resolver {
     pub(super) fn new(waker: Waker) -> Resolver {
         let (sender, done) = mpsc::channel();
         Resolver { lookups: BTreeMap::new(), done, sender, waker }
+    }
+
+    /// As if a name had these addresses, for a while.
+    #[cfg(test)]
+    pub(super) fn pretend(&mut self, text: &str, addresses: Vec<SocketAddr>) {
+        self.lookups.insert(text.to_owned(), Lookup::Done(Ok(addresses), Instant::now() + 60 * KEPT));
     }
 
     /// Where a peer is; `None` while that is being looked up.

@@ -129,8 +129,8 @@ impl Transport {
     pub(super) fn serve_discoveries(&mut self, now: Instant) {
         let Transport { host, peers, discoveries, exchanges, .. } = self;
         discoveries.retain(|id, discovery| {
-            let Some(peer) = peers.get(id) else { return false };
-            match discovery.progress(*id, &peer.address, host, now) {
+            let Some(peer) = peers.get_mut(id) else { return false };
+            match discovery.progress(*id, &peer.address, &mut peer.discoveries, host, now) {
                 Ok(is_over) => !is_over,
                 Err(error) => {
                     host.trouble(Some(*id), format!("replica {id} at {} can't be asked: {error}", peer.address), now);

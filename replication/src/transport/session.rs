@@ -22,6 +22,11 @@ pub(super) enum SessionError {
     Silent(Duration),
 }
 
+/// How long a connection may be silent. Those that carry much get longer, as a lost packet holds them up more often.
+fn patience(channel: Channel, silence: Duration) -> Duration {
+    if channel == Channel::Heartbeat { silence } else { 2 * silence }
+}
+
 /// An open session.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -29,14 +34,15 @@ pub(super) struct Session {
     /// By [`Channel::ALL`].
     streams: [Stream; 3],
     opened: Instant,
-    heard: Instant,
-    said: Instant,
+    /// When something last came through each, and was last sent.
+    heard: [Instant; 3],
+    said: [Instant; 3],
 }
 
 impl Session {
     /// Of three authenticated connections, by [`Channel::ALL`].
     pub(super) fn new(number: SessionNumber, streams: [Stream; 3], now: Instant) -> Session {
-        Session { number, streams, opened: now, heard: now, said: now }
+        Session { number, streams, opened: now, heard: [now; 3], said: [now; 3] }
     }
 
     pub(super) fn number(&self) -> SessionNumber {
@@ -70,13 +76,13 @@ impl Session {
         let session = self.number;
         let received = self.stream_mut(channel).receive(TURN_LEN, &mut host.scratch, &mut host.bodies);
         for body in host.bodies.drain(..) {
-            // An empty heartbeat only says that its sender lives.
-            if channel != Channel::Heartbeat || !body.is_empty() {
+            // An empty body only says that the connection lives.
+            if !body.is_empty() {
                 host.events.push(TransportEvent::Received { peer, session, channel, body });
             }
         }
-        if received? > 0 && channel == Channel::Heartbeat {
-            self.heard = now;
+        if received? > 0 {
+            self.heard[channel as usize] = now;
         }
         Ok(())
     }
@@ -93,9 +99,7 @@ impl Session {
             return Sent::Full;
         }
         stream.push_shared(first, second);
-        if channel == Channel::Heartbeat {
-            self.said = now;
-        }
+        self.said[channel as usize] = now;
         Sent::Buffered
     }
 
@@ -107,17 +111,20 @@ impl Session {
         Ok(())
     }
 
-    /// Says something if nothing was said for long, and ends if nothing was heard.
+    /// Says something where nothing was said for long, and ends if nothing was heard. Each connection by itself: a forwarder may
+    /// swallow what goes through one of them, or close one that it takes for unused.
     pub(super) fn check_time(&mut self, silence: Duration, now: Instant) -> Result<(), SessionError> {
-        if now.saturating_duration_since(self.heard) >= silence {
-            return Err(SessionError::Silent(silence));
-        }
-        if now.saturating_duration_since(self.said) >= silence / 3 {
-            self.said = now;
-            let stream = self.stream_mut(Channel::Heartbeat);
-            // What waits says as much when it arrives.
-            if stream.backlog() == 0 {
-                stream.push(&[]);
+        for channel in Channel::ALL {
+            let (at, patience) = (channel as usize, patience(channel, silence));
+            if now.saturating_duration_since(self.heard[at]) >= patience {
+                return Err(SessionError::Silent(patience));
+            }
+            if now.saturating_duration_since(self.said[at]) >= silence / 3 {
+                self.said[at] = now;
+                // What waits says as much when it arrives.
+                if self.streams[at].backlog() == 0 {
+                    self.streams[at].push(&[]);
+                }
             }
         }
         Ok(())
@@ -125,7 +132,8 @@ impl Session {
 
     /// When to look at the time again.
     pub(super) fn deadline(&self, silence: Duration) -> Instant {
-        (self.heard + silence).min(self.said + silence / 3)
+        let heard = Channel::ALL.map(|channel| self.heard[channel as usize] + patience(channel, silence));
+        heard.into_iter().chain(self.said.map(|said| said + silence / 3)).fold(heard[0], Instant::min)
     }
 
     /// Whether there may be something to do right now.

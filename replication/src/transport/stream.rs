@@ -45,6 +45,7 @@ pub(super) struct Stream {
     /// The other end sends no more: what there is must be read to its end.
     is_ending: bool,
     has_received: bool,
+    has_spoken: bool,
     decoder: FrameDecoder,
     output: Output,
 }
@@ -83,6 +84,7 @@ impl Stream {
             is_writable: false,
             is_ending: false,
             has_received: false,
+            has_spoken: false,
             decoder: FrameDecoder::new(MAX_MESSAGE_LEN),
             output: Output::default(),
         })
@@ -129,6 +131,11 @@ impl Stream {
         self.is_ending |= event.is_read_closed() || is_broken;
     }
 
+    /// Whether a byte of a handshake has come.
+    pub(super) fn has_spoken(&self) -> bool {
+        self.has_spoken
+    }
+
     /// Whether there may be something to read.
     pub(super) fn is_readable(&self) -> bool {
         self.is_readable
@@ -170,6 +177,7 @@ impl Stream {
         while self.is_readable {
             let len = self.decoder.missing().min(scratch.len());
             let Some(mut piece) = self.read(&mut scratch[..len])? else { continue };
+            self.has_spoken = true;
             if let Some(body) = self.decoder.decode(&mut piece)? {
                 return Ok(Some(body));
             }

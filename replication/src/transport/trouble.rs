@@ -1,53 +1,67 @@
 //! What is told of troubles: each once, as what fails is tried again and again, and strangers may try as often as they like.
 
 use crate::paxos::ReplicaId;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// A trouble that lasts is told again after this time.
 const AGAIN: Duration = Duration::from_secs(600);
-/// Most texts about one peer, or about strangers, that are told in that time.
+/// Most texts about one peer or address that are told in that time.
 const MAX_TOLD: usize = 32;
+/// Most of all strangers together.
+const MAX_OF_STRANGERS: usize = 8 * MAX_TOLD;
+
+/// Whose trouble it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum About {
+    Own,
+    Peer(ReplicaId),
+    Stranger(IpAddr),
+}
 
 /// What was told.
 #[derive(Debug, Default)]
 pub(super) struct Troubles {
-    told: Vec<(Option<ReplicaId>, String, Instant)>,
+    told: Vec<(About, String, Instant)>,
 }
 
 impl Troubles {
     /// Whether to tell it.
-    pub(super) fn is_news(&mut self, peer: Option<ReplicaId>, text: &str, now: Instant) -> bool {
+    pub(super) fn is_news(&mut self, about: About, text: &str, now: Instant) -> bool {
         self.told.retain(|(_, _, at)| now.saturating_duration_since(*at) < AGAIN);
-        let about_peer = || self.told.iter().filter(|(about, ..)| *about == peer);
-        if about_peer().any(|(_, told, _)| told == text) || about_peer().count() >= MAX_TOLD {
+        let same = || self.told.iter().filter(|(other, ..)| *other == about);
+        let is_stranger = |about: &About| matches!(about, About::Stranger(_));
+        let strangers = self.told.iter().filter(|(other, ..)| is_stranger(other));
+        let is_flood = is_stranger(&about) && strangers.count() >= MAX_OF_STRANGERS;
+        if is_flood || same().any(|(_, told, _)| told == text) || same().count() >= MAX_TOLD {
             return false;
         }
-        self.told.push((peer, text.to_owned(), now));
+        self.told.push((about, text.to_owned(), now));
         true
     }
 
     /// All is well with a peer: what comes next is news.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
-        self.told.retain(|(about, ..)| *about != Some(peer));
+        self.told.retain(|(about, ..)| *about != About::Peer(peer));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{AGAIN, MAX_TOLD, Troubles};
+    use super::{AGAIN, About, MAX_OF_STRANGERS, MAX_TOLD, Troubles};
     use crate::paxos::ReplicaId;
     use std::time::Instant;
 
     #[test]
     fn a_trouble_is_told_once() {
         let now = Instant::now();
-        let (one, two) = (ReplicaId::new(1), ReplicaId::new(2));
+        let [one, two] = [1, 2].map(|number| About::Peer(ReplicaId::new(number).unwrap()));
         let mut troubles = Troubles::default();
         assert!(troubles.is_news(one, "a", now) && troubles.is_news(one, "b", now));
         assert!(!troubles.is_news(one, "a", now), "though another one came between");
-        assert!(troubles.is_news(two, "a", now) && troubles.is_news(None, "a", now));
+        assert!(troubles.is_news(two, "a", now) && troubles.is_news(About::Own, "a", now));
         assert!(troubles.is_news(one, "a", now + AGAIN));
-        troubles.forget(ReplicaId::new(1).unwrap());
+        troubles.forget(ReplicaId::FIRST);
         assert!(troubles.is_news(one, "a", now + AGAIN));
     }
 
@@ -55,8 +69,14 @@ mod tests {
     fn many_texts_are_cut_off() {
         let now = Instant::now();
         let mut troubles = Troubles::default();
-        let told = (0..1000).filter(|number| troubles.is_news(None, &number.to_string(), now)).count();
-        assert_eq!(told, MAX_TOLD);
-        assert!(troubles.is_news(ReplicaId::new(1), "text", now), "that of peers is told all the same");
+        let mut told = |last: u8| {
+            let about = About::Stranger([127, 0, 0, last].into());
+            (0..100).filter(|number| troubles.is_news(about, &number.to_string(), now)).count()
+        };
+        assert_eq!([told(1), told(2)], [MAX_TOLD; 2], "one address silences no other");
+        assert_eq!((3..50).map(told).sum::<usize>(), MAX_OF_STRANGERS - 2 * MAX_TOLD);
+        for about in [About::Own, About::Peer(ReplicaId::FIRST)] {
+            assert!(troubles.is_news(about, "text", now), "{about:?} is told all the same");
+        }
     }
 }

@@ -103,6 +103,19 @@ fn a_session_in_which_nothing_comes_any_more_ends_at_both_ends() {
 }
 
 #[test]
+fn a_session_ends_when_one_of_its_connections_is_swallowed() {
+    let silence = Duration::from_millis(300);
+    for channel in [Channel::Control, Channel::Payload] {
+        let [first, second] = [1, 2].map(|number| TransportOptions { silence, ..options(number) });
+        let (mut one, mut two, mut tap) = tapped(first, second);
+        let old = one.session(2).unwrap();
+        link_of(&mut one, &mut two, &mut tap, channel).there.is_stuck = true;
+        until_later(&mut one, &mut two, &mut tap, old);
+        assert!(one.has_trouble(&["the session ended with replica 2", "nothing came for"]), "{channel:?}");
+    }
+}
+
+#[test]
 fn an_idle_session_lives() {
     let silence = Duration::from_millis(300);
     let [first, second] = [1, 2].map(|number| TransportOptions { silence, ..options(number) });
@@ -110,7 +123,9 @@ fn an_idle_session_lives() {
     let old = one.session(2);
     super::cluster::linger(&mut [&mut one, &mut two], 4 * silence);
     assert_eq!((one.session(2), disconnects(&two)), (old, 0));
-    assert!(one.bodies(2, Channel::Heartbeat).is_empty(), "what the transport says by itself is not handed out");
+    for channel in Channel::ALL {
+        assert!(one.bodies(2, channel).is_empty(), "what the transport says by itself is not handed out");
+    }
 }
 
 #[test]

@@ -156,6 +156,18 @@ fn the_end_of_a_session_is_seen_along_with_what_came_before() {
 }
 
 #[test]
+fn discovery_tries_all_addresses_of_a_name() {
+    let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
+    let nobody = std::net::SocketAddr::from(([127, 0, 0, 2], address(&two).port()));
+    one.transport.host.resolver.pretend("two:1", vec![nobody, address(&two)]);
+    one.transport.set_peers([(replica(2), "two:1".to_owned())].into());
+    until(&mut [&mut one, &mut two], |members| {
+        members[0].transport.discover(replica(2));
+        members[0].has(|event| matches!(event, TransportEvent::Discovered { .. }))
+    });
+}
+
+#[test]
 fn discovery_tells_both_ends_before_and_after_sessions() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     let addresses = BTreeMap::from([(replica(1), address(&one).to_string()), (replica(2), address(&two).to_string())]);

@@ -101,7 +101,7 @@ fn who_says_nothing_or_not_enough_is_closed_after_a_time() {
         raws.iter_mut().for_each(Raw::step);
         raws.iter().all(|raw| raw.is_closed)
     });
-    assert!(one.has_trouble(&["a connection from 127.0.0.1 was not authenticated in time"]));
+    assert!(one.has_trouble(&["a connection from 127.0.0.1: it was not authenticated in time"]));
     assert_eq!(one.transport.lobby.len(), 0);
 }
 
@@ -140,6 +140,34 @@ fn sessions_open_in_a_flood_of_strangers() {
     raws.iter_mut().for_each(Raw::step);
     assert!(raws[..200].iter().all(|raw| raw.is_closed), "the oldest gave way");
     assert!(!one.has(|event| matches!(event, TransportEvent::Discovered { .. })));
+}
+
+#[test]
+fn a_flood_from_another_address_ends_no_handshake() {
+    let mut one = Member::new(TransportOptions { handshake_deadline: Duration::from_secs(600), ..options(1) });
+    let mut slow = Raw::connect(&one);
+    let flood = (0..3 * MAX_STRANGERS).map(|_| {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
+        socket.connect(&address(&one).into()).unwrap();
+        one.poll();
+        socket
+    });
+    let _flood: Vec<_> = flood.collect();
+    slow.say_frame(&hello(WireVersions::OWN));
+    until(&mut [&mut one], |_| {
+        slow.step();
+        assert!(!slow.is_closed);
+        !slow.received.is_empty()
+    });
+    assert_eq!(one.troubles(), ["a connection from 127.0.0.2: too many wait to be authenticated"]);
+}
+
+#[test]
+fn a_first_frame_that_is_cut_off_is_told() {
+    let mut one = Member::new(options(1));
+    Raw::connect(&one).say(&frame::head(&[&hello(WireVersions::OWN)])[..5]);
+    until(&mut [&mut one], |members| members[0].has_trouble(&["a connection from 127.0.0.1: it closed"]));
 }
 
 #[test]

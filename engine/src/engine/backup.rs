@@ -59,6 +59,7 @@ impl Engine {
             }
         }
         crate::files::write_atomically(disk, &Manifest::path(folder), &manifest.encode())?;
+        Directory::at(folder).sync_names_above(&self.environment)?;
         let info = BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes };
         drop(source);
         if let Err(fault) = self.drop_unread_folders() {

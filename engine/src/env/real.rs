@@ -71,7 +71,8 @@ impl Disk for RealDisk {
     }
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        // What a server's password protects is not for every user of the machine. A backup tool may be of its group.
+        std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o750).create(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -176,3 +176,20 @@ fn checkpoints_go_on_while_one_is_copied() {
     let (restored, _) = Engine::open(environment, Path::new("/restored"), options()).unwrap();
     assert_eq!(get(&restored, "k1"), Some(vec![1; 300]));
 }
+
+#[test]
+fn a_backup_that_was_answered_survives_a_power_cut() {
+    for seed in 0..20 {
+        let (environment, disk, _) = environment(seed, 4 << 20);
+        let (engine, _) = Engine::open(environment.clone(), root(), options()).unwrap();
+        put(&engine, 1, "k", vec![1; 300]);
+        let cut = engine.cut(Instance::new(1).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+        engine.checkpoint(&cut, false).unwrap();
+        let backup = Path::new("/backups/of/today");
+        engine.backup(backup).unwrap();
+        drop(engine);
+        disk.power_cut();
+        let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
+        assert_eq!(Engine::restore(&environment, backup, Path::new("/restored"), how).unwrap().instance.get(), 1);
+    }
+}

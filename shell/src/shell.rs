@@ -12,11 +12,12 @@ mod interactive;
 mod render;
 mod session;
 mod split;
+mod transaction;
 
 pub use render::harmless;
 
 use crate::cli::ShellArguments;
-use crate::client::{Access, AccessError, ClientError};
+use crate::client::{Access, AccessArguments, AccessError, ClientError};
 use crate::report;
 use crate::serve;
 use crate::settings::LogLevel;
@@ -25,10 +26,12 @@ use session::{Outcome, Session, Settings};
 use skink_engine::error::Fault;
 use skink_server::{RunningServer, ServerConfig, StartError, start};
 use split::Splitter;
-use std::io::{self, ErrorKind, IsTerminal, Read};
+use std::fs::File;
+use std::io::{self, ErrorKind, IsTerminal, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use tempfile::NamedTempFile;
 use thiserror::Error;
 
 /// Most text that is held while its end is waited for; more than a server takes in a request.
@@ -51,6 +54,11 @@ pub enum ShellError {
         /// Why.
         source: StartError,
     },
+    /// There is no password for it.
+    #[error(
+        "can't write a password for the shell's own server to the folder for temporary files; TMPDIR names another one"
+    )]
+    Password(#[source] io::Error),
     /// The server of this shell failed.
     #[error("the server stopped because of a fault")]
     Fault(#[source] Fault),
@@ -76,13 +84,27 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let Some(data) = &arguments.data else {
         return converse(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
     };
-    let config = ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    // Every user of this machine can reach its port.
+    let password = password_file().map_err(ShellError::Password)?;
+    let password_file = Some(password.path().to_path_buf());
+    let access = Access::read(&AccessArguments { password_file: password_file.clone(), tls_ca: None })?;
+    let config =
+        ServerConfig { password_file, ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) };
     // Between a person's statements, only what that person should know.
     serve::log_to_stderr(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn));
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
-    let outcome = converse(arguments, server.address().to_string(), Access::default(), "a server of its own on ");
+    let outcome = converse(arguments, server.address().to_string(), access, "a server of its own on ");
     stop(server)?;
     outcome
+}
+
+/// A file that only this user can read, with a new password.
+fn password_file() -> io::Result<NamedTempFile> {
+    let mut random = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut random)?;
+    let mut file = NamedTempFile::with_prefix("skink-shell-")?;
+    writeln!(file, "{:032x}", u128::from_le_bytes(random))?;
+    Ok(file)
 }
 
 fn stop(server: RunningServer) -> Result<(), ShellError> {
@@ -114,7 +136,7 @@ fn converse(arguments: &ShellArguments, address: String, access: Access, whose: 
 }
 
 /// Runs all of a text, up to the first error.
-fn run_text(session: &mut Session, text: &mut dyn Read, out: &mut dyn io::Write) -> Result<ExitCode, ShellError> {
+fn run_text(session: &mut Session, text: &mut dyn Read, out: &mut dyn Write) -> Result<ExitCode, ShellError> {
     let mut splitter = Splitter::default();
     let mut piece = vec![0; 64 << 10];
     loop {
@@ -132,18 +154,22 @@ fn run_text(session: &mut Session, text: &mut dyn Read, out: &mut dyn io::Write)
             match session.run(&unit, out) {
                 Ok(Outcome::Done) => {}
                 Ok(Outcome::Failed) => return Ok(ExitCode::FAILURE),
-                Ok(Outcome::Quit) => return Ok(ExitCode::SUCCESS),
+                Ok(Outcome::Quit) => return Ok(end(session)),
                 Err(error) => return Err(error),
             }
             next = splitter.next_unit();
         }
         if len == 0 {
-            return Ok(ExitCode::SUCCESS);
+            return Ok(end(session));
         }
         if splitter.held() > MAX_HELD_LEN {
             return Err(ShellError::Endless);
         }
     }
+}
+
+fn end(session: &Session) -> ExitCode {
+    if session.end() == Outcome::Failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 /// Prints what a failed request of a terminal's means; the next one connects anew.

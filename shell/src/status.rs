@@ -99,8 +99,8 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
         }
     };
     match outcome {
-        // Whoever reads it has seen enough.
-        Err(StatusError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+        // Whoever reads it has seen enough. Other programs end so, by SIGPIPE; 0 would say that all replicas serve.
+        Err(StatusError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::from(128 + 13)),
         outcome => outcome,
     }
 }
@@ -118,7 +118,7 @@ fn watch(servers: &mut Servers, interval: Duration) -> Result<ExitCode, StatusEr
         let (text, code) = match servers.look() {
             Ok(look) if in_terminal => (view::table(&look), look.exit_code()),
             Ok(look) => (view::lines(&look), look.exit_code()),
-            Err(error) => (format!("{error}\n"), ExitCode::from(EXIT_UNREACHABLE)),
+            Err(error) => (crate::shell::harmless(&format!("{error}\n")), ExitCode::from(EXIT_UNREACHABLE)),
         };
         if in_terminal {
             area.paint(&text).map_err(StatusError::Output)?;

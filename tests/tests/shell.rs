@@ -2,9 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use skink_tests::server::verify;
-use skink_tests::{Server, Watchdog, binary};
+use skink_tests::{Server, Watchdog, Wire, binary};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ChildStdin, Command, Stdio};
 
 /// More than a shell holds of a text without an end.
@@ -106,6 +107,43 @@ fn a_text_ends_at_its_first_error() {
     let said = piped(&["--connect", server.address()], "SET x 1\nINCR text\nSET after 1\n");
     assert_eq!((said.code, said.out.as_str()), (Some(1), "OK\n"), "{}", said.err);
     assert!(said.err.contains("not an integer") && wire.say("GET after") == "$-1\\r\\n", "{}", said.err);
+}
+
+#[test]
+fn a_script_whose_transaction_fails_or_never_ends_has_failed() {
+    let _watchdog = Watchdog::minutes(5, "a_script_whose_transaction_fails_or_never_ends_has_failed");
+    let server = Server::start(&[]);
+    for (script, why) in [
+        ("SET t x\nMULTI\nINCR t\nEXEC\nSET after 1\n", "command 1 of the transaction"),
+        ("WATCH t\nSET t y\nMULTI\nSET after 1\nEXEC\nSET after 1\n", "a key that is watched has changed"),
+        ("MULTI\nSET after 1\n", "MULTI without EXEC"),
+        ("DEL other;GET t\nSET after 1\n", "put a blank behind a ;"),
+        ("DEL other -- and not t\nSET after 1\n", "before a comment"),
+    ] {
+        let Said { code, err, .. } = piped(&["--connect", server.address()], script);
+        assert!(code == Some(1) && err.contains(why), "{script}: {code:?} {err}");
+        assert_eq!(server.wire().say("EXISTS after t"), ":1\\r\\n", "{script}");
+    }
+    done(&["--connect", server.address(), "-c", "MULTI; SET after 1; EXEC; -- all of it"]);
+}
+
+#[test]
+fn the_server_of_a_shell_and_what_it_makes_are_not_for_other_users() {
+    let _watchdog = Watchdog::minutes(5, "the_server_of_a_shell_and_what_it_makes_are_not_for_other_users");
+    let folder = tempfile::tempdir().unwrap();
+    let (data, backup) = (folder.path().join("data"), folder.path().join("backup"));
+    let mut shell = start(&["--data", data.to_str().unwrap()]);
+    let mut stdin = shell.stdin.take().unwrap();
+    writeln!(stdin, "BACKUP TO '{}';\nINFO server", backup.display()).unwrap();
+    let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let port = lines.find_map(|line| Some(line.strip_prefix("tcp_port:")?.trim().to_string())).unwrap();
+    assert!(Wire::connect(&format!("127.0.0.1:{port}")).say("GET k").starts_with("-NOAUTH"));
+    for made in [data, backup] {
+        assert_eq!(std::fs::metadata(made).unwrap().permissions().mode() & 0o007, 0);
+    }
+    drop(stdin);
+    lines.for_each(drop);
+    assert!(shell.wait().unwrap().success());
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use super::ShellError;
 use super::dot::{self, DotCommand, HELP};
 use super::render::{Mode, View, harmless, reply_json, reply_of_command, views, write_view};
-use super::split::Unit;
+use super::split::{Unit, ambiguity};
+use super::transaction::{self, Admission, Transaction};
 use crate::client::{Access, Client, ClientError, Reply, Timeouts};
 use bytes::BytesMut;
 use skink_server::redis::table;
@@ -43,6 +44,7 @@ pub struct Session {
     access: Access,
     /// None after the connection failed, until the next request.
     client: Option<Client>,
+    transaction: Transaction,
     settings: Settings,
 }
 
@@ -53,12 +55,20 @@ impl Session {
     /// There is none.
     pub fn open(address: String, access: Access, settings: Settings) -> Result<Session, ClientError> {
         let client = Client::connect_as(&access, &address, Timeouts::default())?;
-        Ok(Session { address, access, client: Some(client), settings })
+        Ok(Session { address, access, client: Some(client), transaction: Transaction::default(), settings })
     }
 
     /// Where the server is.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// There is no more to run: it has failed if it leaves a transaction open.
+    pub fn end(&self) -> Outcome {
+        match self.transaction.is_begun() {
+            true => failed("ERR MULTI without EXEC; nothing of the transaction has happened"),
+            false => Outcome::Done,
+        }
     }
 
     /// Runs one unit, and prints what came of it.
@@ -109,17 +119,15 @@ impl Session {
 
     fn command(&mut self, words: &Arguments, line: &[u8], out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let arguments: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
-        match self.request(&arguments)? {
-            Reply::Error(error) => Ok(failed(&meant_as_statement(line).unwrap_or(error))),
-            reply if self.settings.mode == Mode::Json => {
-                writeln!(out, "{}", reply_json(&reply)).map_err(ShellError::Output)?;
-                Ok(Outcome::Done)
-            }
-            reply => {
-                reply_of_command(&arguments, &reply, self.settings.in_terminal, out).map_err(ShellError::Output)?;
-                Ok(Outcome::Done)
-            }
-        }
+        let reply = self.request(&arguments)?;
+        let written = match &reply {
+            Reply::Error(error) => return Ok(failed(meant_as_statement(line).as_ref().unwrap_or(error))),
+            reply if self.settings.mode == Mode::Json => writeln!(out, "{}", reply_json(reply)),
+            reply => reply_of_command(&arguments, reply, self.settings.in_terminal, out),
+        };
+        written.map_err(ShellError::Output)?;
+        let failure = arguments.first().and_then(|name| transaction::failure(name, &reply));
+        Ok(failure.map_or(Outcome::Done, |failure| failed(&failure)))
     }
 
     fn dot(&mut self, line: &[u8], out: &mut dyn Write) -> Result<Outcome, ShellError> {
@@ -133,8 +141,21 @@ impl Session {
         Ok(Outcome::Done)
     }
 
-    /// Over the connection that there is, or else a new one.
+    /// Asks the server, unless the request belongs to a transaction that is lost.
     fn request(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
+        let name = arguments.first().copied().unwrap_or_default();
+        match self.transaction.admit(name) {
+            Admission::Send => {}
+            Admission::Done => return Ok(Reply::Status("OK".into())),
+            Admission::Refused(why) => return Ok(Reply::Error(why.into())),
+        }
+        let reply = self.send(arguments).inspect_err(|_| self.transaction.broken(name))?;
+        self.transaction.answered(name, &reply);
+        Ok(reply)
+    }
+
+    /// Over the connection that there is, or else a new one.
+    fn send(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
         let mut client = match self.client.take() {
             Some(client) => client,
             None => Client::connect_as(&self.access, &self.address, Timeouts::default())?,
@@ -176,6 +197,9 @@ fn with_place(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> St
 
 /// The words of a line, by the server's own rules for lines that are typed into telnet.
 fn words(line: &[u8]) -> Result<Arguments, String> {
+    if let Some(problem) = ambiguity(line) {
+        return Err(problem.to_string());
+    }
     // The blank keeps a line that starts with an asterisk from being taken for the protocol itself.
     let line = [b" ", line, b"\n"].concat();
     let limits = RequestLimits::new(line.len(), line.len());

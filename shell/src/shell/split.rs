@@ -225,6 +225,28 @@ fn is_statement_keyword(word: &[u8]) -> bool {
     STATEMENT_KEYWORDS.iter().any(|keyword| keyword.as_bytes() == word)
 }
 
+/// Why a command is not sent: something in it, outside of quotes, would end a statement, and would here be taken for keys or values.
+pub fn ambiguity(command: &[u8]) -> Option<&'static str> {
+    let (mut quote, mut is_escaped, mut previous) = (None, false, b' ');
+    for (at, &byte) in command.iter().enumerate() {
+        match (quote, byte) {
+            (None, b';') => {
+                return Some("ERR put a blank behind a ; that ends a command, or quotes around a word that has one");
+            }
+            (None, b'-') if previous.is_ascii_whitespace() && command.get(at + 1) == Some(&b'-') => {
+                return Some(
+                    "ERR end a command with ; before a comment, or put quotes around a word that begins with --",
+                );
+            }
+            (None, b'\'' | b'"') => quote = Some(byte),
+            (Some(open), _) if byte == open && !is_escaped => quote = None,
+            _ => {}
+        }
+        (is_escaped, previous) = (quote.is_some() && byte == b'\\' && !is_escaped, byte);
+    }
+    None
+}
+
 /// A command without the semicolon that people end it with.
 fn command(mut text: Vec<u8>) -> Unit {
     if text.last() == Some(&b';') {
@@ -306,6 +328,16 @@ mod tests {
         ];
         for (text, expected) in cases {
             assert_eq!(units(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_would_end_a_statement_is_no_part_of_a_command() {
+        for text in ["DEL tmp;GET users", "DEL tmp -- keep users", "DEL 'a';READ 'b'", "DEL tmp --keep"] {
+            assert!(super::ambiguity(text.as_bytes()).is_some(), "{text}");
+        }
+        for text in ["SET k 'a;b'", "SET k \"a\\\"; --\"", "SET a--b -1", "SET k '--'"] {
+            assert_eq!(super::ambiguity(text.as_bytes()), None, "{text}");
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A reply whose form is not the expected one (a newer server) is shown as it came, never dropped.
 
-use super::cell::Cell;
+use super::cell::{Cell, harmless};
 use super::redis;
 use crate::client::Reply;
 use skink_server::statement::{Statement, StatementKind};
@@ -59,7 +59,7 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
 fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     match (kind, reply) {
         (_, Reply::Error(text)) => View::Error(text.clone()),
-        (_, Reply::Status(text)) => View::Message(text.clone()),
+        (_, Reply::Status(text)) => View::Message(harmless(text)),
         (Some(StatementKind::Read | StatementKind::ReadMany | StatementKind::ReadWhere), Reply::Array(rows))
             if rows.iter().all(|row| record(row).is_some()) =>
         {
@@ -106,7 +106,7 @@ fn record(reply: &Reply) -> Option<Vec<Cell>> {
 fn shown_grid(rows: &[Reply]) -> Option<Grid> {
     let (names, rows) = rows.split_first()?;
     let Reply::Array(names) = names else { return None };
-    let columns = texts(names)?;
+    let columns: Vec<String> = texts(names)?.iter().map(|name| harmless(name)).collect();
     let row = |row: &Reply| match row {
         Reply::Array(cells) if cells.len() == columns.len() => Some(cells.iter().map(cell).collect()),
         _ => None,

@@ -14,7 +14,7 @@ mod weight;
 
 pub use pattern::Pattern;
 pub use range::{Range, RangeQuery};
-pub use reply::{CommandError, Entry, Reply, TimeToLive, Versioned};
+pub use reply::{CommandError, Damage, Entry, Reply, TimeToLive, Versioned};
 pub use shared::{bytes as shared_bytes, share};
 
 use crate::position::Revision;

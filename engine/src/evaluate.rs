@@ -9,6 +9,7 @@
 //! few: a fault of the storage can be dealt with before any of them is applied, so that a command is
 //! applied wholly or not at all.
 
+mod beside;
 mod blind;
 mod read;
 mod transaction;
@@ -17,6 +18,8 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use beside::ReadTime;
+pub(crate) use beside::read_beside;
 pub use blind::overwritten_keys;
 
 use crate::command::{

@@ -11,7 +11,7 @@ use crate::batch::LocalCommand;
 use crate::executor::Executor;
 use crate::replica::ReplicaOptions;
 use crate::workers::{Done, Options, Pool, Turns, Work};
-use skink_engine::command::{Command, Reply};
+use skink_engine::command::{Command, CommandError, Damage, Reply};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
@@ -66,7 +66,13 @@ impl OnEngine {
 
 impl Executor for OnEngine {
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault> {
-        self.engine.execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len })
+        match self.engine.execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len }) {
+            // Nothing depends on a read: its client hears of it, as of any other read.
+            Err(Fault::Corrupt { path, offset, what }) if command.is_read_only() => {
+                Ok(Reply::Failed(CommandError::Damaged(Box::new(Damage { path, offset, what }))))
+            }
+            result => result,
+        }
     }
 
     fn foresee(&self, commands: &[LocalCommand]) {

@@ -21,6 +21,7 @@ mod joining;
 mod meeting;
 mod members;
 mod options;
+mod reading;
 mod restored;
 mod room;
 mod sessions;
@@ -50,7 +51,7 @@ use joining::Joined;
 use meeting::Meeting;
 use parking_lot::Mutex;
 use room::Room;
-use skink_engine::engine::{Engine, PinnedCut};
+use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
 use skink_engine::error::{Fault, room_advice};
 use skink_engine::position::Instance;
@@ -108,6 +109,8 @@ pub(crate) struct Shared {
     pub(crate) is_stalled: AtomicBool,
     /// Time of the last delivered header.
     pub(crate) time_ms: AtomicU64,
+    /// Time of the last one that is executed with all before it.
+    settled_ms: AtomicU64,
     /// Whether this replica leads, as one that is alone does.
     pub(crate) leads: AtomicBool,
     /// Start of the log file that will be needed next.
@@ -138,6 +141,7 @@ impl Shared {
             is_current: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
             time_ms: AtomicU64::new(node.time_ms()),
+            settled_ms: AtomicU64::new(node.time_ms()),
             leads: AtomicBool::default(),
             next_log_file: AtomicU64::new(node.next_log_file().get()),
             must_stop: AtomicBool::new(false),
@@ -353,12 +357,6 @@ impl Replica {
         self.shared.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// The time for reads: not before that of any executed command.
-    pub fn read_time_ms(&self) -> u64 {
-        let clock = self.shared.engine.environment().clock.now_ms();
-        clock.max(self.shared.time_ms.load(Ordering::Acquire))
-    }
-
     /// Hands in a batch; `reply` is called when it was executed or refused, by whichever thread works for the replica then. That one must not
     /// be held up by it. Batches of one proxy are executed in the order in which they are handed in.
     pub fn submit(&self, batch: LocalBatch, reply: BatchReply) {
@@ -385,17 +383,6 @@ impl Replica {
         if let Fault::Corrupt { path, offset, what } = fault {
             let _ = self.shared.push(Job::Damaged(Fault::corrupt(path, *offset, what.as_str())));
         }
-    }
-
-    /// Pins the state between two batches; `reply` is not called if the replica stops before.
-    pub fn pin(&self, reply: impl FnOnce(PinnedCut) + Send + 'static) {
-        let _ = self.shared.push(Job::Pin(Box::new(reply)));
-    }
-
-    /// Pins the present state, from within what is told of a question: nothing is executed meanwhile.
-    pub fn pin_here(&self) -> PinnedCut {
-        let instance = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or(Instance::ZERO);
-        self.shared.engine.pin(instance, self.read_time_ms())
     }
 
     /// Asks for a checkpoint; `reply` is called when it is durable.

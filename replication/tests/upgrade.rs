@@ -91,7 +91,7 @@ impl Cluster {
         loop {
             let commands = vec![LocalCommand { command: command.clone(), is_ordered: true }];
             let (content, payload) = BatchEncoder::default().encode(&commands, |key| replica.engine().hash(key));
-            let batch = LocalBatch { proxy: 1, time_ms: replica.read_time_ms(), commands, content, payload };
+            let batch = LocalBatch { proxy: 1, time_ms: replica.read_time().now_ms, commands, content, payload };
             let (answer, answered) = mpsc::channel();
             replica.submit(batch, Box::new(move |outcome| drop(answer.send(outcome))));
             match answered.recv_timeout(PATIENCE).unwrap() {

@@ -12,7 +12,9 @@
 //! nothing is waiting. A connection that asks faster than it reads is not read from: memory is bounded.
 
 mod identity;
+mod memory;
 mod operation;
+mod reading;
 mod requests;
 mod session;
 mod statements;
@@ -23,34 +25,22 @@ use crate::redis::{self, Request, Shape, encode_reply};
 use crate::resp::{ProtocolVersion, ReplyWriter, RequestDecoder};
 use crate::socket::Socket;
 use bytes::{Bytes, BytesMut};
+use memory::{KEEP_BUFFER, MAX_OUTPUT, NOT_READ, REPLY_LOST};
 use operation::{Operation, OperationResult};
+use reading::Answered;
 use session::Session;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::Refusal;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use tokio::time::Sleep;
 
 /// Requests without an answer after which a connection is not read from.
 const MAX_WAITING: usize = 2048;
-/// Bytes of replies that the client has not read after which it is not read from, unless there is room for long ones.
-const MAX_OUTPUT: usize = 1 << 20;
-/// Bytes of outputs longer than that, of all connections of an IO thread: many clients send a whole pipeline before they read the
-/// first reply, and would wait for ever if nobody read on.
-const MAX_LONG_OUTPUT: usize = 128 << 20;
-/// The same with a long reply that has just been read: who asks for one gets an error if others, who may never read theirs, have all that.
-const MAX_UNREAD: usize = 4 * MAX_LONG_OUTPUT;
-/// Room in the input buffer for one read, in bytes.
-const READ_LEN: usize = 16 << 10;
-/// Buffers larger than this are given back when they are empty.
-const KEEP_BUFFER: usize = 64 << 10;
-/// Bytes of buffers larger than that, and of what sessions remember, of all connections of an IO thread: who needs more is refused, as whoever
-/// has them may never send the rest.
-const MAX_LONG_INPUT: usize = 256 << 20;
 /// Requests that are taken before other connections get their turn.
 const MAX_BURST: usize = 128;
 
@@ -58,10 +48,21 @@ const MAX_BURST: usize = 128;
 enum Waiting {
     /// The mailbox' next reply, in this shape; so many bytes for the request and the reply, about.
     Ordered(Shape, usize),
-    /// A read, to be executed when the mailbox' next pass comes; and whether the state as it is will do for it.
-    Read(Command, Shape, usize, bool),
+    /// A read, to be executed when the mailbox' next pass comes, and its bytes.
+    Read(Command, Shape, usize, Freshness),
     /// Something that was answered at once, behind something that was not.
     Ready(Bytes),
+}
+
+/// Which state will do for a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    /// One that has all that was acknowledged, which others must be asked for.
+    Asked,
+    /// The same; this replica's always has.
+    Present,
+    /// Any.
+    Stale,
 }
 
 /// A client's connection.
@@ -70,6 +71,8 @@ pub(crate) struct Connection {
     socket: Socket,
     decoder: RequestDecoder,
     input: BytesMut,
+    /// Bytes of the memory that it is in, at most: a short rest keeps all of it.
+    input_memory: usize,
     /// What of it counts for its thread.
     long_input: usize,
     output: BytesMut,
@@ -124,6 +127,7 @@ impl Connection {
             socket,
             decoder: RequestDecoder::new(identity::request_limits(&context, is_known)),
             input: BytesMut::new(),
+            input_memory: 0,
             long_input: 0,
             output: BytesMut::new(),
             long_output: 0,
@@ -151,7 +155,7 @@ impl Connection {
         loop {
             self.answer_waiting();
             self.count_output();
-            if self.has_room_for_replies() {
+            if self.has_room_for_replies() && self.operation.is_none() {
                 self.context.proxy.go_on_reading(&self.mailbox);
             } else {
                 self.mailbox.release_views();
@@ -205,6 +209,7 @@ impl Connection {
         }
         match self.decoder.decode(&mut self.input) {
             Ok(Some(mut arguments)) => {
+                self.shrink_input();
                 if self.session.queued.is_some() {
                     // What is kept must not keep all that was read with it.
                     arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
@@ -251,7 +256,7 @@ impl Connection {
     /// Moves answers from the mailbox to the output, as far as they come in order and the client takes them.
     fn answer_waiting(&mut self) {
         let end = self.output.len() + MAX_OUTPUT;
-        while self.output.len() < end && self.has_room_for_replies() {
+        while self.output.len() < end && self.has_room_for_replies() && self.operation.is_none() {
             let bytes = match self.waiting.front() {
                 None => break,
                 Some(Waiting::Ready(bytes)) => bytes.len(),
@@ -263,7 +268,9 @@ impl Connection {
                     None => return,
                     Some(Delivery::Again) => {
                         let reads = self.waiting.iter().filter_map(|waiting| match waiting {
-                            Waiting::Read(command, _, bytes, is_present) => Some((command, *bytes, *is_present)),
+                            Waiting::Read(command, _, bytes, freshness) => {
+                                Some((command, *bytes, *freshness != Freshness::Asked))
+                            }
                             _ => None,
                         });
                         self.context.proxy.ask_again(reads, &self.mailbox);
@@ -274,23 +281,20 @@ impl Connection {
             };
             match (self.waiting.pop_front(), delivery) {
                 (Some(Waiting::Ready(bytes)), _) => self.output.extend_from_slice(&bytes),
-                (Some(Waiting::Ordered(shape, _)), Some(Delivery::Reply(Ok(reply)))) => {
-                    encode_reply(&reply, &shape, self.version, &mut self.output);
+                (Some(Waiting::Ordered(shape, _)), Some(Delivery::Reply(result, _held))) => {
+                    self.write_ordered(result, &shape);
                     self.waiting_ordered -= 1;
                 }
-                (Some(Waiting::Ordered(..)), Some(Delivery::Reply(Err(refusal)))) => {
-                    ReplyWriter::new(&mut self.output, self.version).error(refusal_text(&refusal));
-                    self.waiting_ordered -= 1;
+                (Some(Waiting::Read(command, shape, _, freshness)), Some(Delivery::Pass(Ok(_view)))) => {
+                    if self.read_now(&command, &shape, freshness == Freshness::Stale) == Answered::InDoubt {
+                        self.read_in_order(command, shape);
+                    }
                 }
-                (Some(Waiting::Read(command, shape, ..)), Some(Delivery::Pass(Ok(view)))) => {
-                    self.read_now(&command, &shape);
-                    drop(view);
-                }
-                (Some(Waiting::Read(_, shape, ..)), Some(Delivery::Read(result, _held))) => {
-                    let before = self.output.len();
-                    let result = result.map(|reply| encode_reply(&reply, &shape, self.version, &mut self.output));
-                    self.tell_fault(result);
-                    self.bound_reply(before);
+                (Some(Waiting::Read(command, shape, ..)), Some(Delivery::Read(result, _held))) => {
+                    match result.transpose() {
+                        Some(result) => self.write_read(result, &shape),
+                        None => self.read_in_order(command, shape),
+                    }
                 }
                 (Some(Waiting::Read(..)), Some(Delivery::Pass(Err(refusal)))) => {
                     ReplyWriter::new(&mut self.output, self.version).error(refusal_text(&refusal));
@@ -357,20 +361,12 @@ impl Connection {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
-        if self.input.is_empty() && self.input.capacity() > KEEP_BUFFER {
-            self.input = BytesMut::new();
-        }
-        let room = self.decoder.room(&self.input, READ_LEN);
-        if !self.count_input(self.input.len() + room + self.session.bytes()) {
+        if !self.make_room_for_input() {
             self.reply(|writer| {
                 writer.error("ERR other clients take all memory for long requests and transactions; try again later");
             });
             (self.is_closing, self.is_refused) = (true, true);
             return Poll::Ready(Ok(()));
-        }
-        // Commands that are under way keep the buffer that they came in: to ask for all of that room would take a new one for each.
-        if room > READ_LEN || self.input.capacity() - self.input.len() < READ_LEN / 4 {
-            self.input.reserve(room);
         }
         match tokio_util::io::poll_read_buf(Pin::new(&mut self.socket), context, &mut self.input) {
             Poll::Pending => Poll::Pending,
@@ -384,52 +380,26 @@ impl Connection {
         }
     }
 
-    /// Counts a buffer of so many bytes, if that is more than usual; whether all such ones of the thread are within bounds.
-    fn count_input(&mut self, bytes: usize) -> bool {
-        let long = if bytes > KEEP_BUFFER { bytes } else { 0 };
-        let all = self.context.long_input.get() - self.long_input + long;
-        if long > self.long_input && all > MAX_LONG_INPUT {
-            return false;
-        }
-        self.context.long_input.set(all);
-        self.long_input = long;
-        true
+    /// Writes the next reply, of a read beside the order.
+    fn write_read(&mut self, result: Result<Reply, Fault>, shape: &Shape) {
+        let before = self.output.len();
+        let result = result.map(|reply| encode_reply(&reply, shape, self.version, &mut self.output));
+        self.tell_fault(result);
+        self.bound_reply(before, NOT_READ);
     }
 
-    /// Whether the client, or the thread, may have more replies that wait to be read.
-    fn has_room_for_replies(&self) -> bool {
-        let len = self.output.len();
-        let others = self.context.long_output.get() - self.long_output;
-        len < MAX_OUTPUT || others + len.max(self.long_output) < MAX_LONG_OUTPUT
-    }
-
-    /// Looks at the reply to a read that begins there in the output.
-    fn bound_reply(&mut self, before: usize) {
-        let others = self.context.long_output.get() - self.long_output;
-        let is_long = self.output.len() > before + MAX_OUTPUT;
-        if is_long && others > 0 && others + self.output.len() > MAX_UNREAD {
-            // Its memory goes, too.
-            self.output = BytesMut::from(&self.output[..before]);
-            let text =
-                "ERR other clients take all memory for long replies, and have not read them yet; try again later";
-            ReplyWriter::new(&mut self.output, self.version).error(text);
-        }
-    }
-
-    /// Counts the output, if it is longer than each connection may have: with what has gone out, as its memory is there as long as it is.
-    fn count_output(&mut self) {
-        let len = self.output.len();
-        let long = if len > MAX_OUTPUT { len.max(self.long_output) } else { 0 };
-        if long == self.long_output {
-            return;
-        }
-        if long == 0 {
-            self.output = BytesMut::from(&self.output[..]);
-        }
-        let others = self.context.long_output.get() - self.long_output;
-        self.context.long_output.set(others + long);
-        if long < std::mem::replace(&mut self.long_output, long) {
-            self.context.without_room.take().into_iter().for_each(Waker::wake);
+    /// Writes the next reply, of what went through the order.
+    fn write_ordered(&mut self, result: Result<Reply, Refusal>, shape: &Shape) {
+        match result {
+            Ok(Reply::Failed(CommandError::Damaged(damage))) => {
+                self.tell_fault(Err(Fault::corrupt(&damage.path, damage.offset, damage.what)));
+            }
+            Ok(reply) => {
+                let before = self.output.len();
+                encode_reply(&reply, shape, self.version, &mut self.output);
+                self.bound_reply(before, REPLY_LOST);
+            }
+            Err(refusal) => ReplyWriter::new(&mut self.output, self.version).error(refusal_text(&refusal)),
         }
     }
 
@@ -447,15 +417,8 @@ impl Connection {
 
     fn end_operation(&mut self, result: OperationResult) {
         match result {
-            OperationResult::Reply(Ok(reply), shape) => {
-                let before = self.output.len();
-                encode_reply(&reply, &shape, self.version, &mut self.output);
-                self.bound_reply(before);
-            }
-            OperationResult::Reply(Err(fault), _) => {
-                let text = self.fault_text(&fault);
-                self.reply(|writer| writer.error(text));
-            }
+            OperationResult::Reply(result, shape) => self.write_read(result, &shape),
+            OperationResult::Ordered(result, shape) => self.write_ordered(result, &shape),
             OperationResult::Frame(frame) => self.reply(|writer| frame.write(writer)),
             OperationResult::Submit(command, shape) => self.submit(command, shape, false),
             OperationResult::Watch(Ok(found)) => self.watched(found),

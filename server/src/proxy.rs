@@ -18,14 +18,14 @@ mod share;
 pub mod standstill;
 
 pub use at_once::Held;
+pub use reads::{goes_by_clock, read_at_present};
 
 use crate::metrics::Commands;
 use askers::Askers;
 use at_once::{Taker, UnitReplies};
 use reads::{ReadQueue, Reads};
 use share::{Share, UnderWay};
-use skink_engine::command::Command;
-use skink_engine::command::Reply;
+use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal};
 use skink_replication::header::{Content, Digests};
@@ -56,14 +56,19 @@ pub(crate) const MAX_CONNECTION_BYTES: usize = 4 << 20;
 /// The same bytes for all connections of an IO thread: beyond it each has one request under way.
 pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
 
+/// Bytes of a reply beyond which it counts as long as it waits.
+const LONG_REPLY: usize = 1 << 20;
+/// Bytes of replies that wait from which on long ones are lost.
+const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
+
 /// What a connection waits for.
 pub enum Delivery {
-    /// The reply to a command.
-    Reply(Result<Reply, Refusal>),
+    /// The reply to a command; a long one counts until it is taken.
+    Reply(Result<Reply, Refusal>, Option<Held>),
     /// A read may be executed now, as long as the view is kept.
     Pass(Result<View, Refusal>),
-    /// A read was executed; so much is held until it is taken.
-    Read(Result<Reply, Fault>, Held),
+    /// A read was executed, or met a key whose expiry is in doubt; so much is held until it is taken.
+    Read(Result<Option<Reply>, Fault>, Held),
     /// A read could have been executed, but its reply had no room: with [`Proxy::ask_again`] it keeps its place.
     Again,
 }
@@ -100,6 +105,13 @@ impl Mailbox {
     pub fn release_views(&self) {
         let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(View::Held(_)))));
         self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Again));
+    }
+
+    /// All reads that have passed are asked for again.
+    pub fn void_reads(&self) {
+        let has_passed =
+            |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(_)) | Delivery::Read(..)));
+        self.replies.borrow_mut().iter_mut().filter(has_passed).for_each(|next| *next = Some(Delivery::Again));
     }
 
     /// How many of the next reads must be asked for again; they have no reply from now on.
@@ -208,7 +220,7 @@ pub struct Proxy {
     max_batch_len: usize,
     share: Share,
     state: RefCell<State>,
-    /// Bytes of replies of reads that were executed at once.
+    /// Bytes of replies that wait: of reads that were executed at once, and long ones.
     held: Arc<AtomicUsize>,
     has_pending: Notify,
     outcomes: mpsc::UnboundedSender<Outcome>,
@@ -339,15 +351,27 @@ impl Proxy {
             Ok(replies) => {
                 self.commands.times.note(since.elapsed(), owners.len() as u64);
                 owners.iter().zip(replies).for_each(|((owner, place), reply)| {
-                    owner.fill(*place, Delivery::Reply(Ok(reply)));
+                    owner.fill(*place, self.delivery(reply, owner));
                 });
             }
             Err(refusal) => {
                 self.commands.refuse(owners.len());
                 for (owner, place) in &owners {
-                    owner.fill(*place, Delivery::Reply(Err(refusal.clone())));
+                    owner.fill(*place, Delivery::Reply(Err(refusal.clone()), None));
                 }
             }
+        }
+    }
+
+    /// A reply as it waits in a mailbox, for a client that may never take it.
+    fn delivery(&self, reply: Reply, owner: &Mailbox) -> Delivery {
+        let (bytes, others) = (reply.size(), self.held.load(Ordering::Relaxed));
+        if bytes <= LONG_REPLY {
+            Delivery::Reply(Ok(reply), None)
+        } else if others >= MAX_HELD_BYTES {
+            Delivery::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None)
+        } else {
+            Delivery::Reply(Ok(reply), Some(Held::new(&owner.taker, &self.held, bytes)))
         }
     }
 

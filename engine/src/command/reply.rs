@@ -110,6 +110,17 @@ impl Reply {
     }
 }
 
+/// Where a file does not hold what was written to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// The file.
+    pub path: std::path::PathBuf,
+    /// Where in it, in bytes.
+    pub offset: u64,
+    /// What is wrong.
+    pub what: String,
+}
+
 /// Why a command failed: every replica comes to the same error (it is a reply, not a fault).
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CommandError {
@@ -170,11 +181,15 @@ pub enum CommandError {
         /// The limit.
         max: usize,
     },
-    /// In place of a reply for which there is no room among those of its batch.
+    /// In place of a reply for which there is no room among those of its batch, or those that clients have not read.
     #[error(
-        "the command was executed, and its reply is lost: values are much longer than this replica knew when it came"
+        "the command was executed, and its reply is lost: there is no room for it among the long replies that wait"
     )]
     ReplyLost,
+    /// In place of the reply to a read behind a write that met damage, as [`Fault::Corrupt`](crate::error::Fault::Corrupt) has it. Other
+    /// replicas execute no such read.
+    #[error("{} is damaged at offset {}: {}", .0.path.display(), .0.offset, .0.what)]
+    Damaged(Box<Damage>),
     /// A transaction that is whole or nothing would be answered with a part of what it reads.
     #[error("there are more rows than one reply holds: add LIMIT {count}, and read on with AND KEY > the last one")]
     TooManyRows {

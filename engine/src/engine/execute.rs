@@ -4,7 +4,7 @@ use super::Engine;
 use super::view::Locked;
 use crate::command::{Command, Footprint, Reply};
 use crate::error::Fault;
-use crate::evaluate::{Context, Effect, Effects, Stored, evaluate};
+use crate::evaluate::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_beside};
 use crate::key::SegmentId;
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Installed, record_len};
@@ -34,6 +34,17 @@ impl Engine {
             self.apply(&mut locked, &outcome.effects, context.revision)?;
         }
         Ok(outcome.reply)
+    }
+
+    /// Executes a command that only reads, beside the order; `None` if it met a version that is [in doubt](ReadTime::doubts).
+    ///
+    /// # Errors
+    /// Damage, or a failed disk.
+    ///
+    /// # Panics
+    /// If the command writes.
+    pub fn read_beside(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_beside(command, &self.lock_for(command)?, time, self.format().shape.max_value_len as usize)
     }
 
     /// Something of this instance is about to be executed ahead of order. [Blind](Command::is_blind) commands of earlier instances may follow it on the

@@ -4,7 +4,7 @@ use super::Engine;
 use super::view;
 use crate::command::{Command, Range, Reply};
 use crate::error::Fault;
-use crate::evaluate::{Context, Stored, View, Walk, evaluate};
+use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_beside};
 use crate::key::{KeyHash, SegmentId};
 use crate::position::Instance;
 use crate::segment::{SegmentCut, SegmentFile, Totals};
@@ -147,6 +147,22 @@ impl PinnedCut {
         let outcome = evaluate(command, self, context)?;
         assert!(outcome.effects.is_empty(), "a pinned cut is read, not written");
         Ok(outcome.reply)
+    }
+
+    /// The same at a later time; `None` if it met a version that is [in doubt](ReadTime::doubts).
+    ///
+    /// # Errors
+    /// Damage, or a failed disk.
+    ///
+    /// # Panics
+    /// If the command writes.
+    pub fn read_beside(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_beside(command, self, time, self.engine.format().shape.max_value_len as usize)
+    }
+
+    /// The time as of which it was pinned, in milliseconds since 1970.
+    pub fn time_ms(&self) -> u64 {
+        self.now_ms
     }
 
     /// The engine whose state it is of.

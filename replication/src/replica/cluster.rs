@@ -293,10 +293,7 @@ impl Runner {
                 self.node.submit(proxy, *batch, reply);
             }
             Job::Current(question) => self.node.when_current(question),
-            Job::Pin(reply) => {
-                let time_ms = self.node.read_time_ms().max(self.shared.engine.environment().clock.now_ms());
-                reply(self.shared.engine.pin(self.node.executed(), time_ms));
-            }
+            Job::Pin(reply) => reply(self.shared.engine.pin(self.node.executed(), self.node.time_ms())),
             Job::Sweep(keys) => self.node.sweep(keys),
             Job::Damaged(fault) => self.node.met_damage(fault),
             Job::Checkpoint(reply) => self.node.checkpoint(reply),
@@ -434,6 +431,7 @@ impl Runner {
     fn publish_progress(&self) {
         let shared = &self.shared;
         shared.time_ms.store(self.node.read_time_ms(), Ordering::Release);
+        shared.settled_ms.store(self.node.time_ms(), Ordering::Release);
         shared.leads.store(self.node.leads(), Ordering::Relaxed);
         let statistics = &shared.statistics;
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);

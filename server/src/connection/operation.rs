@@ -1,12 +1,16 @@
 //! Operations: what takes a connection longer than a command, without holding up others.
 
+use crate::io_thread::ThreadContext;
+use crate::proxy::goes_by_clock;
 use crate::proxy::standstill::{LOOK, Standstill};
 use crate::redis::Shape;
 use crate::resp::Frame;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Precondition, Reply};
+use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
+use skink_engine::evaluate::ReadTime;
 use skink_replication::batch::Refusal;
 use skink_replication::node::{Passes, Question, Touches, View};
 use skink_replication::paxos::MembershipChange;
@@ -14,6 +18,7 @@ use skink_replication::replica::Replica;
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::oneshot::{self, error::RecvError};
 
@@ -24,6 +29,8 @@ pub(super) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
 pub(super) enum OperationResult {
     /// A reply of the engine, and how it looks.
     Reply(Result<Reply, Fault>, Shape),
+    /// The same, from the order.
+    Ordered(Result<Reply, Refusal>, Shape),
     /// A reply.
     Frame(Frame),
     /// Keys as they are in the current state.
@@ -98,7 +105,7 @@ pub(super) fn watch(replica: &Arc<Replica>, keys: Vec<Bytes>) -> Operation {
 /// # Errors
 /// Faults of the disk.
 pub(super) fn preconditions(replica: &Replica, keys: &[Bytes]) -> Result<Vec<Precondition>, Fault> {
-    let now_ms = replica.read_time_ms();
+    let now_ms = replica.read_time().now_ms;
     let look = |key: &Bytes| {
         let revision = replica.engine().read(key, now_ms, |stored| stored.map(|stored| stored.revision))?;
         Ok(Precondition { key: key.clone(), revision })
@@ -108,31 +115,57 @@ pub(super) fn preconditions(replica: &Replica, keys: &[Bytes]) -> Result<Vec<Pre
 
 /// Reads over many keys, at a point between two batches, in a thread of its own: the present one, or, if the client
 /// takes that, one that may be stale.
-pub(super) fn read_at_pin(replica: &Arc<Replica>, command: Command, shape: Shape, is_stale: bool) -> Operation {
-    let replica = Arc::clone(replica);
+pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
+    let (context, command) = (Rc::clone(context), Arc::new(command));
     Box::pin(async move {
-        let cut = if is_stale || replica.is_current() {
-            let (sender, pinned) = oneshot::channel();
-            match replica.keeps_clients_waiting() {
-                Some(duration) => drop(sender.send(Err(Standstill::of(duration).untouched))),
-                None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
+        let replica = &context.server.replica;
+        let mut is_settled = false;
+        loop {
+            let cut = match pin(Arc::clone(replica), is_stale).await {
+                Ok(Ok(cut)) => cut,
+                Ok(Err(refusal)) => return OperationResult::Refused(refusal),
+                Err(_) => return OperationResult::Close,
+            };
+            let Ok(place) = Arc::clone(&context.range_reads).acquire_owned().await else {
+                return OperationResult::Close;
+            };
+            // By the clock, more keys would have expired each time.
+            let now_ms = if is_settled { cut.time_ms() } else { replica.read_time().now_ms.max(cut.time_ms()) };
+            let time =
+                ReadTime { now_ms, settled_ms: if goes_by_clock(replica, is_stale) { now_ms } else { cut.time_ms() } };
+            let command = Arc::clone(&command);
+            match tokio::task::spawn_blocking(move || (cut.read_beside(&command, time).transpose(), place)).await {
+                Ok((Some(result), _)) => return OperationResult::Reply(result, shape),
+                Ok((None, _)) => is_settled = true,
+                Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
             }
-            unless_it_stands_still(replica, pinned, |it| it.untouched).await
-        } else {
-            // Where the replica tells that it may be read, as later something may be executed ahead of order.
-            let pins = Arc::clone(&replica);
-            when_current(replica, Touches::Everything, false, move || pins.pin_here()).await
-        };
-        let cut = match cut {
-            Ok(Ok(cut)) => cut,
-            Ok(Err(refusal)) => return OperationResult::Refused(refusal),
-            Err(_) => return OperationResult::Close,
-        };
-        match tokio::task::spawn_blocking(move || cut.read(&command)).await {
-            Ok(result) => OperationResult::Reply(result, shape),
-            Err(error) => OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
+            // Any read brings the order's time up to the present, and this one holds up nobody.
+            if let Err(refusal) = context.proxy.read_in_order(Command::ReadMany { keys: Vec::new() }).await {
+                return OperationResult::Refused(refusal);
+            }
         }
     })
+}
+
+async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
+    if is_stale || replica.is_current() {
+        let (sender, pinned) = oneshot::channel();
+        match replica.keeps_clients_waiting() {
+            Some(duration) => drop(sender.send(Err(Standstill::of(duration).untouched))),
+            None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
+        }
+        unless_it_stands_still(replica, pinned, |it| it.untouched).await
+    } else {
+        // Where the replica tells that it may be read, as later something may be executed ahead of order.
+        let pins = Arc::clone(&replica);
+        when_current(replica, Touches::Everything, false, move || pins.pin_here()).await
+    }
+}
+
+/// Reads keys at a place in the order.
+pub(super) fn read_in_order(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
+    let proxy = Rc::clone(&context.proxy);
+    Box::pin(async move { OperationResult::Ordered(proxy.read_in_order(command).await, shape) })
 }
 
 /// Waits for all of the state before a transaction that reads it gets a place in the order: there, all that comes later would wait with it.

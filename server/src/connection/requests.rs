@@ -5,20 +5,15 @@ use super::session::{MAX_QUEUED, Queued};
 use super::{Connection, Waiting, max_request_len, refusal_text};
 use crate::information;
 use crate::passwords;
-use crate::redis::{
-    CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, catalog, encode_reply, transaction,
-};
-use crate::resp::{Frame, ReplyWriter};
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, catalog, transaction};
+use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, CommandError, Footprint, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition,
+    Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition,
 };
 use skink_engine::error::Fault;
-use skink_engine::evaluate::Context;
-use skink_engine::position::{Instance, Revision};
 use skink_replication::workers::Turns;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Longest that `WAIT` waits, in milliseconds.
@@ -165,101 +160,6 @@ impl Connection {
             bytes = bytes.saturating_add(engine.value_len(key)).saturating_add(growth);
         });
         bytes.min(MAX_REPLY_LEN)
-    }
-
-    fn begin_read(&mut self, command: Command, shape: Shape) {
-        if command.is_over_ranges() || command == Command::Count {
-            if !self.waiting.is_empty() {
-                self.held = Some(Request::Execute { command, shape });
-                return;
-            }
-            let (replica, is_stale) = (&self.context.server.replica, self.session.reads_stale());
-            self.operation = Some(match command {
-                Command::Count => operation::count(replica, shape, is_stale),
-                command => operation::read_at_pin(replica, command, shape, is_stale),
-            });
-            return;
-        }
-        let replica = &self.context.server.replica;
-        // Over everything, but inside a transaction: no command may be in flight.
-        if command.footprint(&mut |_, _| ()) == Footprint::Everything {
-            if !self.waiting.is_empty() {
-                self.held = Some(Request::Execute { command, shape });
-            } else if replica.is_current() {
-                self.submit(command, shape, false);
-            } else {
-                self.operation = Some(operation::submit_when_whole(replica, command, shape));
-            }
-            return;
-        }
-        if self.waiting_ordered > 0 {
-            return self.submit(command, shape, false);
-        }
-        let (is_present, has_workers) = (replica.is_current() || self.session.reads_stale(), replica.turns().is_some());
-        if is_present && self.waiting.is_empty() && self.read_whole(&command, &shape) {
-            return;
-        }
-        if is_present && !has_workers {
-            self.held = Some(Request::Execute { command, shape });
-            return;
-        }
-        let bytes = command.size();
-        self.waiting_bytes += bytes;
-        self.context.proxy.submit_read(&command, bytes, is_present, &self.mailbox);
-        self.waiting.push_back(Waiting::Read(command, shape, bytes, is_present));
-    }
-
-    /// Answers a read from the state as it is, unless workers execute meanwhile and it saw what they have done so far.
-    fn read_whole(&mut self, command: &Command, shape: &Shape) -> bool {
-        let context = Rc::clone(&self.context);
-        let Some(turns) = context.server.replica.turns() else {
-            self.read_now(command, shape);
-            return true;
-        };
-        let (before, glance) = (self.output.len(), turns.look());
-        let newest = self.read_now(command, shape);
-        let is_whole = turns.is_whole(glance, newest);
-        if !is_whole {
-            self.output.truncate(before);
-        }
-        is_whole
-    }
-
-    /// Answers a read from the state as it is. Of one that finds a key's value, the instance that wrote it.
-    pub(super) fn read_now(&mut self, command: &Command, shape: &Shape) -> Option<Instance> {
-        let replica = &self.context.server.replica;
-        let engine = replica.engine();
-        let now_ms = replica.read_time_ms();
-        let before = self.output.len();
-        let mut newest = None;
-        let result = match (command, shape) {
-            (Command::Read { key }, Shape::Value) if key.len() <= MAX_KEY_LEN => {
-                let mut writer = ReplyWriter::new(&mut self.output, self.version);
-                engine.read(key, now_ms, |stored| {
-                    newest = stored.as_ref().map(|stored| stored.revision.instance());
-                    writer.optional_bulk(stored.map(|stored| stored.value));
-                })
-            }
-            _ => {
-                let max_value_len = engine.format().shape.max_value_len as usize;
-                let context = Context { revision: Revision::ZERO, now_ms, max_value_len };
-                engine
-                    .execute(command, context)
-                    .map(|reply| encode_reply(&reply, shape, self.version, &mut self.output))
-            }
-        };
-        self.tell_fault(result);
-        self.bound_reply(before);
-        newest
-    }
-
-    /// Tells of a read that failed.
-    pub(super) fn tell_fault(&mut self, result: Result<(), Fault>) {
-        if let Err(fault) = result {
-            tracing::error!(%fault, "a read failed");
-            let text = self.fault_text(&fault);
-            ReplyWriter::new(&mut self.output, self.version).error(text);
-        }
     }
 
     fn begin_connection(&mut self, request: ConnectionRequest) {

@@ -44,7 +44,7 @@ pub struct Held {
 }
 
 impl Held {
-    fn new(taker: &Arc<Taker>, thread: &Arc<AtomicUsize>, bytes: usize) -> Held {
+    pub(super) fn new(taker: &Arc<Taker>, thread: &Arc<AtomicUsize>, bytes: usize) -> Held {
         let (taker, thread) = (Arc::clone(taker), Arc::clone(thread));
         taker.bytes.fetch_add(bytes, Ordering::Relaxed);
         thread.fetch_add(bytes, Ordering::Relaxed);
@@ -60,7 +60,7 @@ impl Drop for Held {
 }
 
 /// The number of a unit of its question, and what came of its first reads.
-pub(super) type UnitReplies = (usize, Vec<(Result<Reply, Fault>, Held)>);
+pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Held)>);
 
 /// Executes those of the reads that pass and have room; behind one that has none, nothing of its connection, as it would be older than what
 /// the client gets before it. `thread` counts the bytes of all connections of their IO thread.
@@ -68,7 +68,7 @@ pub(super) fn execute(
     units: &[AtOnce],
     passes: &Passes,
     thread: &Arc<AtomicUsize>,
-    mut execute: impl FnMut(&Command) -> Result<Reply, Fault>,
+    mut execute: impl FnMut(&Command) -> Result<Option<Reply>, Fault>,
 ) -> Vec<UnitReplies> {
     let passing: &mut dyn Iterator<Item = usize> = match passes {
         Passes::Rest => &mut (0..units.len()),
@@ -88,7 +88,7 @@ pub(super) fn execute(
                 break;
             }
             let reply = execute(command);
-            let bytes = reply.as_ref().map_or(0, Reply::size);
+            let bytes = if let Ok(Some(reply)) = &reply { reply.size() } else { 0 };
             made += bytes;
             replies.push((reply, Held::new(taker, thread, bytes)));
         }
@@ -116,7 +116,7 @@ mod tests {
 
     /// Replies of a MiB each.
     fn execute(units: &[AtOnce], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
-        super::execute(units, &Passes::Rest, thread, |_| Ok(Reply::Bytes(vec![0; LEN].into())))
+        super::execute(units, &Passes::Rest, thread, |_| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
     }
 
     #[test]

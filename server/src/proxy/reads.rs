@@ -9,11 +9,12 @@
 
 use super::at_once::{AtOnce, UnitReplies};
 use super::{Delivery, Mailbox, Outcome, Proxy, at_once};
-use skink_engine::command::Command;
-use skink_engine::evaluate;
-use skink_engine::position::Revision;
+use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
+use skink_engine::error::Fault;
+use skink_engine::evaluate::ReadTime;
 use skink_replication::batch::Refusal;
 use skink_replication::node::{Passes, Question, Touches, View};
+use skink_replication::replica::Replica;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +25,24 @@ use std::sync::Arc;
 const MAX_QUESTIONS: usize = 4;
 /// Reads of a unit, at most: at a replica that comes back they wait for each other.
 const MAX_UNIT: usize = 512;
+
+/// Whether a read takes the clock's word that a key has expired: it may be stale, or the order can't be asked, as the disk is full.
+pub fn goes_by_clock(replica: &Replica, is_stale: bool) -> bool {
+    is_stale || replica.admit(false).is_err()
+}
+
+/// Reads at the present time. `None`, from `read` and from this, says that a key's expiry is in doubt.
+pub fn read_at_present<T>(
+    replica: &Replica,
+    is_stale: bool,
+    mut read: impl FnMut(ReadTime) -> Result<Option<T>, Fault>,
+) -> Result<Option<T>, Fault> {
+    let time = replica.read_time();
+    match read(time)? {
+        None if goes_by_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
+        found => Ok(found),
+    }
+}
 
 /// A read that no question was asked for yet.
 struct PendingRead {
@@ -169,6 +188,18 @@ impl Proxy {
         self.go_on_reading(mailbox);
     }
 
+    /// Executes a read at a place in the order, whose time is then at least the present one.
+    pub async fn read_in_order(&self, command: Command) -> Result<Reply, Refusal> {
+        let (mailbox, mut bytes) = (Rc::<Mailbox>::default(), command.size());
+        command.answered_keys(&mut |key| bytes = bytes.saturating_add(self.replica.engine().value_len(key)));
+        self.submit(command, false, bytes.min(MAX_REPLY_LEN), &mailbox);
+        std::future::poll_fn(|context| mailbox.poll(context)).await;
+        match mailbox.take() {
+            Some(Delivery::Reply(result, _)) => result,
+            _ => unreachable!("a command gets a reply"),
+        }
+    }
+
     /// Asks for a connection's next reads if those before them are answered.
     pub fn go_on_reading(&self, mailbox: &Rc<Mailbox>) {
         let queue = &mailbox.reads;
@@ -244,11 +275,11 @@ impl Proxy {
         let tell = move |passes: Passes, result| {
             let replies = match (&result, replica.upgrade()) {
                 (Ok(View::Now), Some(replica)) => {
-                    let engine = replica.engine();
-                    let (now_ms, max_value_len) =
-                        (replica.read_time_ms(), engine.format().shape.max_value_len as usize);
-                    let context = evaluate::Context { revision: Revision::ZERO, now_ms, max_value_len };
-                    at_once::execute(&at_once, &passes, &held, |command| engine.execute(command, context))
+                    // Among others, only what may be stale is answered from the state as it is.
+                    let is_stale = is_present && replica.is_among_others();
+                    at_once::execute(&at_once, &passes, &held, |command| {
+                        read_at_present(&replica, is_stale, |time| replica.engine().read_beside(command, time))
+                    })
                 }
                 _ => Vec::new(),
             };

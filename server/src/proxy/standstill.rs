@@ -37,14 +37,14 @@ impl Proxy {
             state.bytes -= bytes;
             self.commands.refuse(owners.len());
             for (owner, place) in owners {
-                owner.fill(place, Delivery::Reply(Err(unknown.clone())));
+                owner.fill(place, Delivery::Reply(Err(unknown.clone()), None));
             }
         }
         self.commands.refuse(state.pending.len());
         state.pending_bytes = 0;
         for pending in state.pending.drain(..) {
             state.bytes -= pending.bytes;
-            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone())));
+            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone()), None));
         }
         state.bytes -= state.reads.refuse(&untouched);
     }

@@ -155,6 +155,7 @@ fn code(error: &CommandError) -> &'static str {
         | CommandError::ReplyTooLong { .. }
         | CommandError::TooMuchRewritten { .. }
         | CommandError::ReplyLost
+        | CommandError::Damaged(_)
         | CommandError::TooManyRows { .. }
         | CommandError::InvalidExpiry
         | CommandError::NestedTransaction => "ERR",

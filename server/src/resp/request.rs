@@ -128,6 +128,16 @@ impl RequestDecoder {
         }
     }
 
+    /// Bytes that it holds of a request that is not complete, beside what is in the buffer.
+    pub fn held(&self) -> usize {
+        let announced = match self.state {
+            State::Arguments => 0,
+            State::Bulk(len) => len,
+            State::Start | State::Inline { .. } | State::Failed(_) => return 0,
+        };
+        self.taken - announced + self.arguments.capacity() * size_of::<Bytes>()
+    }
+
     fn step(&mut self, buffer: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
         loop {
             match self.state {

@@ -11,6 +11,7 @@ mod cuts;
 mod damage;
 mod disks;
 mod divergence;
+mod expiry;
 mod full;
 mod hostile;
 mod kills;

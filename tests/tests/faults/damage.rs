@@ -5,7 +5,9 @@ use super::{OPTIONS, State, copy, files, load, newest_checkpoint, read_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_tests::server::{Verified, verify};
+use skink_tests::wire::pipeline;
 use skink_tests::{Server, Watchdog, Wire, seed};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -166,6 +168,25 @@ fn a_flipped_bit_in_a_segment_file_is_found_and_never_answered_from() {
         damaged += errors.len();
     }
     eprintln!("{damaged} answers were errors");
+}
+
+#[test]
+fn a_read_behind_a_write_hears_of_damage_as_any_other_read() {
+    let _watchdog = Watchdog::minutes(5, "a_read_behind_a_write_hears_of_damage_as_any_other_read");
+    let server = Server::start(OPTIONS);
+    let mut wire = server.wire();
+    assert_eq!(wire.say("SET bad precious-value"), "+OK\\r\\n");
+    let place = |file: PathBuf| {
+        let at = std::fs::read(&file).unwrap().windows(8).position(|window| window == b"precious")?;
+        Some((file, at as u64))
+    };
+    let segments = std::fs::read_dir(server.data().join("segments")).unwrap();
+    let (file, at) = segments.map(|entry| entry.unwrap().path()).find_map(place).unwrap();
+    std::fs::File::options().write(true).open(file).unwrap().write_all_at(b"P", at).unwrap();
+    wire.send(&pipeline(&["SET other 1", "GET bad", "GET other"]));
+    assert_eq!(wire.reply(), b"+OK\r\n");
+    assert!(wire.reply().starts_with(b"-DAMAGED "));
+    assert_eq!(wire.reply(), b"$1\r\n1\r\n");
 }
 
 /// Older checkpoints go while they are read, and the log before them.

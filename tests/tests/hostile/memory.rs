@@ -112,8 +112,15 @@ fn a_pipeline_that_others_hold_up_goes_on_when_they_have_read() {
 fn many_long_requests_that_never_end_take_bounded_memory_and_leave_others_alone() {
     let _watchdog =
         Watchdog::minutes(5, "many_long_requests_that_never_end_take_bounded_memory_and_leave_others_alone");
+    never_end(&[b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16000000\r\n".as_slice(), &noise(14 << 20, 9)].concat());
+    // Of arguments that are short by themselves.
+    let value = noise(30_000, 9);
+    let many = request(&[vec![b"MSET".as_slice()], vec![&value[..]; 500]].concat());
+    never_end(&many[..many.len() - 10]);
+}
+
+fn never_end(part: &[u8]) {
     let mut server = Server::start(&["--io-threads", "1"]);
-    let part = [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16000000\r\n".as_slice(), &noise(14 << 20, 9)].concat();
     attack(&mut server, |server| {
         let before = server.anonymous_memory();
         let mut refused = 0;
@@ -121,7 +128,7 @@ fn many_long_requests_that_never_end_take_bounded_memory_and_leave_others_alone(
         for _ in 0..40 {
             let mut wire = server.wire();
             // The server may have closed it by then.
-            let _ = wire.try_send(&part);
+            let _ = wire.try_send(part);
             wires.push(wire);
             assert_eq!(server.wire().say("SET small v"), "+OK\\r\\n");
         }
@@ -133,6 +140,25 @@ fn many_long_requests_that_never_end_take_bounded_memory_and_leave_others_alone(
         assert!(taken < 2 * MOST, "{} MiB", taken >> 20);
         assert!(refused > 10, "{refused} of 40 are refused");
     });
+}
+
+#[test]
+fn the_memory_of_a_long_request_goes_though_the_next_one_has_begun() {
+    let _watchdog = Watchdog::minutes(5, "the_memory_of_a_long_request_goes_though_the_next_one_has_begun");
+    let server = Server::start(&["--io-threads", "1"]);
+    let long = [request(&[b"SELECT", &noise(15 << 20, 9)]), b"*2\r\n$3\r\nGET\r\n".to_vec()].concat();
+    let before = server.anonymous_memory();
+    let mut wires: Vec<Wire> = (0..40).map(|_| server.wire()).collect();
+    for wire in &mut wires {
+        wire.send(&long);
+        assert!(wire.reply().starts_with(b"-ERR"));
+    }
+    let taken = server.anonymous_memory().saturating_sub(before);
+    assert!(taken < MOST / 2, "{} MiB", taken >> 20);
+    for wire in &mut wires {
+        wire.send(b"$1\r\nk\r\n");
+        assert_eq!(wire.reply(), b"$-1\r\n");
+    }
 }
 
 #[test]
@@ -236,6 +262,25 @@ fn many_long_replies_that_nobody_reads_take_bounded_memory() {
         let refused = replies.filter(|reply| reply.starts_with(b"-ERR other clients")).count();
         assert!((15..29).contains(&refused), "{refused} of 30 are refused");
     });
+}
+
+#[test]
+fn long_replies_behind_writes_that_nobody_reads_take_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "long_replies_behind_writes_that_nobody_reads_take_bounded_memory");
+    let server = Server::start(&["--io-threads", "1"]);
+    assert_eq!(server.wire().call(&[b"SET", b"long", &noise(15 << 20, 9)]), b"+OK\r\n");
+    let before = server.anonymous_memory();
+    let mut wires: Vec<Wire> = (0..30).map(|_| server.wire()).collect();
+    for wire in &mut wires {
+        wire.send(&pipeline(&["INCR n", "MGET long long long long"]));
+        assert!(wire.reply().starts_with(b":"));
+    }
+    let taken = server.anonymous_memory().saturating_sub(before);
+    assert!(taken < 4 * MOST, "{} MiB", taken >> 20);
+    let replies = wires.iter_mut().map(|wire| wire.reply());
+    let lost =
+        replies.filter(|reply| reply.starts_with(b"-ERR the command was executed, and its reply is lost")).count();
+    assert!(lost >= 10, "{lost} of 30 are lost");
 }
 
 #[test]

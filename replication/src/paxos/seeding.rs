@@ -10,7 +10,8 @@
 //! one it promises now. It has no accepted round, so that its log counts least; entries come with the next sync.
 //!
 //! But among five, that majority can leave out a candidate with a higher ballot, to which the lost disk has promised. Any
-//! majority of that candidate has a member with the barrier in its log: so it learns of it in time, and the promise is void.
+//! majority of that candidate has a member with the barrier in its log, or one that has lost that log since, and has a disk that is new
+//! to the candidate. In the first case the promise is void; in the second, the candidate asks all again, with a new ballot.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::{Barrier, Entry};
@@ -20,6 +21,7 @@ use super::object::{self, Object};
 use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
+use crate::formation::FOUNDERS_INCARNATION;
 use std::collections::BTreeMap;
 
 /// A barrier on its way.
@@ -79,19 +81,36 @@ impl Protocol {
                 self.sessions.close(peer, session);
                 false
             }
-            None => true,
+            None => !self.ends_before_barrier(peer),
         }
+    }
+
+    /// Ends the session with a peer if the log has a barrier for a later disk of it, which others may know to be decided. Whether it did.
+    pub(super) fn ends_before_barrier(&mut self, peer: ReplicaId) -> bool {
+        let Some(incarnation) = self.sessions.get(peer).map(|session| session.incarnation) else { return false };
+        let is_later =
+            |entry: &Entry| matches!(entry, Entry::Barrier(it) if it.replica == peer && it.incarnation > incarnation);
+        let is_old = self.log.lock().entries_from(self.delivered).any(is_later);
+        if is_old {
+            self.restart_session(peer, "a later disk of it has asked for a vote");
+        }
+        is_old
     }
 
     /// A peer speaks as one who has a vote. A replica that lost its disk does not before it is seeded: so this disk is
     /// the one that counts, even if the barrier was not delivered here yet. Only what comes in a session says so: a late
     /// heartbeat may be one of the old disk's.
     pub(super) fn hear(&mut self, peer: ReplicaId) {
-        if let Some(session) = self.sessions.get(peer) {
-            let mut state = self.log.lock();
-            if state.incarnation(peer) < Some(session.incarnation) {
-                state.set_incarnation(peer, session.incarnation);
-            }
+        let Some(incarnation) = self.sessions.get(peer).map(|session| session.incarnation) else { return };
+        let known = self.log.lock().incarnation(peer);
+        if known >= Some(incarnation) {
+            return;
+        }
+        self.log.lock().set_incarnation(peer, incarnation);
+        // The disk before it may have been the one that knew of a barrier.
+        let is_new = incarnation > FOUNDERS_INCARNATION && self.options.rules.hold(Rule::VoidPromise);
+        if is_new && self.role.leads && !self.role.accepts {
+            self.with_object(Object::try_become_leader);
         }
     }
 
@@ -115,7 +134,7 @@ impl Protocol {
 
     /// Whether a promise to this candidate counts. Those that the barriers in its log make void are taken back from the object.
     ///
-    /// A barrier in the candidate's own log needs no look: the disk before it was gone before the candidate asked.
+    /// One in the candidate's own log has [ended the session](Protocol::ends_before_barrier).
     pub(super) fn counts_promise(&mut self, peer: ReplicaId, sync: Option<&Sync>) -> bool {
         let (ballot, promises) = (self.role.promise, &mut self.seeding.promises);
         if promises.ballot != ballot {
@@ -173,6 +192,11 @@ impl Protocol {
             // Whoever leads now is asked, too.
             return self.seeding.asked.clear();
         }
+        // The disk before it has come back, and its vote must not decide this.
+        let sessions = &self.sessions;
+        self.seeding
+            .asked
+            .retain(|peer, asked| sessions.get(*peer).is_none_or(|it| it.incarnation == asked.incarnation));
         let ballot = self.role.promise;
         let is_due = |asked: &Asked| asked.ballot <= ballot && asked.proposed != Some(ballot);
         let due = self.seeding.asked.iter().filter(|(_, asked)| is_due(asked));

@@ -311,6 +311,13 @@ impl Cluster {
         self.start(index, Protocol::start(replica(index), Start::Lost { incarnation }, state, self.options));
     }
 
+    /// A crash and a start with the first disk of a member again, which has these frames.
+    pub(super) fn put_disk_back(&mut self, index: usize, frames: Vec<OrderingFrame>) {
+        self.members[index].frames = frames;
+        self.members[index].protocol.log.lock().note_incarnation(replica(index), 1);
+        self.restart(index, None, None);
+    }
+
     fn start(&mut self, index: usize, protocol: Protocol) {
         let member = &mut self.members[index];
         member.protocol = protocol;

@@ -105,6 +105,74 @@ fn the_new_disk_promises_in_place_of_the_lost_one() {
 }
 
 #[test]
+fn nor_does_it_count_where_who_knew_of_its_barrier_has_a_new_disk_too() {
+    let leadership = |rules| {
+        let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });
+        cluster.lead(0, &FIVE);
+        cluster.write(0, 1, &FIVE);
+        cluster.campaign(3);
+        cluster.lead(3, &[3, 4]);
+        cluster.lose_disk(4, 2);
+        cluster.settle(&[0, 1, 2, 4]);
+        cluster.write(0, 2, &[0, 1, 2, 4]);
+        cluster.lose_disk(2, 2);
+        while cluster.pass(2, 0).is_some() {}
+        cluster.settle(&[0, 1, 4]);
+        // It gets its vote, and no log yet.
+        while cluster.pass(0, 2).is_some() {}
+        assert!(!cluster.protocol(2).is_silent());
+        cluster.settle(&[2, 3]);
+        cluster.protocol(3).leadership()
+    };
+    assert_eq!(leadership(Rules::without(&[Rule::VoidPromise])), Leadership::Leads, "what the rule is for");
+    assert_eq!(leadership(Rules::default()), Leadership::Prepares);
+}
+
+/// As a volume does that was not mounted at one start.
+#[test]
+fn a_disk_that_comes_back_has_no_vote_with_who_has_accepted_a_barrier() {
+    for candidate in [1, 2] {
+        let mut cluster = Cluster::new(3, Options::default());
+        cluster.lead(0, &ALL);
+        cluster.write(0, 1, &ALL);
+        let old = cluster.frames(2).to_vec();
+        cluster.lose_disk(2, 2);
+        while cluster.pass(2, 0).is_some() {}
+        while cluster.protocol(1).accepted() < at(2) {
+            for (from, to) in [(0, 1), (1, 0)] {
+                cluster.sync(from);
+                while cluster.pass(from, to).is_some() {}
+                cluster.sync(to);
+            }
+        }
+        // It does not hear that the barrier is decided.
+        cluster.break_link(0, 1);
+        cluster.settle(&[0, 2]);
+        cluster.write(0, 2, &[0, 2]);
+        assert_eq!(cluster.delivered(0), [1, 2]);
+        cluster.put_disk_back(2, old);
+        cluster.campaign(candidate);
+        cluster.lead(candidate, &[1, 2]);
+        assert_eq!(cluster.protocol(candidate).leadership(), Leadership::Prepares, "{candidate}");
+    }
+}
+
+#[test]
+fn a_disk_that_comes_back_before_a_barrier_was_proposed_goes_on() {
+    let mut cluster = Cluster::new(3, Options::default());
+    cluster.lead(0, &ALL);
+    let old = cluster.frames(2).to_vec();
+    cluster.lose_disk(2, 2);
+    cluster.settle(&[0, 2]);
+    assert_eq!(cluster.protocol(0).leadership(), Leadership::Prepares, "the second one is away");
+    cluster.put_disk_back(2, old);
+    cluster.settle(&[0, 2]);
+    cluster.write(0, 1, &[0, 2]);
+    assert_eq!(cluster.delivered(2), [1]);
+    assert_eq!(cluster.protocol(0).incarnation(replica(2)), Some(1));
+}
+
+#[test]
 fn a_disk_from_before_a_barrier_is_refused() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);

@@ -285,16 +285,22 @@ impl LogFiles {
     }
 
     /// Writes what is there once more. After a sync that failed, the system may have it in memory alone and take it for written: another
-    /// sync would do nothing.
+    /// sync would do nothing. What is read for that is checked, as it takes the place of the only copy.
     fn write_again(&self, Range { start, end }: Range<LogPosition>) -> Result<(), Fault> {
         let first = self.first_of(start);
         let path = self.path_of(first);
-        let write = || -> std::io::Result<()> {
+        let (disk, offset) = (&self.environment.disk, start.since(first));
+        let read = || -> std::io::Result<BlockBuffer> {
             let mut bytes = BlockBuffer::zeros(usize::try_from(end.since(start)).map_err(std::io::Error::other)?);
-            self.environment.disk.open(&path, Open::Read)?.read_exact_at(bytes.as_mut_slice(), start.since(first))?;
-            self.environment.disk.open(&path, Open::Durable)?.write_all_at(bytes.as_slice(), start.since(first))
+            disk.open(&path, Open::Read)?.read_exact_at(bytes.as_mut_slice(), offset)?;
+            Ok(bytes)
         };
-        write().map_err(Fault::sync(&path))
+        let bytes = read().map_err(Fault::sync(&path))?;
+        if !super::frame::is_whole_write(bytes.as_slice(), start) {
+            return Err(Fault::corrupt(&path, offset, "the last write is not what it was when it was read before"));
+        }
+        let write = disk.open(&path, Open::Durable).and_then(|file| file.write_all_at(bytes.as_slice(), offset));
+        write.map_err(Fault::sync(&path))
     }
 
     /// Makes durable what a scan found up to a position, and the names of the files. Nothing proves that `unproven` ever was.

@@ -125,6 +125,22 @@ pub fn frame_len(body_len: usize) -> u64 {
     ((HEAD_LEN + body_len) as u64).next_multiple_of(8)
 }
 
+/// Whether bytes are all frames of the write that starts at a position, each with its checksums right.
+pub(super) fn is_whole_write(bytes: &[u8], start: LogPosition) -> bool {
+    let mut at = 0;
+    while let Some(head) = bytes.get(at..).and_then(<[u8]>::first_chunk).and_then(FrameHead::decode) {
+        let body = bytes[at + HEAD_LEN..].get(..head.body_len as usize);
+        if head.position != start.plus(at as u64) || body.is_none_or(|body| crc32fast::hash(body) != head.body_crc) {
+            break;
+        }
+        if head.is_last {
+            return true;
+        }
+        at += head.len() as usize;
+    }
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use super::{FrameHead, FrameKind};

@@ -328,10 +328,9 @@ impl OutlineWriter {
             return;
         }
         self.has_failed = true;
-        // What is noted says how the log ends, which is so no longer.
-        if let Some((first, _, _)) = self.file.take() {
-            let _ = self.disk.remove_file(&self.path(first));
-        }
+        // What is noted last says how the log ends, which is so no longer; and without that, what was noted before it would.
+        self.file = None;
+        drop_below(self.disk.as_ref(), &self.folder, LogPosition::new(u64::MAX));
     }
 
     fn path(&self, log_file: LogPosition) -> PathBuf {

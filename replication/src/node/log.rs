@@ -61,7 +61,8 @@ impl NodeLog {
             frame_bytes: frame_bytes(scan),
             writes_done: 0,
             waited: 0,
-            unsealed: None,
+            // The process before may have ended right behind its last write.
+            unsealed: Some(0),
         }
     }
 
@@ -208,7 +209,8 @@ impl NodeLog {
 
     /// Where a scan must start to meet all of this.
     pub(super) fn start_of(&self, needed: Needed) -> LogPosition {
-        let frame = match self.cycles.binary_search_by_key(&needed.cycle, |(cycle, _)| *cycle) {
+        // A frame that waits for room is behind the last one that has a place.
+        let frame = match self.cycles.binary_search_by_key(&needed.cycle.min(self.appended), |(cycle, _)| *cycle) {
             Ok(at) => self.cycles[at].1,
             // Of the process before.
             Err(_) => self.floor,

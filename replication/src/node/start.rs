@@ -239,7 +239,12 @@ impl Node {
             // It is counted in one write with the jump.
             true if is_unread => Some(catalog.incarnation_after(used)?),
             true => Some(catalog.next_incarnation(used)?),
-            false => None,
+            false => {
+                // Nothing is counted, which would do it: the process before may have ended before a jump's name was durable.
+                let folder = engine.directory().catalog();
+                engine.environment().disk.sync_folder(&folder).map_err(Fault::sync(&folder))?;
+                None
+            }
         };
         let batches = OwnBatches::new(incarnation_of_batches, Arc::clone(&engine.environment().clock));
         let mut node = Node {

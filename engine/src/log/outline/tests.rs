@@ -210,3 +210,16 @@ fn an_outline_that_names_a_place_behind_the_log_gives_no_tail() {
     file.write_all_at(&[&encode_head(0)[..], &record].concat(), 0).unwrap();
     assert!(LogScan::of_tail(&files(&environment), first(), 3).is_none());
 }
+
+#[test]
+fn where_a_note_fails_those_of_the_process_before_do_not_say_where_the_log_ends() {
+    let (environment, disk, mut writer) = begin();
+    write(&mut writer, 0);
+    let (files, end) = (files(&environment), writer.durable());
+    let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+    let mut writer = LogWriter::resume(Arc::clone(&files), &found).unwrap();
+    // The log's file has its room.
+    disk.set_faults(crate::env::sim::Faults { capacity: 0, ..Default::default() });
+    (1..4).for_each(|number| write(&mut writer, number));
+    assert_eq!(files.outline().known_end(end), None);
+}

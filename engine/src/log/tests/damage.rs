@@ -184,3 +184,14 @@ fn one_bad_read_at_a_start_cuts_nothing_off() {
         assert!(got_over > 80, "seed {seed}: {got_over}");
     }
 }
+
+#[test]
+fn a_bad_read_of_the_last_write_is_not_written_over_it() {
+    let mut log = Log::create(1);
+    log.write(&[(FrameKind::Payload, vec![7; 9000]), (FrameKind::Ordering, vec![8; 30])]);
+    let found = scan(&log.files, first(), false).unwrap();
+    log.disk.set_faults(Faults { reads_until_zeros: Some(0), ..Faults::default() });
+    let resumed = super::LogWriter::resume(super::files(&log.environment), &found);
+    assert_eq!(scan(&log.files, first(), false).unwrap().frames.len(), 2);
+    assert!(matches!(resumed, Err(Fault::Corrupt { .. })));
+}

@@ -116,3 +116,15 @@ fn nothing_is_swept_while_old_commands_are_left() {
     cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
     assert_eq!(sweeps(&mut cluster), 1);
 }
+
+/// Else damage of its last write would be taken for a torn one, until somebody writes.
+#[test]
+fn the_log_that_a_start_finds_is_sealed() {
+    let mut cluster = Cluster::new(1);
+    cluster.put(1, "last");
+    cluster.kill(1);
+    cluster.heal();
+    let found = cluster.node(1).log.end();
+    cluster.run(10);
+    assert!(cluster.node(1).log.end() > found);
+}

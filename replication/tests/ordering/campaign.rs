@@ -16,11 +16,14 @@ pub fn fresh_seed() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
+/// From this seed on, clusters of five lose disks while they are split.
+pub const FIRST_WITH_SPLITS: u64 = 1001;
+
 /// Seeds differ in the size of the cluster, in the gate, and in how wild they are.
 pub fn plan_of_seed(seed: u64, rules: Rules) -> Plan {
     let members = if seed % 3 == 2 { 5 } else { 3 };
     let gate = if seed % 5 < 2 { Gate::Strict } else { Gate::Eager };
-    Plan { members, gate, rules, seed, faulty_ms: 12_000 }
+    Plan { members, gate, rules, seed, faulty_ms: 12_000, has_splits: members == 5 && seed >= FIRST_WITH_SPLITS }
 }
 
 /// A run; a panic is what it says.

@@ -1,9 +1,9 @@
 //! What goes wrong, and its end.
 
 use crate::disk::replica;
-use crate::replica::Replica;
+use crate::replica::{Replica, Running};
 use crate::world::{Next, World};
-use skink_replication::paxos::{Event, Leadership};
+use skink_replication::paxos::{Barrier, Entry, Event, Leadership};
 
 impl World {
     pub fn start(&mut self, at: usize) -> Result<(), String> {
@@ -57,6 +57,51 @@ impl World {
         is_whole(at) && (0..self.plan.members).filter(|other| *other != at).all(is_whole)
     }
 
+    /// One stands for election, and reaches only one other, which then loses its disk; later a third one goes over to its side.
+    fn split(&mut self, candidate: usize, other: usize) -> Result<(), String> {
+        let rest: Vec<usize> = (0..self.plan.members).filter(|rest| ![candidate, other].contains(rest)).collect();
+        let (third, meeting) = (rest[self.random.below(rest.len() as u64) as usize], self.random.between(100, 600));
+        let (soon, later) = (self.random.between(5, 40), self.random.between(40, 600));
+        for at in rest {
+            self.block(other, at, soon + 1);
+            let long = meeting + if at == third { 0 } else { self.random.between(20, 200) };
+            self.block(candidate, at, long);
+            self.block(at, candidate, long);
+            self.plan_in(meeting, Next::Part(third, at));
+        }
+        for _ in 0..self.random.between(1, 4) {
+            self.replicas[candidate].running.iter_mut().for_each(|running| running.protocol.campaign());
+        }
+        self.plan_in(soon, Next::LoseDisk { at: other, apart_from: candidate });
+        if self.random.percent(50) {
+            let at = self.random.below(self.plan.members as u64) as usize;
+            self.plan_in(later, Next::LoseDisk { at, apart_from: at });
+        }
+        self.event(candidate, Event::Tick)
+    }
+
+    pub fn part(&mut self, a: usize, b: usize) {
+        let long = if self.has_faults { self.random.between(100, 1200) } else { 0 };
+        self.block(a, b, long);
+        self.block(b, a, long);
+    }
+
+    /// Unless no majority would be left. A new disk counts as lost until it has executed its barrier.
+    pub fn lose_disk_in_split(&mut self, at: usize, apart_from: usize) -> Result<(), String> {
+        let is_lost = |other: &&Replica| {
+            let barrier = Entry::Barrier(Barrier { replica: replica(other.index), incarnation: other.incarnation });
+            let has_all = |it: &Running| self.agreement.has_within(it.executed, &barrier);
+            other.index == at || other.has_lost_disk && !other.running.as_ref().is_some_and(has_all)
+        };
+        if !self.has_faults || self.replicas.iter().filter(is_lost).count() > self.plan.members / 2 {
+            return Ok(());
+        }
+        self.crash_for_a_while(at)?;
+        self.replicas[at].lose_disk();
+        self.part(at, apart_from);
+        Ok(())
+    }
+
     pub fn fault(&mut self) -> Result<(), String> {
         if !self.has_faults {
             return Ok(());
@@ -68,6 +113,9 @@ impl World {
         let members = self.plan.members as u64;
         let (a, b) = (self.random.below(members) as usize, self.random.below(members) as usize);
         let long = 1 << self.random.between(3, 10);
+        if self.plan.has_splits && a != b && self.random.percent(pause.min(400) / 8) {
+            return self.split(a, b);
+        }
         match self.random.below(100) {
             0..=24 if a != b => {
                 self.cut(a, b);

@@ -107,6 +107,17 @@ fn rules_that_are_switched_off_are_missed() {
     }
 }
 
+#[test]
+fn five_that_lose_disks_while_they_are_split_need_the_promises_of_those_to_be_void() {
+    let mut seeds = (campaign::FIRST_WITH_SPLITS..).filter(|seed| plan_of_seed(*seed, Rules::default()).has_splits);
+    let is_caught = |seed: &u64| one_run(*seed, Rules::without(&[Rule::VoidPromise])).is_err();
+    let caught = seeds.clone().take(1500).find(is_caught).expect("without the rule, something goes wrong");
+    println!("without VoidPromise: seed {caught}");
+    for seed in seeds.by_ref().take(50).chain([caught]) {
+        one_run(seed, Rules::default()).unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_SEED={seed}"));
+    }
+}
+
 /// `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`: all that goes wrong in these runs, where one is not enough to see what it is.
 #[test]
 fn survey() {

@@ -29,22 +29,55 @@ pub struct Plan {
     pub seed: u64,
     /// Milliseconds with faults.
     pub faulty_ms: u64,
+    /// Whether disks are lost while others are cut off, or have lost theirs.
+    pub has_splits: bool,
 }
 
 /// What is to happen.
 #[derive(Debug, Clone)]
 pub enum Next {
     Tick(usize),
-    Arrive { from: usize, to: usize },
-    Side { from: usize, to: usize, message: Side },
-    Written { at: usize, life: u64, until: u64 },
-    CheckpointDurable { at: usize, life: u64, checkpoint: Checkpoint },
-    Disconnected { at: usize, life: u64, peer: usize, session: u64 },
+    Arrive {
+        from: usize,
+        to: usize,
+    },
+    Side {
+        from: usize,
+        to: usize,
+        message: Side,
+    },
+    Written {
+        at: usize,
+        life: u64,
+        until: u64,
+    },
+    CheckpointDurable {
+        at: usize,
+        life: u64,
+        checkpoint: Checkpoint,
+    },
+    Disconnected {
+        at: usize,
+        life: u64,
+        peer: usize,
+        session: u64,
+    },
     Connect(usize, usize),
-    Late { from: usize, to: usize, bytes: Vec<u8> },
+    Late {
+        from: usize,
+        to: usize,
+        bytes: Vec<u8>,
+    },
     Start(usize),
     Load,
     Fault,
+    /// Nothing goes between two for a while.
+    Part(usize, usize),
+    /// A disk is lost, and its replica cut off from another one for a while.
+    LoseDisk {
+        at: usize,
+        apart_from: usize,
+    },
 }
 
 /// What goes beside the sessions, in any order.
@@ -205,6 +238,11 @@ impl World {
             Next::Start(_) => Ok(()),
             Next::Load => self.load(),
             Next::Fault => self.fault(),
+            Next::Part(a, b) => {
+                self.part(a, b);
+                Ok(())
+            }
+            Next::LoseDisk { at, apart_from } => self.lose_disk_in_split(at, apart_from),
         }
     }
 

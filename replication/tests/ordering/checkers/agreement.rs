@@ -25,6 +25,11 @@ impl Agreement {
         self.chosen.len()
     }
 
+    /// Whether an entry is among the first so many.
+    pub fn has_within(&self, count: Instance, entry: &Entry) -> bool {
+        self.chosen.iter().take(count.get() as usize).any(|chosen| chosen == entry)
+    }
+
     /// A replica executes an entry.
     pub fn executed<'d>(
         &mut self,

@@ -132,7 +132,7 @@ impl Protocol {
 
     fn hand_over(&mut self, peer: ReplicaId, message: Message) {
         let rules = self.options.rules;
-        if matches!(message, Message::Prepare { .. } | Message::Promise { .. }) && self.ends_before_barrier(peer) {
+        if matches!(message, Message::Promise { .. }) && self.ends_before_barrier(peer) {
             return;
         }
         if let Message::Prepare { .. } = message

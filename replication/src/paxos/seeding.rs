@@ -85,12 +85,12 @@ impl Protocol {
         }
     }
 
-    /// Ends the session with a peer if the log has a barrier for a later disk of it, which others may know to be decided. Whether it did.
+    /// Who leads ends the session with a peer if the log has a barrier for a later disk of it, which others may know to be decided. Whether it did.
     pub(super) fn ends_before_barrier(&mut self, peer: ReplicaId) -> bool {
         let Some(incarnation) = self.sessions.get(peer).map(|session| session.incarnation) else { return false };
         let is_later =
             |entry: &Entry| matches!(entry, Entry::Barrier(it) if it.replica == peer && it.incarnation > incarnation);
-        let is_old = self.log.lock().entries_from(self.delivered).any(is_later);
+        let is_old = self.role.leads && self.log.lock().entries_from(self.delivered).any(is_later);
         if is_old {
             self.restart_session(peer, "a later disk of it has asked for a vote");
         }
@@ -146,9 +146,15 @@ impl Protocol {
                 *highest = incarnation.max(*highest);
             }
         }
+        // This disk may be such a one itself: it leads only with a majority that knows nothing of a later one.
+        let own = self.log.lock().incarnation(self.own);
+        let is_own =
+            |entry: &Entry| matches!(entry, Entry::Barrier(it) if it.replica == self.own && Some(it.incarnation) > own);
+        let knows_later = sync.is_some_and(|sync| sync.entries.iter().any(is_own));
         let Promises { counted, barriers, .. } = promises;
         let is_void = |replica: &ReplicaId, incarnation: &u64| barriers.get(replica) > Some(incarnation);
-        let incarnation = self.sessions.get(peer).map(|session| session.incarnation).filter(|it| !is_void(&peer, it));
+        let incarnation =
+            self.sessions.get(peer).map(|session| session.incarnation).filter(|it| !knows_later && !is_void(&peer, it));
         counted.extend(incarnation.map(|incarnation| (peer, incarnation)));
         let void: Vec<ReplicaId> = counted.iter().filter(|(it, of)| is_void(it, of)).map(|(it, _)| *it).collect();
         counted.retain(|replica, _| !void.contains(replica));
@@ -158,6 +164,13 @@ impl Protocol {
             self.with_object(|object| request.into_iter().for_each(|request| object.handle_incoming(request)));
         }
         incarnation.is_some()
+    }
+
+    /// Whether it is a candidate that has heard of a barrier against its own disk. Others must not wait for it to lead.
+    pub(super) fn stands_in_vain(&self) -> bool {
+        let Promises { ballot, barriers, .. } = &self.seeding.promises;
+        let is_replaced = || barriers.get(&self.own).copied() > self.log.lock().incarnation(self.own);
+        *ballot == self.role.promise && self.role.leads && !self.role.accepts && is_replaced()
     }
 
     // ---- at the leader ----

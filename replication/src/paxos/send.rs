@@ -24,13 +24,16 @@ impl Protocol {
         // Rule 13: who can't write can't lead, and must not look as if it could.
         let is_stalled =
             self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled);
-        let is_silent = is_stalled || self.candidacy == Candidacy::Silent;
+        let is_in_vain = self.stands_in_vain();
+        let is_silent = is_stalled || self.candidacy == Candidacy::Silent || is_in_vain;
         for message in outgoing {
             let outgoing = from_object(message, &self.configuration);
             if let Some((_, Outgoing::Sign(Sign::Request { round }))) = outgoing {
                 self.round = round;
             }
             match outgoing {
+                // Who gets one takes its sender for a leader again.
+                Some((_, Outgoing::Ordered(Message::Prepare { .. }))) if is_in_vain => {}
                 Some((peer, Outgoing::Ordered(message))) => self.say_after(peer, message, needs),
                 Some((peer, Outgoing::Sign(sign))) if !is_silent => {
                     let heartbeat = Heartbeat { configuration: self.configuration.id(), sign };

@@ -157,6 +157,54 @@ fn a_disk_that_comes_back_has_no_vote_with_who_has_accepted_a_barrier() {
     }
 }
 
+/// The last one has started with an empty disk, and then with its old one again; these have accepted the barrier, and not decided it.
+fn with_undecided_barrier(members: usize, holders: &[usize]) -> Cluster {
+    let (all, last): (Vec<usize>, _) = ((0..members).collect(), members - 1);
+    let mut cluster = Cluster::new(members, Options::default());
+    cluster.lead(0, &all);
+    cluster.write(0, 1, &all);
+    let old = cluster.frames(last).to_vec();
+    cluster.lose_disk(last, 2);
+    while cluster.pass(last, 0).is_some() {}
+    cluster.sync(0);
+    for other in 1..last {
+        while cluster.pass(0, other).is_some() {}
+        cluster.sync(other);
+    }
+    (1..last).for_each(|other| while cluster.pass(other, 0).is_some() {});
+    cluster.sync(0);
+    for holder in holders {
+        while cluster.pass(0, *holder).is_some() {}
+        cluster.sync(*holder);
+        assert_eq!(cluster.protocol(*holder).accepted(), at(2));
+    }
+    cluster.restart(0, None, None);
+    cluster.put_disk_back(last, old);
+    cluster
+}
+
+#[test]
+fn who_has_a_barrier_that_was_never_decided_follows_the_old_disk() {
+    let mut cluster = with_undecided_barrier(5, &[3]);
+    cluster.campaign(4);
+    cluster.campaign(4);
+    cluster.settle(&[3, 4]);
+    cluster.lead(4, &[3, 4]);
+    cluster.settle(&[1, 2, 4]);
+    assert_eq!(cluster.live(100, &[1, 2, 3, 4]), Some(4));
+    cluster.write(4, 2, &[2, 3, 4]);
+    assert_eq!(cluster.delivered(3), [1, 2]);
+}
+
+#[test]
+fn an_old_disk_that_can_not_lead_keeps_nobody_from_it() {
+    let mut cluster = with_undecided_barrier(3, &[1]);
+    cluster.campaign(2);
+    cluster.lead(2, &ALL);
+    assert_eq!(cluster.protocol(2).leadership(), Leadership::Prepares);
+    assert!(matches!(cluster.live(200, &ALL), Some(0 | 1)));
+}
+
 #[test]
 fn a_disk_that_comes_back_before_a_barrier_was_proposed_goes_on() {
     let mut cluster = Cluster::new(3, Options::default());

@@ -141,7 +141,7 @@ impl Shared {
             is_current: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
             time_ms: AtomicU64::new(node.time_ms()),
-            settled_ms: AtomicU64::new(node.time_ms()),
+            settled_ms: AtomicU64::new(node.settled_time_ms().unwrap_or_default()),
             leads: AtomicBool::default(),
             next_log_file: AtomicU64::new(node.next_log_file().get()),
             must_stop: AtomicBool::new(false),

@@ -107,6 +107,11 @@ impl Mailbox {
         self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Again));
     }
 
+    /// A time that the order had reached before what is asked for next, in milliseconds since 1970.
+    pub fn settled_ms(&self) -> u64 {
+        self.taker.settled_ms.load(Ordering::Relaxed)
+    }
+
     /// All reads that have passed are asked for again.
     pub fn void_reads(&self) {
         let has_passed =
@@ -321,6 +326,7 @@ impl Proxy {
             // Nobody has anything to do for this thread until the batch is executed.
             let helps = commands.len() <= self.askers.get().commands_at_once()
                 && state.in_flight.is_empty()
+                && commands.iter().any(|local| local.is_ordered)
                 && payload.len() <= MAX_OWN_WRITE
                 && !matches!(content, Content::Commands { digests: Digests::Everything, .. });
             state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since });

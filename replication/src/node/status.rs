@@ -313,6 +313,11 @@ impl Node {
         self.execution.progress.time_ms
     }
 
+    /// The same, unless keys are still older than that, as a state is being handed over.
+    pub fn settled_time_ms(&self) -> Option<u64> {
+        (!self.handoffs.is_open()).then(|| self.time_ms())
+    }
+
     /// The same of any command that may have been executed ahead of order, or by a donor. No read is of an earlier time: it would find
     /// keys that had expired for that command.
     pub fn read_time_ms(&self) -> u64 {

@@ -431,7 +431,9 @@ impl Runner {
     fn publish_progress(&self) {
         let shared = &self.shared;
         shared.time_ms.store(self.node.read_time_ms(), Ordering::Release);
-        shared.settled_ms.store(self.node.time_ms(), Ordering::Release);
+        if let Some(settled_ms) = self.node.settled_time_ms() {
+            shared.settled_ms.store(settled_ms, Ordering::Release);
+        }
         shared.leads.store(self.node.leads(), Ordering::Relaxed);
         let statistics = &shared.statistics;
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);

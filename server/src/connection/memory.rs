@@ -31,14 +31,14 @@ impl Connection {
     /// Makes room for the next read from the socket, unless the thread's bound is reached.
     pub(super) fn make_room_for_input(&mut self) -> bool {
         let room = self.decoder.room(&self.input, READ_LEN);
-        let memory = self.input_memory.max(self.input.len() + room);
-        if !self.count_input(memory + self.decoder.held() + self.session.bytes()) {
+        // The buffer may have twice as much, of which nothing is touched yet.
+        self.input_memory = self.input_memory.max(self.input.len() + room);
+        if !self.count_input(self.input_memory + self.decoder.held() + self.session.bytes()) {
             return false;
         }
         // Commands that are under way keep the buffer that they came in: to ask for all of that room would take a new one for each.
         if room > READ_LEN || self.input.capacity() - self.input.len() < READ_LEN / 4 {
             self.input.reserve(room);
-            self.input_memory = self.input_memory.max(self.input.capacity());
         }
         true
     }
@@ -47,7 +47,7 @@ impl Connection {
     pub(super) fn shrink_input(&mut self) {
         if self.input_memory > KEEP_BUFFER && self.input.len() <= KEEP_BUFFER {
             self.input = BytesMut::from(&self.input[..]);
-            self.input_memory = self.input.capacity();
+            self.input_memory = 0;
         }
     }
 
@@ -55,7 +55,8 @@ impl Connection {
     pub(super) fn count_input(&mut self, bytes: usize) -> bool {
         let long = if bytes > KEEP_BUFFER { bytes } else { 0 };
         let all = self.context.long_input.get() - self.long_input + long;
-        if long > self.long_input && all > MAX_LONG_INPUT {
+        // The longest value that is allowed may be longer than all of that.
+        if long > self.long_input && all > MAX_LONG_INPUT && all > long {
             return false;
         }
         self.context.long_input.set(all);

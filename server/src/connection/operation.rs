@@ -1,8 +1,8 @@
 //! Operations: what takes a connection longer than a command, without holding up others.
 
 use crate::io_thread::ThreadContext;
-use crate::proxy::goes_by_clock;
 use crate::proxy::standstill::{LOOK, Standstill};
+use crate::proxy::{Mailbox, goes_by_clock, read_at_present};
 use crate::redis::Shape;
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -87,30 +87,46 @@ async fn unless_it_stands_still<T, E>(
 }
 
 /// Looks at keys that are to be watched.
-pub(super) fn watch(replica: &Arc<Replica>, keys: Vec<Bytes>) -> Operation {
-    let there = Arc::clone(replica);
-    // EXEC looks at them again: each may be of another moment.
-    let touches = Touches::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
-    let current = when_current(Arc::clone(replica), touches, false, move || preconditions(&there, &keys));
+pub(super) fn watch(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
+    let context = Rc::clone(context);
     Box::pin(async move {
-        match current.await {
-            Ok(result) => OperationResult::Watch(result),
-            Err(_) => OperationResult::Close,
+        let (replica, known) = (&context.server.replica, Mailbox::default());
+        loop {
+            let (there, looked_at, settled_ms) = (Arc::clone(replica), keys.clone(), known.settled_ms());
+            // EXEC looks at them again: each may be of another moment.
+            let touches = Touches::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
+            let look = move || preconditions(&there, &looked_at, settled_ms).transpose();
+            let refusal = match when_current(Arc::clone(replica), touches, false, look).await {
+                Ok(Ok(Some(found))) => return OperationResult::Watch(Ok(found)),
+                Ok(Ok(None)) => context.proxy.read_in_order(Command::Exists { keys: keys.clone() }, &known).await.err(),
+                Ok(Err(refusal)) => Some(refusal),
+                Err(_) => return OperationResult::Close,
+            };
+            if let Some(refusal) = refusal {
+                return OperationResult::Watch(Err(refusal));
+            }
         }
     })
 }
 
-/// Keys as they are in the state now.
+/// Keys as they are in the state now; `None` if the expiry of one is in doubt. With a time that the order was brought to for them, as of that.
 ///
 /// # Errors
 /// Faults of the disk.
-pub(super) fn preconditions(replica: &Replica, keys: &[Bytes]) -> Result<Vec<Precondition>, Fault> {
-    let now_ms = replica.read_time().now_ms;
-    let look = |key: &Bytes| {
-        let revision = replica.engine().read(key, now_ms, |stored| stored.map(|stored| stored.revision))?;
-        Ok(Precondition { key: key.clone(), revision })
-    };
-    keys.iter().map(look).collect()
+pub(super) fn preconditions(
+    replica: &Replica,
+    keys: &[Bytes],
+    settled_ms: u64,
+) -> Result<Option<Vec<Precondition>>, Fault> {
+    read_at_present(replica, false, settled_ms, |time| {
+        let look = |key: &Bytes| {
+            replica.engine().read(key, time.settled_ms, |stored| {
+                let is_known = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
+                is_known.then(|| Precondition { key: key.clone(), revision: stored.map(|stored| stored.revision) })
+            })
+        };
+        keys.iter().map(look).collect()
+    })
 }
 
 /// Reads over many keys, at a point between two batches, in a thread of its own: the present one, or, if the client
@@ -140,7 +156,9 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
             }
             // Any read brings the order's time up to the present, and this one holds up nobody.
-            if let Err(refusal) = context.proxy.read_in_order(Command::ReadMany { keys: Vec::new() }).await {
+            if let Err(refusal) =
+                context.proxy.read_in_order(Command::ReadMany { keys: Vec::new() }, &Mailbox::default()).await
+            {
                 return OperationResult::Refused(refusal);
             }
         }
@@ -163,9 +181,14 @@ async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, 
 }
 
 /// Reads keys at a place in the order.
-pub(super) fn read_in_order(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
-    let proxy = Rc::clone(&context.proxy);
-    Box::pin(async move { OperationResult::Ordered(proxy.read_in_order(command).await, shape) })
+pub(super) fn read_in_order(
+    context: &Rc<ThreadContext>,
+    of: &Rc<Mailbox>,
+    command: Command,
+    shape: Shape,
+) -> Operation {
+    let (proxy, of) = (Rc::clone(&context.proxy), Rc::clone(of));
+    Box::pin(async move { OperationResult::Ordered(proxy.read_in_order(command, &of).await, shape) })
 }
 
 /// Waits for all of the state before a transaction that reads it gets a place in the order: there, all that comes later would wait with it.

@@ -59,7 +59,7 @@ impl Connection {
         if is_present && self.waiting.is_empty() {
             match self.read_whole(&command, &shape, is_stale) {
                 Some(Answered::Yes(_)) => return,
-                Some(Answered::InDoubt) => return self.submit(command, shape, false),
+                Some(Answered::InDoubt) => return self.read_in_order(command, shape),
                 None => {}
             }
         }
@@ -91,7 +91,7 @@ impl Connection {
     pub(super) fn read_now(&mut self, command: &Command, shape: &Shape, is_stale: bool) -> Answered {
         let replica = &self.context.server.replica;
         let (engine, before) = (replica.engine(), self.output.len());
-        let result = read_at_present(replica, is_stale, |time| match (command, shape) {
+        let result = read_at_present(replica, is_stale, self.mailbox.settled_ms(), |time| match (command, shape) {
             (Command::Read { key }, Shape::Value) if key.len() <= MAX_KEY_LEN => {
                 engine.read(key, time.settled_ms, |stored| {
                     if stored.is_some_and(|stored| time.doubts(&stored)) {
@@ -115,7 +115,7 @@ impl Connection {
     /// The read whose reply is next goes through the order. Those behind it must not see less: they are asked for again afterwards.
     pub(super) fn read_in_order(&mut self, command: Command, shape: Shape) {
         self.mailbox.void_reads();
-        self.operation = Some(operation::read_in_order(&self.context, command, shape));
+        self.operation = Some(operation::read_in_order(&self.context, &self.mailbox, command, shape));
     }
 
     /// Tells of a read that failed.

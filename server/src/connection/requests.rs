@@ -323,13 +323,13 @@ impl Connection {
         }
         let replica = &self.context.server.replica;
         let glance = replica.turns().map(Turns::look);
-        let found = replica.is_current().then(|| operation::preconditions(replica, &keys));
+        let found = replica.is_current().then(|| operation::preconditions(replica, &keys, 0).transpose()).flatten();
         // What workers have done so far is no state: what is read next might be older.
         match found {
             Some(found) if replica.turns().zip(glance).is_none_or(|(turns, since)| turns.is_whole(since, None)) => {
                 self.watched(found);
             }
-            _ => self.operation = Some(operation::watch(replica, keys)),
+            _ => self.operation = Some(operation::watch(&self.context, keys)),
         }
     }
 

@@ -26,6 +26,8 @@ pub(super) struct Taker {
     pub(super) taken: AtomicU64,
     /// Bytes of those that were made at once and wait.
     bytes: AtomicUsize,
+    /// A time that the order has reached, in milliseconds since 1970: a replica that is behind has executed nothing in order up to it.
+    pub(super) settled_ms: AtomicU64,
 }
 
 /// Reads of one connection that may have to be executed at once, one after the other.
@@ -68,7 +70,7 @@ pub(super) fn execute(
     units: &[AtOnce],
     passes: &Passes,
     thread: &Arc<AtomicUsize>,
-    mut execute: impl FnMut(&Command) -> Result<Option<Reply>, Fault>,
+    mut execute: impl FnMut(&Command, u64) -> Result<Option<Reply>, Fault>,
 ) -> Vec<UnitReplies> {
     let passing: &mut dyn Iterator<Item = usize> = match passes {
         Passes::Rest => &mut (0..units.len()),
@@ -87,7 +89,7 @@ pub(super) fn execute(
             if made >= MAX_TURN_BYTES || !has_room(*place) {
                 break;
             }
-            let reply = execute(command);
+            let reply = execute(command, taker.settled_ms.load(Ordering::Relaxed));
             let bytes = if let Ok(Some(reply)) = &reply { reply.size() } else { 0 };
             made += bytes;
             replies.push((reply, Held::new(taker, thread, bytes)));
@@ -116,7 +118,7 @@ mod tests {
 
     /// Replies of a MiB each.
     fn execute(units: &[AtOnce], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
-        super::execute(units, &Passes::Rest, thread, |_| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
+        super::execute(units, &Passes::Rest, thread, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
     }
 
     #[test]

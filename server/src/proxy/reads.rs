@@ -20,6 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Questions for reads of which nothing is known yet, at the same time.
 const MAX_QUESTIONS: usize = 4;
@@ -28,16 +29,19 @@ const MAX_UNIT: usize = 512;
 
 /// Whether a read takes the clock's word that a key has expired: it may be stale, or the order can't be asked, as the disk is full.
 pub fn goes_by_clock(replica: &Replica, is_stale: bool) -> bool {
-    is_stale || replica.admit(false).is_err()
+    is_stale || replica.admit(true).is_err()
 }
 
-/// Reads at the present time. `None`, from `read` and from this, says that a key's expiry is in doubt.
+/// Reads at the present time. `None`, from `read` and from this, says that a key's expiry is in doubt. `settled_ms` is a time that the
+/// order was known to have before the read was asked for.
 pub fn read_at_present<T>(
     replica: &Replica,
     is_stale: bool,
+    settled_ms: u64,
     mut read: impl FnMut(ReadTime) -> Result<Option<T>, Fault>,
 ) -> Result<Option<T>, Fault> {
     let time = replica.read_time();
+    let time = ReadTime { now_ms: time.now_ms.max(settled_ms), settled_ms: time.settled_ms.max(settled_ms) };
     match read(time)? {
         None if goes_by_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
         found => Ok(found),
@@ -188,14 +192,17 @@ impl Proxy {
         self.go_on_reading(mailbox);
     }
 
-    /// Executes a read at a place in the order, whose time is then at least the present one.
-    pub async fn read_in_order(&self, command: Command) -> Result<Reply, Refusal> {
+    /// Executes a read at a place in the order, whose time is then at least the present one: that is noted with `of`, a mailbox for which no read is asked meanwhile.
+    pub async fn read_in_order(&self, command: Command, of: &Mailbox) -> Result<Reply, Refusal> {
+        let now_ms = self.replica.read_time().now_ms;
         let (mailbox, mut bytes) = (Rc::<Mailbox>::default(), command.size());
         command.answered_keys(&mut |key| bytes = bytes.saturating_add(self.replica.engine().value_len(key)));
         self.submit(command, false, bytes.min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
         match mailbox.take() {
-            Some(Delivery::Reply(result, _)) => result,
+            Some(Delivery::Reply(result, _)) => {
+                result.inspect(|_| of.taker.settled_ms.store(now_ms, Ordering::Relaxed))
+            }
             _ => unreachable!("a command gets a reply"),
         }
     }
@@ -277,8 +284,10 @@ impl Proxy {
                 (Ok(View::Now), Some(replica)) => {
                     // Among others, only what may be stale is answered from the state as it is.
                     let is_stale = is_present && replica.is_among_others();
-                    at_once::execute(&at_once, &passes, &held, |command| {
-                        read_at_present(&replica, is_stale, |time| replica.engine().read_beside(command, time))
+                    at_once::execute(&at_once, &passes, &held, |command, settled_ms| {
+                        read_at_present(&replica, is_stale, settled_ms, |time| {
+                            replica.engine().read_beside(command, time)
+                        })
                     })
                 }
                 _ => Vec::new(),

@@ -5,6 +5,20 @@ use skink_tests::{Server, Watchdog};
 use std::time::{Duration, Instant};
 
 #[test]
+fn a_key_that_had_expired_when_it_was_watched_aborts_nothing() {
+    let _watchdog = Watchdog::minutes(5, "a_key_that_had_expired_when_it_was_watched_aborts_nothing");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    // Most of them before a sweep has come.
+    for _ in 0..20 {
+        assert_eq!(wire.say("SET lease v PX 1"), "+OK\\r\\n");
+        std::thread::sleep(Duration::from_millis(3));
+        let said = ["WATCH lease", "MULTI", "SET lease mine", "EXEC"].map(|words| wire.say(words));
+        assert_eq!(said[3], "*1\\r\\n+OK\\r\\n");
+    }
+}
+
+#[test]
 fn keys_expire_and_are_swept() {
     let _watchdog = Watchdog::minutes(5, "keys_expire_and_are_swept");
     let mut server = Server::start(&[]);

@@ -162,6 +162,14 @@ fn the_memory_of_a_long_request_goes_though_the_next_one_has_begun() {
 }
 
 #[test]
+fn the_longest_value_comes_in_though_it_is_longer_than_what_all_may_hold() {
+    let _watchdog = Watchdog::minutes(5, "the_longest_value_comes_in_though_it_is_longer_than_what_all_may_hold");
+    let server = Server::start(&["--max-value-mb", "270", "--log-file-mb", "300"]);
+    // An error of the command's: it has come in whole.
+    assert!(server.wire().call(&[b"SELECT", &vec![b'x'; 265 << 20]]).starts_with(b"-ERR value is not an integer"));
+}
+
+#[test]
 fn one_reply_that_is_too_long_is_an_error() {
     let _watchdog = Watchdog::minutes(5, "one_reply_that_is_too_long_is_an_error");
     let mut server = Server::start(&[]);

@@ -196,6 +196,9 @@ impl Node {
         self.protocol.set_candidacy(self.candidacy());
         self.protocol.handle(Event::Tick);
         self.log.tick()?;
+        if self.log.is_idle() {
+            self.protocol.write_decided();
+        }
         self.look_for_majority();
         if self.batches.is_repeat_due(self.now, REPEAT) {
             self.propose_all();

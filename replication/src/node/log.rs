@@ -257,6 +257,11 @@ impl NodeLog {
         self.writes_done
     }
 
+    /// Whether nothing was written for some ticks, or is to be.
+    pub(super) fn is_idle(&self) -> bool {
+        self.unsealed.is_none_or(|ticks| ticks + 1 >= IDLE) && !self.is_blocked() && !self.has_work()
+    }
+
     /// Time passes. A log that has nothing to write is sealed, so that damage of what is before can't be taken for a torn
     /// write.
     pub(super) fn tick(&mut self) -> Result<(), Fault> {

@@ -56,6 +56,14 @@ impl Protocol {
         self.log.lock().incarnation(replica)
     }
 
+    /// Has the log say what is decided, for a time without writes. A replica that has jumped there has no checkpoint to tell it with
+    /// (`docs/decisions/0020-jump.md`).
+    pub fn write_decided(&mut self) {
+        if self.object.is_some() {
+            self.log.lock().write_decided();
+        }
+    }
+
     /// What the disks of members, and of those that were some, are known by, ascending.
     pub fn incarnations(&self) -> Vec<(ReplicaId, u64)> {
         self.log.lock().incarnations().iter().map(|(replica, incarnation)| (*replica, *incarnation)).collect()

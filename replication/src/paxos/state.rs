@@ -330,6 +330,11 @@ impl LogState {
         self.decided = decided;
     }
 
+    /// The open cycle gets a frame, unless the last one says what is decided.
+    pub(super) fn write_decided(&mut self) {
+        self.open.is_dirty |= self.last_frame.decided < self.configuration.instance(self.decided);
+    }
+
     pub(super) fn set_stop_sign(&mut self, stop_sign: Option<StopSign>) {
         if self.stop_sign.is_some() {
             self.durability.cut(self.entries_len());

@@ -164,7 +164,9 @@ impl Node {
         let configuration = self.configuration();
         let others = configuration.members().iter().filter(|member| **member != peer && **member != self.own);
         let own = usize::from(self.has_saved_all());
-        let whole = own + others.filter(|member| self.statuses.has_all(**member, log_end)).count();
+        // One that was left behind at the same place may be about to jump, too, whatever it said last: each would count on the other.
+        let upto = if self.executed() > log_end { log_end.next() } else { log_end };
+        let whole = own + others.filter(|member| self.statuses.has_all(**member, upto)).count();
         (whole >= configuration.majority()).then(|| Jump {
             instance: self.execution.progress.instance,
             time_ms: self.execution.progress.time_ms,

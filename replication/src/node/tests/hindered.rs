@@ -218,6 +218,7 @@ fn commands_on_a_key_of_many_are_executed_once_also_where_a_donor_goes() {
 /// A cluster in which one replica has some batches in its log alone, and the others; and these batches' keys.
 fn with_a_log() -> (Cluster, [u8; 3], Vec<String>) {
     let mut cluster = Cluster::new(3);
+    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
     cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
     let leader = cluster.leader().unwrap();
     let who = [leader, leader % 3 + 1, (leader + 1) % 3 + 1];

@@ -28,7 +28,9 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
         for _ in 0..3 {
             (1..=3).filter(|number| *number != back).for_each(|number| _ = cluster.cycle(id(number)));
         }
-        let jump = cluster.node(donor).jump_for(id(back), asked_with).unwrap();
+        // The third one has not said yet that it has more.
+        let jump = cluster.node(donor).jump_for(id(back), skink_engine::position::Instance::ZERO).unwrap();
+        assert!(jump.instance > asked_with);
         let (instance, node) = (jump.instance, cluster.node(back));
         assert!(node.asks_donor_instead(id(donor)));
         node.handoff_arrived(id(donor), Handoff::Pinned { instance, jump: Some(Box::new(jump)) }).unwrap();
@@ -76,4 +78,58 @@ fn nothing_is_handed_over_while_a_read_of_several_keys_holds_its_view() {
     assert_eq!(cluster.node(3).handoff(), None);
     drop(held);
     cluster.check_equal(&[1, 2, 3]);
+}
+
+/// Of five, the last one has jumped to the end of what the others have written, and is being handed the state slowly.
+fn five_with_one_that_has_jumped() -> Cluster {
+    let mut cluster = Cluster::of(5, RecoveryMode::Handoff);
+    cluster.put(1, "quiet");
+    cluster.check_equal(&[1, 2, 3, 4, 5]);
+    cluster.kill(5);
+    write(&mut cluster, &busy(300));
+    cluster.check_equal(&[1, 2, 3, 4]);
+    // No later entry brings a frame that says that this is decided.
+    cluster.put(1, "last");
+    cluster.run(30);
+    for number in 1..=4 {
+        let options = &mut cluster.node(number).options.handoff;
+        (options.part, options.per_tick) = (1, 1);
+    }
+    cluster.start(5);
+    cluster.until("it jumps", |cluster| cluster.node(5).executed() > cluster.node(5).settled());
+    cluster
+}
+
+#[test]
+fn those_who_have_the_cut_know_after_a_crash_that_it_is_decided() {
+    let mut cluster = five_with_one_that_has_jumped();
+    let leader = cluster.leader().unwrap();
+    let crashed = [leader, leader % 4 + 1];
+    let lost: Vec<u8> = (1..=4).filter(|number| !crashed.contains(number)).collect();
+    crashed.iter().for_each(|number| cluster.kill(*number));
+    // With the vote of the one that has jumped, in a new round.
+    cluster.put(lost[0], "after");
+    assert!(cluster.node(5).handoffs.is_open());
+    lost.iter().for_each(|number| cluster.start_empty(*number, 5));
+    cluster.heal();
+    cluster.check_equal(&[1, 2, 3, 4, 5]);
+    cluster.has(5, &["last".into(), "after".into()]);
+}
+
+#[test]
+fn two_that_were_left_behind_at_one_place_do_not_count_for_each_others_jumps() {
+    let mut cluster = five_with_one_that_has_jumped();
+    cluster.run(30);
+    let leader = cluster.leader().unwrap();
+    let away: Vec<u8> = (1..=4).filter(|number| *number != leader).take(2).collect();
+    let log_end = cluster.node(away[0]).protocol.accepted();
+    assert!(cluster.node(leader).jump_for(id(away[0]), log_end).is_some(), "three others have all of it");
+    // They stand still, and their sessions go on.
+    cluster.write(leader, "later");
+    for number in (0..15).flat_map(|_| 1..=5).filter(|number| !away.contains(number)) {
+        cluster.node(number).tick().unwrap();
+        cluster.cycle(id(number));
+    }
+    assert!(cluster.node(leader).executed() > log_end && cluster.node(5).handoffs.is_open());
+    assert!(away.iter().all(|number| cluster.node(leader).jump_for(id(*number), log_end).is_none()));
 }

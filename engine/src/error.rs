@@ -62,6 +62,7 @@ pub fn room_advice(error: &io::Error) -> &'static str {
         io::ErrorKind::FileTooLarge => {
             "let the process have longer files (ulimit -f, or LimitFSIZE in a unit of systemd)"
         }
+        io::ErrorKind::OutOfMemory => "delete keys (a new data directory with more --segments holds more)",
         _ => "free some space",
     }
 }

@@ -21,8 +21,9 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// Time for the last replies to be written when the server stops.
 const LAST_REPLIES: Duration = Duration::from_millis(50);
-/// Reads over many keys that one IO thread has going at a time: each has a thread, and makes a reply of up to tens of megabytes.
-const MAX_RANGE_READS: usize = 4;
+/// Reads over many keys that go on at a time. Each has a thread and makes a reply of up to tens of megabytes; and it may keep a file of
+/// every segment mapped, which together take up to an eighth of a process' addresses.
+pub const MAX_RANGE_READS: usize = 4;
 
 /// What all connections of the server share.
 pub struct ServerContext {
@@ -52,6 +53,8 @@ pub struct ServerContext {
     pub troubles: Seldom,
     /// Whoever asks for a checkpoint with `BGSAVE` holds it until that is done. It says whether the last one failed.
     pub saving: Arc<AtomicBool>,
+    /// Places for reads over many keys.
+    pub range_reads: Arc<Semaphore>,
 }
 
 impl ServerContext {
@@ -79,8 +82,6 @@ pub struct ThreadContext {
     pub long_output: Cell<usize>,
     /// Connections that wait until there is room for more of them.
     pub without_room: RefCell<Vec<Waker>>,
-    /// Places for reads over many keys.
-    pub range_reads: Arc<Semaphore>,
 }
 
 /// Runs one IO thread until no more connections can come and the proxy's work is done.
@@ -103,7 +104,6 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
             long_input: Cell::new(0),
             long_output: Cell::new(0),
             without_room: RefCell::default(),
-            range_reads: Arc::new(Semaphore::new(MAX_RANGE_READS)),
         });
         while let Some(socket) = sockets.recv().await {
             let id = context.server.connections_total.fetch_add(1, Ordering::Relaxed) + 1;

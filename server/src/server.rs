@@ -138,6 +138,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         commands: Arc::default(),
         troubles: Seldom::default(),
         passwords,
+        range_reads: Arc::new(tokio::sync::Semaphore::new(crate::io_thread::MAX_RANGE_READS)),
         encryption,
         saving: Arc::default(),
     });

@@ -40,6 +40,13 @@ impl Engine {
     fn check_room_beyond(&self, bytes: u64) -> Result<(), Fault> {
         // Deletes free nothing before a segment fits the disk once more, and need the log to go on.
         let largest = self.segments.iter().map(|segment| segment.cut().totals.live_bytes).max().unwrap_or(0);
+        // A write that its segment's file could never hold would stay in the order for good, and every delete behind it.
+        let most = self.place.capacity / 4 * 3;
+        if largest > most {
+            let what = format!("one segment has {largest} bytes of live keys, and may have {most}");
+            let source = std::io::Error::new(std::io::ErrorKind::OutOfMemory, what);
+            return Err(Fault::Full { action: "accepting writes in", path: self.directory.segments(), source });
+        }
         let largest = largest.min(MAX_COMPACTION_ROOM);
         let next_file = if self.log_files.has_next() { 0 } else { self.format.log_file_len };
         self.check_free(bytes + self.room_reserve() + largest + next_file + self.lent_bytes(), "accepting writes in")

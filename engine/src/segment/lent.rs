@@ -61,7 +61,9 @@ impl Lent {
 
 /// Length of the part of a cut whose pages a backup can lend. The rest of the last one is copied, as new records follow on it.
 fn whole_pages(cut: &SegmentCut) -> u64 {
-    cut.length / BLOCK as u64 * BLOCK as u64
+    // A page that is lent is read-only as a whole, and may be longer than a block.
+    let page = rustix::param::page_size().max(BLOCK) as u64;
+    cut.length / page * page
 }
 
 /// Makes the file of a segment that a backup lends: with room for all of it, and with what is in the backup to be read there.

@@ -196,7 +196,11 @@ impl Installed {
                 (self.imaged, self.covered_totals, self.is_image_stale) = (covered, self.totals, false);
                 Ok(())
             }
-            Ok(None) => Err(Fault::corrupt(&path, 0, "an image that was just written is gone")),
+            // Another replica's checkpoint is taking this generation's place.
+            Ok(None) => {
+                (self.image, self.imaged) = (image, covered);
+                Ok(())
+            }
             Err(what) => Err(Fault::corrupt(&path, 0, what)),
         }
     }

@@ -135,15 +135,19 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
     let (context, command) = (Rc::clone(context), Arc::new(command));
     Box::pin(async move {
         let replica = &context.server.replica;
-        let mut is_settled = false;
+        let (mut is_settled, mut awaited) = (false, None);
         loop {
             let cut = match pin(Arc::clone(replica), is_stale).await {
                 Ok(Ok(cut)) => cut,
                 Ok(Err(refusal)) => return OperationResult::Refused(refusal),
                 Err(_) => return OperationResult::Close,
             };
-            let Ok(place) = Arc::clone(&context.range_reads).acquire_owned().await else {
-                return OperationResult::Close;
+            // No state is kept while it waits for a place, and no place while it waits for a majority that is not there.
+            let places = Arc::clone(&context.server.range_reads);
+            let Some(place) = awaited.take().or_else(|| Arc::clone(&places).try_acquire_owned().ok()) else {
+                drop(cut);
+                awaited = places.acquire_owned().await.ok();
+                continue;
             };
             // By the clock, more keys would have expired each time.
             let now_ms = if is_settled { cut.time_ms() } else { replica.read_time().now_ms.max(cut.time_ms()) };

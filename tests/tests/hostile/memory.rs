@@ -170,6 +170,22 @@ fn the_longest_value_comes_in_though_it_is_longer_than_what_all_may_hold() {
 }
 
 #[test]
+fn many_range_reads_at_once_wait_for_each_other() {
+    let _watchdog = Watchdog::minutes(5, "many_range_reads_at_once_wait_for_each_other");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    wire.send(&(0..20_000).flat_map(|number| pipeline(&[&format!("SET key:{number} v")])).collect::<Vec<u8>>());
+    (0..20_000).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
+    let threads = || std::fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().count();
+    let before = threads();
+    let mut wires: Vec<Wire> = (0..100).map(|_| server.wire()).collect();
+    wires.iter_mut().for_each(|wire| wire.send(&pipeline(&["KEYS *19999"])));
+    wires.iter_mut().for_each(|wire| assert_eq!(wire.reply(), b"*1\r\n$9\r\nkey:19999\r\n"));
+    // Those that have read stay for some seconds.
+    assert!(threads() < before + 40, "{} threads, {before} before", threads());
+}
+
+#[test]
 fn one_reply_that_is_too_long_is_an_error() {
     let _watchdog = Watchdog::minutes(5, "one_reply_that_is_too_long_is_an_error");
     let mut server = Server::start(&[]);
@@ -303,11 +319,15 @@ fn many_long_keys_that_are_watched_take_bounded_memory() {
         let mut wires: Vec<Wire> = (0..60).map(|_| server.wire()).collect();
         let mut refused = 0;
         for wire in &mut wires {
-            wire.send(&watch);
-            assert_eq!(wire.reply(), b"+OK\r\n");
-            // Then it is not listened to any more.
-            wire.set_patience(Duration::from_millis(50));
-            refused += usize::from(wire.try_reply().is_ok_and(|reply| reply.starts_with(b"-ERR other clients")));
+            // The server may have closed it by then.
+            let _ = wire.try_send(&watch);
+            let mut reply = wire.try_reply();
+            if reply.as_ref().is_ok_and(|reply| reply == b"+OK\r\n") {
+                // Then it may not be listened to any more.
+                wire.set_patience(Duration::from_millis(50));
+                reply = wire.try_reply();
+            }
+            refused += usize::from(reply.is_ok_and(|reply| reply.starts_with(b"-ERR other clients")));
         }
         let taken = server.anonymous_memory().saturating_sub(before);
         assert!(taken < 2 * MOST, "{} MiB", taken >> 20);

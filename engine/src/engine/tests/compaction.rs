@@ -105,3 +105,21 @@ fn tombstones_that_range_reads_pass_again_and_again_are_compacted_away() {
     (0..100).for_each(|_| drop(pinned.read(&first).unwrap()));
     assert!(!rewritten.engine.maintain(&|_| ()).unwrap(), "they were of another generation");
 }
+
+#[test]
+fn writes_are_refused_while_a_segment_has_room_for_deletes() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = crate::engine::EngineOptions { segments: 1, ..super::options() };
+    let (mut engine, _) = Engine::open(crate::env::Environment::real(), &folder.path().join("data"), options).unwrap();
+    engine.place.capacity = 1 << 20;
+    let mut numbers = 1..;
+    while engine.check_room(false).is_ok() {
+        let number = numbers.next().unwrap();
+        put(&engine, number, &format!("k{number}"), vec![1; 1000]);
+    }
+    assert!(engine.check_room(false).unwrap_err().to_string().contains("delete keys"));
+    engine.check_room(true).unwrap();
+    let delete = crate::command::Command::Delete { key: "k1".into(), condition: None };
+    engine.execute(&delete, super::context(numbers.next().unwrap())).unwrap();
+    engine.check_room(false).unwrap();
+}

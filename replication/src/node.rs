@@ -196,7 +196,7 @@ impl Node {
         self.protocol.set_candidacy(self.candidacy());
         self.protocol.handle(Event::Tick);
         self.log.tick()?;
-        if self.log.is_idle() {
+        if self.log.is_idle() && self.protocol.is_decided_unwritten() && self.log.has_room_for_a_frame()? {
             self.protocol.write_decided();
         }
         self.look_for_majority();

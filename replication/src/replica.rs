@@ -107,6 +107,8 @@ pub(crate) struct Shared {
     pub(crate) is_current: AtomicBool,
     /// Execution waits for room on the disk.
     pub(crate) is_stalled: AtomicBool,
+    /// The log does, too, or instead.
+    lacks_room: AtomicBool,
     /// Time of the last delivered header.
     pub(crate) time_ms: AtomicU64,
     /// Time of the last one that is executed with all before it.
@@ -140,6 +142,7 @@ impl Shared {
             has_stopped: AtomicBool::new(false),
             is_current: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
+            lacks_room: AtomicBool::new(false),
             time_ms: AtomicU64::new(node.time_ms()),
             settled_ms: AtomicU64::new(node.settled_time_ms().unwrap_or_default()),
             leads: AtomicBool::default(),

@@ -134,7 +134,7 @@ fn the_server_of_a_shell_and_what_it_makes_are_not_for_other_users() {
     let (data, backup) = (folder.path().join("data"), folder.path().join("backup"));
     let mut shell = start(&["--data", data.to_str().unwrap()]);
     let mut stdin = shell.stdin.take().unwrap();
-    writeln!(stdin, "BACKUP TO '{}';\nINFO server", backup.display()).unwrap();
+    writeln!(stdin, "RESET\nBACKUP TO '{}';\nINFO server", backup.display()).unwrap();
     let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines().map(Result::unwrap);
     let port = lines.find_map(|line| Some(line.strip_prefix("tcp_port:")?.trim().to_string())).unwrap();
     assert!(Wire::connect(&format!("127.0.0.1:{port}")).say("GET k").starts_with("-NOAUTH"));

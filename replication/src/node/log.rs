@@ -5,6 +5,7 @@
 
 use crate::header::BatchId;
 use crate::paxos::{CycleNumber, Needed, OrderingFrame};
+use skink_engine::env::BLOCK;
 use skink_engine::error::Fault;
 use skink_engine::log::{FrameKind, LogScan, LogWriter};
 use skink_engine::position::LogPosition;
@@ -260,6 +261,14 @@ impl NodeLog {
     /// Whether nothing was written for some ticks, or is to be.
     pub(super) fn is_idle(&self) -> bool {
         self.unsealed.is_none_or(|ticks| ticks + 1 >= IDLE) && !self.is_blocked() && !self.has_work()
+    }
+
+    /// Whether a frame without entries fits: one that has to wait for room takes the replica out of everything.
+    pub(super) fn has_room_for_a_frame(&mut self) -> Result<bool, Fault> {
+        match self.writer.reserve(BLOCK as u64) {
+            Err(fault) if fault.is_transient() => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Time passes. A log that has nothing to write is sealed, so that damage of what is before can't be taken for a torn

@@ -59,9 +59,12 @@ impl Protocol {
     /// Has the log say what is decided, for a time without writes. A replica that has jumped there has no checkpoint to tell it with
     /// (`docs/decisions/0020-jump.md`).
     pub fn write_decided(&mut self) {
-        if self.object.is_some() {
-            self.log.lock().write_decided();
-        }
+        self.log.lock().write_decided();
+    }
+
+    /// Whether that would say something new, to anybody.
+    pub fn is_decided_unwritten(&self) -> bool {
+        self.object.is_some() && self.log.lock().is_decided_unwritten()
     }
 
     /// What the disks of members, and of those that were some, are known by, ascending.

@@ -22,7 +22,7 @@ use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
 use crate::formation::FOUNDERS_INCARNATION;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A barrier on its way.
 #[derive(Debug)]
@@ -42,11 +42,13 @@ struct Promises {
     counted: BTreeMap<ReplicaId, u64>,
     /// The highest incarnations that barriers in the promised logs name.
     barriers: BTreeMap<ReplicaId, u64>,
+    /// Whose logs have one against the candidate's own disk.
+    against_own: BTreeSet<ReplicaId>,
 }
 
 impl Promises {
     fn new(ballot: Ballot) -> Promises {
-        Promises { ballot, counted: BTreeMap::new(), barriers: BTreeMap::new() }
+        Promises { ballot, counted: BTreeMap::new(), barriers: BTreeMap::new(), against_own: BTreeSet::new() }
     }
 }
 
@@ -151,6 +153,7 @@ impl Protocol {
         let is_own =
             |entry: &Entry| matches!(entry, Entry::Barrier(it) if it.replica == self.own && Some(it.incarnation) > own);
         let knows_later = sync.is_some_and(|sync| sync.entries.iter().any(is_own));
+        promises.against_own.extend(knows_later.then_some(peer));
         let Promises { counted, barriers, .. } = promises;
         let is_void = |replica: &ReplicaId, incarnation: &u64| barriers.get(replica) > Some(incarnation);
         let incarnation =
@@ -166,10 +169,10 @@ impl Protocol {
         incarnation.is_some()
     }
 
-    /// Whether it is a candidate that has heard of a barrier against its own disk. Others must not wait for it to lead.
+    /// Whether it is a candidate that can talk to somebody with a barrier against its own disk. Others must not wait for it to lead.
     pub(super) fn stands_in_vain(&self) -> bool {
-        let Promises { ballot, barriers, .. } = &self.seeding.promises;
-        let is_replaced = || barriers.get(&self.own).copied() > self.log.lock().incarnation(self.own);
+        let Promises { ballot, against_own, .. } = &self.seeding.promises;
+        let is_replaced = || against_own.iter().any(|peer| self.sessions.get(*peer).is_some());
         *ballot == self.role.promise && self.role.leads && !self.role.accepts && is_replaced()
     }
 

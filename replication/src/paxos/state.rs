@@ -330,9 +330,14 @@ impl LogState {
         self.decided = decided;
     }
 
-    /// The open cycle gets a frame, unless the last one says what is decided.
+    /// Whether the last frame says less than is decided.
+    pub(super) fn is_decided_unwritten(&self) -> bool {
+        self.last_frame.decided < self.configuration.instance(self.decided)
+    }
+
+    /// The open cycle gets a frame.
     pub(super) fn write_decided(&mut self) {
-        self.open.is_dirty |= self.last_frame.decided < self.configuration.instance(self.decided);
+        self.open.is_dirty = true;
     }
 
     pub(super) fn set_stop_sign(&mut self, stop_sign: Option<StopSign>) {

@@ -452,6 +452,7 @@ impl Runner {
         let longest_ms = early.longest_wait.saturating_mul(TICK.as_millis() as u64);
         statistics.longest_wait_ms.store(longest_ms, Ordering::Relaxed);
         shared.is_stalled.store(self.node.is_full(), Ordering::Relaxed);
+        shared.lacks_room.store(self.node.lacks_room(), Ordering::Relaxed);
         if shared.options.cluster.is_none() && !shared.is_current.load(Ordering::Relaxed) {
             shared.is_current.store(self.node.is_current_alone(), Ordering::Release);
         }

@@ -11,7 +11,17 @@ impl Replica {
     pub fn read_time(&self) -> ReadTime {
         let settled_ms = self.shared.settled_ms.load(Ordering::Acquire);
         let clock = self.shared.engine.environment().clock.now_ms();
-        ReadTime { now_ms: clock.max(settled_ms).max(self.shared.time_ms.load(Ordering::Acquire)), settled_ms }
+        ReadTime { now_ms: clock.max(settled_ms).max(self.order_time_ms()), settled_ms }
+    }
+
+    /// The time of the last batch that was answered here, or a later one of the order, in milliseconds since 1970.
+    pub fn order_time_ms(&self) -> u64 {
+        self.shared.time_ms.load(Ordering::Acquire)
+    }
+
+    /// Whether a read that went through the order would wait for room on the disk.
+    pub fn lacks_room(&self) -> bool {
+        self.shared.lacks_room.load(Ordering::Relaxed) || self.admit(true).is_err()
     }
 
     /// Pins the state between two batches, as of the order's time; `reply` is not called if the replica stops before.

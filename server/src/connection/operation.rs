@@ -142,7 +142,7 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
                 Ok(Err(refusal)) => return OperationResult::Refused(refusal),
                 Err(_) => return OperationResult::Close,
             };
-            // No state is kept while it waits for a place, and no place while it waits for a majority that is not there.
+            // No state is kept while it waits for a place; and nobody takes one who has not reached a majority.
             let places = Arc::clone(&context.server.range_reads);
             let Some(place) = awaited.take().or_else(|| Arc::clone(&places).try_acquire_owned().ok()) else {
                 drop(cut);

@@ -29,7 +29,7 @@ const MAX_UNIT: usize = 512;
 
 /// Whether a read takes the clock's word that a key has expired: it may be stale, or the order can't be asked, as the disk is full.
 pub fn goes_by_clock(replica: &Replica, is_stale: bool) -> bool {
-    is_stale || replica.admit(true).is_err()
+    is_stale || replica.lacks_room()
 }
 
 /// Reads at the present time. `None`, from `read` and from this, says that a key's expiry is in doubt. `settled_ms` is a time that the
@@ -199,12 +199,10 @@ impl Proxy {
         command.answered_keys(&mut |key| bytes = bytes.saturating_add(self.replica.engine().value_len(key)));
         self.submit(command, false, bytes.min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
-        match mailbox.take() {
-            Some(Delivery::Reply(result, _)) => {
-                result.inspect(|_| of.taker.settled_ms.store(now_ms, Ordering::Relaxed))
-            }
-            _ => unreachable!("a command gets a reply"),
-        }
+        let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+        // A batch does not get the time of a clock that is far off.
+        let settled_ms = now_ms.min(self.replica.order_time_ms());
+        result.inspect(|_| of.taker.settled_ms.store(settled_ms, Ordering::Relaxed))
     }
 
     /// Asks for a connection's next reads if those before them are answered.

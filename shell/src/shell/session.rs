@@ -151,6 +151,10 @@ impl Session {
         }
         let reply = self.send(arguments).inspect_err(|_| self.transaction.broken(name))?;
         self.transaction.answered(name, &reply);
+        if name.eq_ignore_ascii_case(b"RESET") {
+            // The server has forgotten who it is; a new connection says so again.
+            self.client = None;
+        }
         Ok(reply)
     }
 

@@ -206,6 +206,17 @@ fn an_old_disk_that_can_not_lead_keeps_nobody_from_it() {
 }
 
 #[test]
+fn an_old_disk_leads_with_who_knows_of_no_barrier_when_who_does_is_gone() {
+    let mut cluster = with_undecided_barrier(3, &[]);
+    cluster.campaign(2);
+    cluster.lead(2, &[0, 2]);
+    assert_eq!(cluster.protocol(2).leadership(), Leadership::Prepares);
+    cluster.part(0, 2);
+    cluster.connect(1, 2);
+    assert!(cluster.live(200, &[1, 2]).is_some());
+}
+
+#[test]
 fn a_disk_that_comes_back_before_a_barrier_was_proposed_goes_on() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);

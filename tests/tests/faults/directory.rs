@@ -224,8 +224,7 @@ fn a_directory_without_permission_is_refused() {
     // A file in it that is somebody else's.
     allow(&lock, 0o666);
     allow(&data, 0o777);
-    let inside = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
-    inside.filter(|path| path.is_dir()).for_each(|folder| allow(&folder, 0o755));
+    assert!(Command::new("chmod").args(["-R", "o+rX"]).arg(&data).status().unwrap().success());
     for file in [data.join("FORMAT"), files(&data.join("log"), "0.log").remove(0)] {
         allow(&file, 0o000);
         let text = refused(&data);

@@ -13,7 +13,7 @@ use skink_engine::error::Fault;
 use skink_replication::replica::Replica;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -76,6 +76,7 @@ fn hint(error: &io::Error) -> &'static str {
 /// A server that runs.
 pub struct RunningServer {
     address: SocketAddr,
+    listener: Arc<TcpListener>,
     context: Arc<ServerContext>,
     must_stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
@@ -155,14 +156,15 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         let builder = std::thread::Builder::new().name(format!("skink-io-{number}"));
         threads.push(builder.spawn(run).map_err(StartError::Thread)?);
     }
+    let listener = Arc::new(listener);
     let acceptor = {
-        let (context, must_stop) = (Arc::clone(&context), Arc::clone(&must_stop));
+        let (listener, context, must_stop) = (Arc::clone(&listener), Arc::clone(&context), Arc::clone(&must_stop));
         move || accept(&listener, &context, &must_stop, &senders)
     };
     let builder = std::thread::Builder::new().name("skink-accept".into());
     // It is not joined: it ends with the process, or when it is woken after a stop.
     builder.spawn(acceptor).map_err(StartError::Thread)?;
-    Ok(RunningServer { address, context, must_stop, threads, monitor })
+    Ok(RunningServer { address, listener, context, must_stop, threads, monitor })
 }
 
 fn accept(
@@ -233,8 +235,10 @@ impl RunningServer {
     pub fn wait(self) -> Result<(), Fault> {
         let result = self.context.replica.wait();
         self.must_stop.store(true, Ordering::Release);
-        // The acceptor waits in accept: a connection wakes it, and it lets the IO threads end.
-        let _ = TcpStream::connect(self.address);
+        // The acceptor waits in accept; woken, it lets the IO threads end. A connection does that too, but the machine may have lost the address.
+        if SockRef::from(self.listener.as_ref()).shutdown(Shutdown::Read).is_err() {
+            let _ = TcpStream::connect(self.address);
+        }
         for thread in self.threads {
             if thread.join().is_err() {
                 tracing::error!("an IO thread panicked");

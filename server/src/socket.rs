@@ -56,7 +56,8 @@ impl Socket {
         let (Some(encryption), Stream::Plain(socket)) = (&server.encryption, &plain.stream) else { return Ok(plain) };
         let mut first = [0];
         let begins = socket.peek(&mut first);
-        let begun = if is_local { begins.await } else { tokio::time::timeout(HANDSHAKE_TIME, begins).await? };
+        let may_be_silent = is_local && server.passwords.is_none();
+        let begun = if may_be_silent { begins.await } else { tokio::time::timeout(HANDSHAKE_TIME, begins).await? };
         if begun? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

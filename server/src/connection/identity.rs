@@ -81,8 +81,11 @@ impl Connection {
     /// As a new connection, but for its number.
     pub(super) fn reset(&mut self) {
         let is_known = self.context.server.passwords.is_none();
+        // Who has not said who it is gets no more time by that.
+        if self.session.is_known {
+            self.deadline = deadline(is_known);
+        }
         self.session = Session::new(self.session.id, is_known);
-        self.deadline = deadline(is_known);
         self.decoder.set_limits(request_limits(&self.context, is_known));
         self.reply(|writer| writer.simple("RESET"));
         self.version = ProtocolVersion::default();

@@ -118,3 +118,14 @@ fn who_only_begins_a_handshake_is_in_nobodys_way() {
     drop((silent, stream));
     all_are_gone(&server);
 }
+
+#[test]
+fn who_does_not_say_who_it_is_goes_whatever_else_it_does() {
+    let _watchdog = Watchdog::minutes(2, "who_does_not_say_who_it_is_goes_whatever_else_it_does");
+    let (server, _folder) = start();
+    let (mut silent, mut resetting) = (server.wire(), server.wire());
+    while resetting.try_send(&request(&[b"RESET"])).and_then(|()| resetting.try_reply()).is_ok() {
+        std::thread::sleep(std::time::Duration::from_millis(500));
+    }
+    assert_eq!(silent.rest(), b"");
+}

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The servers are this program in other processes, on a temporary folder and free ports: what the demo sees is what
-//! any client sees. All of it is gone when the demo ends, however it ends.
+//! any client sees. The servers end with the demo, however it ends; and unless it is killed, the folder goes.
 
 mod check;
 mod cluster;
@@ -22,7 +22,7 @@ use crate::cli::DemoArguments;
 use crate::client::Timeouts;
 use crate::verify::bytes;
 use report::step;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use skink_engine::env::Environment;
 use std::path::Path;
 use std::process::ExitCode;
@@ -38,7 +38,7 @@ const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), silence: 
 /// Something acknowledged is lost, or the demo can't be run.
 pub fn run(arguments: &DemoArguments) -> Result<ExitCode, DemoError> {
     let signal = Arc::new(AtomicUsize::new(0));
-    for number in [SIGINT, SIGTERM] {
+    for number in [SIGHUP, SIGINT, SIGTERM] {
         let value = usize::try_from(number).unwrap_or_default();
         signal_hook::flag::register_usize(number, Arc::clone(&signal), value).map_err(DemoError::Signals)?;
     }

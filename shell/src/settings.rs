@@ -110,7 +110,7 @@ pub struct ClusterSettings {
     pub secret_file: Option<PathBuf>,
     /// How long a client waits for a majority before it gets an error [default: 5000]
     #[arg(long, value_name = "N")]
-    pub request_timeout_ms: Option<Within<1, 3_600_000>>,
+    pub request_timeout_ms: Option<Within<100, 3_600_000>>,
 }
 
 /// How commands that don't conflict are found.

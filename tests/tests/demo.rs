@@ -87,11 +87,11 @@ fn both_under_way() -> impl Iterator<Item = (Child, TempDir)> {
 #[test]
 fn a_demo_that_is_interrupted_leaves_nothing() {
     let _watchdog = Watchdog::minutes(5, "a_demo_that_is_interrupted_leaves_nothing");
-    for (mut child, folder) in both_under_way() {
-        kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    for ((mut child, folder), signal) in both_under_way().zip([Signal::HUP, Signal::INT]) {
+        kill_process(Pid::from_child(&child), signal).unwrap();
         let mut errors = String::new();
         child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-        assert_eq!((child.wait().unwrap().code(), errors.as_str()), (Some(128 + 2), ""));
+        assert_eq!((child.wait().unwrap().code(), errors.as_str()), (Some(128 + signal.as_raw()), ""));
         assert_nothing_is_left(folder.path());
     }
 }

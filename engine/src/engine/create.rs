@@ -22,6 +22,19 @@ use std::sync::Arc;
 /// Bytes of a log file that the longest value must leave: for the other arguments of its command, and for frames.
 const LOG_FILE_SPARE: u64 = (1 << 16) + 4 * BLOCK as u64;
 
+impl EngineOptions {
+    /// Checks that a data directory can be made with these.
+    ///
+    /// # Errors
+    /// Refused: which of them to change.
+    pub fn check(&self) -> Result<(), Fault> {
+        if !(1..=MAX_SEGMENTS).contains(&self.segments) {
+            return Err(Fault::Refused("the number of segments must be 1 to 4096".into()));
+        }
+        check_log_file_len(self.log_file_len, self.max_value_len)
+    }
+}
+
 /// Makes a new data directory, with a checkpoint of the empty state. The log's writer and everybody else must share
 /// the log's files, which know what is being made and what is in use.
 pub(super) fn create(
@@ -29,10 +42,7 @@ pub(super) fn create(
     directory: &Directory,
     options: EngineOptions,
 ) -> Result<(Format, Arc<LogFiles>, LogWriter), Fault> {
-    if !(1..=MAX_SEGMENTS).contains(&options.segments) {
-        return Err(Fault::Refused("the number of segments must be 1 to 4096".into()));
-    }
-    check_log_file_len(options.log_file_len, options.max_value_len)?;
+    options.check()?;
     let identity =
         options.identity.unwrap_or_else(|| Identity { cluster: (environment.random)(), seed: (environment.random)() });
     let shape = Shape {

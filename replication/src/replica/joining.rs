@@ -116,6 +116,10 @@ pub(super) fn join(
         }
         let found = form(root, cluster, formation, &mut transport)?;
         let incarnation = found.next_incarnation(environment.clock.now_ms(), (environment.random)() as u32);
+        // The first one's settings are those of the cluster for good, as soon as its label has them.
+        if found.log_file_len.is_none() && restored.is_none() {
+            options.engine.check()?;
+        }
         log_file_len = found.log_file_len.unwrap_or(log_file_len);
         let Found { founding, configuration, .. } = found;
         let is_other = restored.is_some_and(|restored| restored.wish != Wish::of(&founding));

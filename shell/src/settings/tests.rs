@@ -64,7 +64,7 @@ fn a_place_is_given_whole() {
     assert!(error("--replica 1").contains("--replica needs --cluster"));
     assert!(error(&format!("--cluster {LOCAL}")).contains("--cluster needs --replica"));
     assert!(error("--peer-listen 127.0.0.1:1").contains("--peer-listen needs --replica and --cluster"));
-    assert!(error("--request-timeout-ms 5").contains("--request-timeout-ms needs"));
+    assert!(error("--request-timeout-ms 500").contains("--request-timeout-ms needs"));
     let error = error(&format!("--replica 4 --cluster {LOCAL}"));
     assert!(error.contains("replica 4 is not in the cluster, which has 1, 2, 3: add 4=HOST:PORT"), "{error}");
 }
@@ -116,7 +116,7 @@ fn what_is_likely_not_meant_is_warned_of() {
 #[test]
 fn flags_come_before_the_file_one_by_one() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let text = "data = \"from the file\"\nsegments = 4\nio_threads = 3\n[cluster]\nreplica = 1\nrequest_timeout_ms = 9\n\
+    let text = "data = \"from the file\"\nsegments = 4\nio_threads = 3\n[cluster]\nreplica = 1\nrequest_timeout_ms = 900\n\
                 members = { 1 = \"127.0.0.1:1\", 2 = \"127.0.0.1:2\", 3 = \"127.0.0.1:3\" }\n";
     std::fs::write(file.path(), text).unwrap();
     let path = file.path().display();
@@ -124,7 +124,7 @@ fn flags_come_before_the_file_one_by_one() {
         flags(&format!("x --config {path} --segments 8 --replica 3")).checked(Some(file.path())).unwrap();
     assert_eq!((config.data.to_str(), config.engine.segments, config.io_threads), (Some("from the file"), 8, 3));
     let cluster = config.replica.cluster.unwrap();
-    assert_eq!((cluster.own.get(), cluster.peers.len(), cluster.request_timeout), (3, 3, Duration::from_millis(9)));
+    assert_eq!((cluster.own.get(), cluster.peers.len(), cluster.request_timeout), (3, 3, Duration::from_millis(900)));
     std::fs::write(file.path(), "segments = 4\n").unwrap();
     let error = flags(&format!("x --config {path}")).checked(Some(file.path())).unwrap_err();
     assert!(matches!(error, SettingsError::NoData));

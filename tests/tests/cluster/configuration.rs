@@ -1,7 +1,7 @@
 //! Settings that are wrong: refused with a message that says what to do, or harmless, and never a wrong answer.
 
 use crate::SMALL;
-use skink_tests::cluster::{REPLICAS, wait_until};
+use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog};
 use std::path::Path;
 
@@ -46,6 +46,24 @@ fn values_that_fit_no_message_are_refused_from_the_beginning() {
     let members = "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3";
     let options = ["--replica", "1", "--cluster", members, "--log-file-mb", "200", "--max-value-mb", "64"];
     assert_refused(&folder.path().join("data"), &owned(&options), 1, &["63 MiB", "--max-value-mb"]);
+}
+
+#[test]
+fn lengths_that_do_not_fit_each_other_can_be_corrected_before_the_cluster_begins() {
+    let _watchdog = Watchdog::minutes(5, "lengths_that_do_not_fit_each_other_can_be_corrected");
+    let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
+    let data = |replica: usize| folder.path().join(replica.to_string());
+    let start = |replica| {
+        let options = addresses.options(replica, false, SMALL);
+        Server::on(&data(replica), &options.iter().map(String::as_str).collect::<Vec<_>>())
+    };
+    std::thread::scope(|scope| {
+        let others = [2, 3].map(|replica| scope.spawn(move || start(replica)));
+        assert_refused(&data(1), &addresses.options(1, false, &["--log-file-mb", "2"]), 1, &["--max-value-mb"]);
+        let first = start(1);
+        let _others = others.map(|other| other.join().unwrap());
+        assert_eq!(first.wire().say("SET k v"), "+OK\\r\\n");
+    });
 }
 
 #[test]

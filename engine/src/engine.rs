@@ -100,6 +100,8 @@ pub struct Engine {
     is_receiving: Arc<AtomicBool>,
     /// Whether one was offered since the start.
     expects_checkpoint: AtomicBool,
+    /// The last one had no room, and not all was given back since that can be.
+    is_short_for_checkpoint: AtomicBool,
     /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
     ahead: AtomicU64,
     /// Whether nobody waits for the log any more.

@@ -216,7 +216,7 @@ impl Node {
     /// A session with a peer is open at both ends.
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
         self.sessions.insert(peer, PeerSession { since: self.now, number: session, incarnation, version });
-        self.transfers.session_ended(peer);
+        self.transfer_session_ended(peer);
         self.handoff_session_ended(peer);
         self.meet(peer, session, incarnation);
         self.send_last_digest(peer);
@@ -236,7 +236,7 @@ impl Node {
     pub fn disconnected(&mut self, peer: ReplicaId, session: SessionNumber) {
         if self.is_in(peer, session) {
             self.sessions.remove(&peer);
-            self.transfers.session_ended(peer);
+            self.transfer_session_ended(peer);
             self.handoff_session_ended(peer);
             self.statuses.lost(peer);
         }

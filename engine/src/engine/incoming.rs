@@ -80,7 +80,9 @@ impl Engine {
         files::remove_folder(disk, &folder.path)?;
         self.expects_checkpoint.store(true, Ordering::Relaxed);
         let needed = manifest.files().map(|(_, cut)| cut.length).sum::<u64>() + self.room_reserve();
-        self.check_free(needed, "receiving a checkpoint in")?;
+        let room = self.check_free(needed, "receiving a checkpoint in");
+        self.is_short_for_checkpoint.store(room.is_err(), Ordering::Relaxed);
+        room?;
         disk.create_folder(&folder.path).map_err(Fault::io("creating", &folder.path))?;
         let mut manifest = manifest;
         let mut donor_generations = Vec::with_capacity(manifest.segments.len());

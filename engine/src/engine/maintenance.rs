@@ -64,11 +64,8 @@ impl Engine {
             return Ok(true);
         }
         self.remove_flushed()?;
-        if self.give_back_spare()? {
-            return Ok(true);
-        }
         let is_full = self.is_disk_full();
-        if is_full && self.drop_older_checkpoints()? {
+        if self.give_back_room(is_full)? {
             return Ok(true);
         }
         let start = self.background.lock().next_segment;

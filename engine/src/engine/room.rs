@@ -13,6 +13,7 @@
 use super::Engine;
 use crate::error::Fault;
 use crate::files;
+use std::sync::atomic::Ordering;
 
 /// Most that is kept free for the sake of compaction, in bytes: of a few giant segments it would be a large part of the disk.
 const MAX_COMPACTION_ROOM: u64 = 1 << 30;
@@ -98,9 +99,17 @@ impl Engine {
         self.free_bytes().is_ok_and(|free| free >= live_bytes + self.room_reserve() / 2)
     }
 
-    /// Removes a file that waits to be used again, where the disk is nearly full or nobody is going to; answers whether there was one.
-    pub(super) fn give_back_spare(&self) -> Result<bool, Fault> {
-        if self.check_room_for_log_file().is_ok() && !self.is_disk_full() {
+    /// Removes something that can be done without, where the disk is full or has no room for another replica's checkpoint; answers whether there was any.
+    pub(super) fn give_back_room(&self, is_full: bool) -> Result<bool, Fault> {
+        let is_short = is_full || self.is_short_for_checkpoint.load(Ordering::Relaxed);
+        let has_given = self.give_back_spare(is_short)? || is_short && self.drop_older_checkpoints()?;
+        self.is_short_for_checkpoint.fetch_and(has_given, Ordering::Relaxed);
+        Ok(has_given)
+    }
+
+    /// Removes a file that waits to be used again, where room is short or nobody is going to; answers whether there was one.
+    fn give_back_spare(&self, is_short: bool) -> Result<bool, Fault> {
+        if !is_short && self.check_room_for_log_file().is_ok() {
             return self.log_files.remove_surplus();
         }
         let spare = self.place.spares.lock().pop();

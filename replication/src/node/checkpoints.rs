@@ -49,6 +49,8 @@ pub(super) struct Checkpoints {
     cut_frame_bytes: u64,
     /// The last cut.
     last: Instance,
+    /// The last one that the others have made too, as far as is known: what is behind it was not compared (S3).
+    last_of_all: Instance,
     log_position: LogPosition,
     /// Tick of the last cut.
     taken: u64,
@@ -63,6 +65,7 @@ impl Checkpoints {
             under_way: 0,
             cut_frame_bytes: 0,
             last,
+            last_of_all: last,
             log_position,
             taken: 0,
         }
@@ -78,7 +81,7 @@ impl Checkpoints {
 
     /// A checkpoint from elsewhere took the place of the state.
     pub(super) fn installed(&mut self, instance: Instance, log_position: LogPosition) {
-        (self.last, self.log_position) = (instance, log_position);
+        (self.last, self.last_of_all, self.log_position) = (instance, instance, log_position);
     }
 
     /// Markers that are over, and that this replica did not execute: a checkpoint took their place. Whoever waits for one gets
@@ -134,7 +137,7 @@ impl Node {
         let is_old = self.now.saturating_sub(state.taken) >= self.options.ticks(self.options.checkpoint_interval);
         let is_long =
             log_bytes >= self.options.checkpoint_log_bytes || self.frames_reach(FRAMES_DUE, self.log.frame_bytes());
-        let has_news = self.executed() > state.last;
+        let has_news = self.executed() > if self.protocol.is_alone() { state.last } else { state.last_of_all };
         if self.has_long_log() && self.may_cut_alone() {
             // Nothing gets a place before there is another cut, and so no marker.
             return self.cut_alone();
@@ -210,6 +213,7 @@ impl Node {
     /// A cut at what was just executed, as all replicas make it there.
     pub(super) fn cut(&mut self, instance: Instance, replies: Vec<CheckpointReply>, turn: u32) {
         let cut = self.cut_here(instance);
+        self.checkpoints.last_of_all = instance;
         self.tell_digest(digest_of(&cut));
         self.outputs.push(Output::Checkpoint { cut, replies, turn });
     }

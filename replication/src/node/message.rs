@@ -80,7 +80,7 @@ pub struct StateDigest {
     pub digest: u64,
 }
 
-/// A step of the transfer of a checkpoint. They come in order, on one connection.
+/// A step of the transfer of a checkpoint. The donor's come in order, on one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Transfer {
     /// It begins: the donor's manifest, as its file.
@@ -99,8 +99,13 @@ pub enum Transfer {
         /// The bytes.
         bytes: Bytes,
     },
-    /// Everything was sent.
+    /// No more is sent: everything was, unless it is damaged or declined.
     End {
+        /// The last instance of the checkpoint.
+        instance: Instance,
+    },
+    /// From the receiver: the rest is of no use to it.
+    Declined {
         /// The last instance of the checkpoint.
         instance: Instance,
     },
@@ -125,6 +130,7 @@ mod kind {
     pub const CHANGE_REFUSED: u8 = 11;
     pub const HANDOFF: u8 = 12;
     pub const ASK_OLD: u8 = 13;
+    pub const TRANSFER_DECLINED: u8 = 14;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -159,6 +165,9 @@ impl PeerMessage {
                 (extend(head(kind::TRANSFER_PART), &part), bytes.clone())
             }
             PeerMessage::Transfer(Transfer::End { instance }) => (extend(head(kind::TRANSFER_END), instance), none),
+            PeerMessage::Transfer(Transfer::Declined { instance }) => {
+                (extend(head(kind::TRANSFER_DECLINED), instance), none)
+            }
             PeerMessage::Handoff(handoff) => {
                 let fields = extend(head(kind::HANDOFF), handoff);
                 match handoff.versions() {
@@ -213,6 +222,7 @@ impl PeerMessage {
                 PeerMessage::Transfer(Transfer::Part { instance, segment, offset, bytes })
             }
             kind::TRANSFER_END => PeerMessage::Transfer(Transfer::End { instance: whole(&rest)? }),
+            kind::TRANSFER_DECLINED => PeerMessage::Transfer(Transfer::Declined { instance: whole(&rest)? }),
             kind::HANDOFF => PeerMessage::Handoff(handoff(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {

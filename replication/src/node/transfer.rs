@@ -4,11 +4,12 @@
 //! behind: asks ----> donor: pins its newest checkpoint
 //!         Begin <--- manifest
 //!         Part  <--- bytes of segment files, as the connection takes them
+//!         Declined --> where it has no room, or gets another one
 //!         End   <---
 //!         checks all of it in the background, then it takes the place of the state (rule 3)
 //! ```
 
-use super::message::{PeerMessage, Transfer};
+use super::message::{PeerMessage, StateDigest, Transfer};
 use super::start::OrderingFacts;
 use super::{Channel, Node, Output};
 use crate::batch::Refusal;
@@ -84,6 +85,8 @@ struct Arrived {
     facts: OrderingFacts,
     /// What was checked; `None` while it is.
     checked: Option<Box<CheckedIncoming>>,
+    /// Only a part has come, and it was said why.
+    is_given_up: bool,
 }
 
 /// Transfers under way.
@@ -98,12 +101,6 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
-    /// What was under way with a peer is over.
-    pub(super) fn session_ended(&mut self, peer: ReplicaId) {
-        self.donations.remove(&peer);
-        self.receiving.take_if(|receiving| receiving.from == peer);
-    }
-
     /// Whether a checkpoint is on its way here.
     pub(super) fn is_receiving(&self) -> bool {
         self.receiving.is_some() || self.arrived.is_some()
@@ -116,7 +113,24 @@ impl Transfers {
     }
 }
 
+/// A checkpoint from elsewhere that is wrong, or has no room, is no reason to stop: it is asked for again.
+fn not_taken(fault: Fault) -> Result<(), Fault> {
+    if matches!(fault, Fault::Io { .. }) {
+        return Err(fault);
+    }
+    tracing::error!(%fault, "a checkpoint from another replica can't be taken; it is asked for again");
+    Ok(())
+}
+
 impl Node {
+    /// What was under way with a peer is over.
+    pub(super) fn transfer_session_ended(&mut self, peer: ReplicaId) {
+        self.transfers.donations.remove(&peer);
+        if self.transfers.receiving.as_ref().is_some_and(|receiving| receiving.from == peer) {
+            self.end_receiving(true);
+        }
+    }
+
     // ---- donor ----
 
     pub(super) fn begin_donation(&mut self, peer: ReplicaId) -> Result<(), Fault> {
@@ -135,8 +149,12 @@ impl Node {
         if in_vain.is_some_and(|ended| self.now < ended.at + ended.pause) {
             return Ok(());
         }
-        // The question comes again.
-        let Some(checkpoint) = self.engine.newest_checkpoint_at_once()? else { return Ok(()) };
+        let checkpoint = match self.engine.newest_checkpoint_at_once() {
+            Ok(Some(checkpoint)) => checkpoint,
+            // The question comes again.
+            Ok(None) => return Ok(()),
+            Err(fault) => return self.cannot_donate(peer, self.engine.last_checkpoint(), fault),
+        };
         // Of a configuration that is over it would help nobody.
         if checkpoint.manifest().instance < self.configuration().start() {
             return Ok(());
@@ -151,6 +169,25 @@ impl Node {
         Ok(())
     }
 
+    /// Damage is no reason to stop now, as the others need this replica: the peer asks another one.
+    fn cannot_donate(&mut self, peer: ReplicaId, instance: Instance, fault: Fault) -> Result<(), Fault> {
+        let Fault::Corrupt { .. } = fault else { return Err(fault) };
+        tracing::error!(%peer, %fault, "a checkpoint can't be sent to a replica: it is damaged");
+        self.end_donation(peer, instance);
+        self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause: MAX_PAUSE });
+        self.met_damage(fault);
+        Ok(())
+    }
+
+    /// A peer gets no more of the checkpoint at an instance.
+    fn end_donation(&mut self, peer: ReplicaId, instance: Instance) {
+        let donation = self.transfers.donations.get(&peer).filter(|it| it.checkpoint.manifest().instance == instance);
+        let Some(pause) = donation.map(|donation| donation.pause) else { return };
+        self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause });
+        self.transfers.donations.remove(&peer);
+        self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::End { instance }));
+    }
+
     /// Peers that get a checkpoint from here. The first may use up a tick's room, so that is another one in each.
     pub fn donations(&self) -> Vec<ReplicaId> {
         let mut peers: Vec<ReplicaId> = self.transfers.donations.keys().copied().collect();
@@ -162,16 +199,14 @@ impl Node {
     /// Gives out about so many bytes of a peer's checkpoint: its connection has room for them. Less where the own clients wait (R4).
     ///
     /// # Errors
-    /// Damage of the checkpoint, and faults of the disk.
+    /// Faults of the disk.
     pub fn donate(&mut self, peer: ReplicaId, room: usize) -> Result<(), Fault> {
         let mut sent = 0;
         while sent < room {
             let Some(donation) = self.transfers.donations.get_mut(&peer) else { return Ok(()) };
             let instance = donation.checkpoint.manifest().instance;
             let Some((segment, length)) = donation.files.get(donation.file).copied() else {
-                self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause: donation.pause });
-                self.transfers.donations.remove(&peer);
-                self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::End { instance }));
+                self.end_donation(peer, instance);
                 return Ok(());
             };
             if donation.is_throttled && !self.courtesy.has_room() {
@@ -179,7 +214,10 @@ impl Node {
             }
             let len = (length - donation.offset).min(PART as u64) as usize;
             let offset = donation.offset;
-            let bytes = Bytes::from(donation.checkpoint.read(segment, offset, len)?);
+            let bytes = match donation.checkpoint.read(segment, offset, len) {
+                Ok(bytes) => Bytes::from(bytes),
+                Err(fault) => return self.cannot_donate(peer, instance, fault),
+            };
             donation.offset += len as u64;
             if donation.offset >= length {
                 (donation.file, donation.offset) = (donation.file + 1, 0);
@@ -206,18 +244,35 @@ impl Node {
                         self.note_part(bytes.len());
                         Ok(())
                     }
-                    Err(fault) => self.give_up(fault),
+                    Err(fault) => {
+                        self.decline_transfer(from, instance);
+                        self.end_receiving(true);
+                        not_taken(fault)
+                    }
                 }
             }
             Transfer::End { instance } => {
-                if self.receiving_of(from, instance).is_some()
-                    && let Some(Receiving { incoming, manifest, facts, .. }) = self.transfers.receiving.take()
-                {
-                    self.transfers.arrived = Some(Arrived { manifest, facts, checked: None });
-                    self.outputs.push(Output::CheckIncoming(incoming));
+                if self.receiving_of(from, instance).is_some() {
+                    self.end_receiving(false);
                 }
                 Ok(())
             }
+            Transfer::Declined { instance } => {
+                self.end_donation(from, instance);
+                Ok(())
+            }
+        }
+    }
+
+    fn decline_transfer(&mut self, donor: ReplicaId, instance: Instance) {
+        self.send(donor, Channel::Control, &PeerMessage::Transfer(Transfer::Declined { instance }));
+    }
+
+    /// No more comes. Also what is given up goes to be checked, and is removed there: that can take many seconds.
+    fn end_receiving(&mut self, is_given_up: bool) {
+        if let Some(Receiving { incoming, manifest, facts, .. }) = self.transfers.receiving.take() {
+            self.transfers.arrived = Some(Arrived { manifest, facts, checked: None, is_given_up });
+            self.outputs.push(Output::CheckIncoming(incoming));
         }
     }
 
@@ -238,15 +293,16 @@ impl Node {
         self.transfers.receiving.as_mut().filter(|it| it.from == from && it.manifest.instance == instance)
     }
 
-    fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {
+    /// Whether a checkpoint is of use here, now.
+    fn wants_checkpoint(&self, manifest: &Manifest, facts: &OrderingFacts) -> bool {
         // O4: who is silent has asked for nothing, unless with its old disk. A start would take the checkpoint's promise for a vote.
-        if self.transfers.is_receiving() || self.protocol.is_silent() {
-            return Ok(());
-        }
         // Nor has who still holds its sessions back, which would stay so.
-        if self.handoffs.is_asking_first() {
-            return Ok(());
-        }
+        let has_asked = !self.protocol.is_silent() && !self.handoffs.is_asking_first();
+        let is_news = manifest.instance > self.executed() && facts.configuration.id() >= self.configuration().id();
+        has_asked && is_news && !self.transfers.is_receiving()
+    }
+
+    fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {
         let decoded = Manifest::decode(manifest).and_then(|manifest| {
             let facts = OrderingFacts::decode(&manifest.ordering)?;
             Ok((manifest, facts.ok_or("it has nothing of the order")?))
@@ -258,7 +314,8 @@ impl Node {
                 return Ok(());
             }
         };
-        if manifest.instance <= self.executed() || facts.configuration.id() < self.configuration().id() {
+        if !self.wants_checkpoint(&manifest, &facts) {
+            self.decline_transfer(from, manifest.instance);
             return Ok(());
         }
         match self.engine.begin_incoming(manifest.clone()) {
@@ -271,19 +328,9 @@ impl Node {
                 self.transfers.receiving = Some(Receiving { from, incoming, manifest, facts, heard: self.now });
                 Ok(())
             }
-            Err(fault) => self.give_up(fault),
-        }
-    }
-
-    /// A checkpoint from elsewhere that is wrong, or has no room, is no reason to stop: it is asked for again.
-    fn give_up(&mut self, fault: Fault) -> Result<(), Fault> {
-        self.transfers.receiving = None;
-        self.transfers.arrived = None;
-        match fault {
-            fault @ Fault::Io { .. } => Err(fault),
-            fault => {
-                tracing::error!(%fault, "a checkpoint from another replica can't be taken; it is asked for again");
-                Ok(())
+            Err(fault) => {
+                self.decline_transfer(from, manifest.instance);
+                not_taken(fault)
             }
         }
     }
@@ -300,14 +347,18 @@ impl Node {
                 Ok(())
             }
             (Ok(_), None) => Ok(()),
-            (Err(fault), _) => self.give_up(fault),
+            (Err(fault), arrived) => {
+                let is_known = arrived.take().is_some_and(|arrived| arrived.is_given_up);
+                if is_known && matches!(fault, Fault::Refused(_)) { Ok(()) } else { not_taken(fault) }
+            }
         }
     }
 
     pub(super) fn tick_transfers(&mut self) {
-        let now = self.now;
-        if self.transfers.receiving.take_if(|it| now.saturating_sub(it.heard) >= PATIENCE).is_some() {
+        if let Some(late) = self.transfers.receiving.as_ref().filter(|it| self.now >= it.heard + PATIENCE) {
             tracing::warn!("a checkpoint stopped coming; it is asked for again");
+            self.decline_transfer(late.from, late.manifest.instance);
+            self.end_receiving(true);
         }
     }
 
@@ -318,7 +369,7 @@ impl Node {
         if !is_checked || self.log.has_work() || self.execution.is_within_a_batch() || self.checkpoints.is_under_way() {
             return Ok(());
         }
-        let Some(Arrived { manifest, facts, checked: Some(checked) }) = self.transfers.arrived.take() else {
+        let Some(Arrived { manifest, facts, checked: Some(checked), .. }) = self.transfers.arrived.take() else {
             return Ok(());
         };
         let instance = manifest.instance;
@@ -328,7 +379,7 @@ impl Node {
         let log_position = self.log.start_of(self.protocol.needed_by(instance));
         self.protocol.handle(Event::Cut { log_position });
         if let Err(fault) = self.engine.install(*checked, log_position, facts.encode()) {
-            return self.give_up(fault);
+            return not_taken(fault);
         }
         if let Some((report, began)) = &mut self.transfers.report {
             let took = self.engine.environment().clock.elapsed().saturating_sub(*began);
@@ -340,6 +391,7 @@ impl Node {
         self.await_indexes(manifest.files().map(|(_, cut)| cut.length).sum());
         self.abandon_handoff();
         self.checkpoints.installed(instance, self.log.end());
+        self.digests.note_alone(StateDigest { instance, digest: manifest.digest() });
         if facts.configuration.id() > self.configuration().id() {
             self.go_over(facts.configuration.clone(), Some(facts.at(instance)));
         }

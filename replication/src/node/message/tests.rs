@@ -59,6 +59,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.extend(conditions.map(|condition| status(Role::Leader, condition)));
     samples.extend(handoffs().into_iter().map(PeerMessage::Handoff));
     samples.push(PeerMessage::AskOld { id, instance: at });
+    samples.push(PeerMessage::Transfer(Transfer::Declined { instance: at }));
     samples
 }
 

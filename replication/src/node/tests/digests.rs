@@ -100,6 +100,19 @@ fn a_state_that_was_handed_over_is_compared_though_nobody_writes_any_more() {
 }
 
 #[test]
+fn states_are_compared_though_the_leader_has_cut_alone_since_the_last_write() {
+    let mut cluster = cluster(3);
+    let leader = cluster.leader().unwrap();
+    let wrong = leader % 3 + 1;
+    cluster.faults.insert(id(wrong), None);
+    spoil(&mut cluster, wrong);
+    cluster.put(leader, "later");
+    cluster.node(leader).cut_alone();
+    cluster.node(leader).options.checkpoint_interval = std::time::Duration::from_secs(1);
+    assert_stopped(&mut cluster, wrong);
+}
+
+#[test]
 fn a_replica_that_ended_before_it_heard_of_the_others_is_told_after_its_start() {
     let mut cluster = cluster(3);
     spoil(&mut cluster, 3);

@@ -10,7 +10,10 @@ use crate::wire::WireVersion;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use skink_engine::command::Command;
+use skink_engine::env::Open;
+use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
+use std::sync::Arc;
 
 /// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
 fn questions(is_line_busy: bool) -> usize {
@@ -85,9 +88,7 @@ fn a_replay_gets_what_a_tick_has_room_for_and_a_client_what_it_waits_for() {
 
 #[test]
 fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
-    let mut cluster = stingy(RecoveryMode::Classic);
-    write(&mut cluster, &busy(1500));
-    cluster.check_equal(&[1, 2]);
+    let mut cluster = far_behind();
     cluster.heal();
     cluster.until("a part is here", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
     cluster.run(2);
@@ -101,9 +102,7 @@ fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
 #[test]
 fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
     let (logged, _guard) = super::logged::Logged::start();
-    let mut cluster = stingy(RecoveryMode::Classic);
-    write(&mut cluster, &busy(1500));
-    cluster.check_equal(&[1, 2]);
+    let mut cluster = far_behind();
     allow(&mut cluster, 1 << 20);
     cluster.heal();
     cluster.leave_free(3, 1 << 20);
@@ -112,6 +111,59 @@ fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
     assert!((3..30).contains(&sent), "{sent}");
     cluster.leave_free(3, 1 << 30);
     cluster.check_equal(&[1, 2, 3]);
+}
+
+/// Replica 3 needs a whole checkpoint, which the others give slowly.
+fn far_behind() -> Cluster {
+    let mut cluster = stingy(RecoveryMode::Classic);
+    write(&mut cluster, &busy(1500));
+    cluster.check_equal(&[1, 2]);
+    cluster
+}
+
+fn donors(cluster: &mut Cluster) -> Vec<u8> {
+    (1..=2).filter(|number| !cluster.node(*number).donations().is_empty()).collect()
+}
+
+#[test]
+fn no_more_is_sent_of_a_checkpoint_that_has_no_room_or_comes_from_another_one() {
+    let mut cluster = far_behind();
+    cluster.heal();
+    cluster.leave_free(3, 1 << 20);
+    for _ in 0..100 {
+        cluster.run(1);
+        assert_eq!(donors(&mut cluster), []);
+    }
+    let mut cluster = far_behind();
+    cluster.heal();
+    cluster.until("it comes", |cluster| cluster.node(3).transfer().is_some());
+    let first = cluster.node(3).transfer().unwrap().donor.get();
+    cluster.node(3 - first).begin_donation(id(3)).unwrap();
+    assert_eq!(donors(&mut cluster), [1, 2]);
+    cluster.run(1);
+    assert_eq!(donors(&mut cluster), [first]);
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn who_finds_its_checkpoint_damaged_leaves_it_to_another_one_and_stops_when_it_is_not_needed() {
+    for (name, damaged) in [("MANIFEST", 1), ("MANIFEST", 2), (".seg", 1), (".seg", 2)] {
+        let mut cluster = far_behind();
+        let engine = Arc::clone(&cluster.node(damaged).engine);
+        let (disk, instance) = (&engine.environment().disk, engine.last_checkpoint());
+        let folder = Manifest::folder(&engine.directory().checkpoints(), instance);
+        // The state's own files keep their length.
+        for file in disk.list(&folder).unwrap().iter().filter(|file| file.ends_with(name)) {
+            disk.remove_file(&folder.join(file)).unwrap();
+            disk.open(&folder.join(file), Open::CreateNew).unwrap().write_all_at(b"short", 0).unwrap();
+        }
+        cluster.faults.insert(id(damaged), None);
+        cluster.heal();
+        cluster.node(damaged).begin_donation(id(3)).unwrap();
+        cluster.until("it stops", |cluster| !cluster.runs(damaged));
+        assert!(cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()), "it stopped too early");
+        cluster.check_equal(&[3 - damaged, 3]);
+    }
 }
 
 /// The others have the headers of what was missed, and not their payloads.
@@ -143,9 +195,7 @@ fn a_checkpoint_comes_from_one_replica_and_not_from_all() {
 
 #[test]
 fn the_segments_of_a_checkpoint_that_has_come_are_left_to_the_background() {
-    let mut cluster = stingy(RecoveryMode::Classic);
-    write(&mut cluster, &busy(1500));
-    cluster.check_equal(&[1, 2]);
+    let mut cluster = far_behind();
     write(&mut cluster, &busy(10));
     cluster.heal();
     cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));

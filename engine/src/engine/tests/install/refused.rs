@@ -269,3 +269,22 @@ fn an_installation_without_room_for_its_manifest_changes_nothing() {
     receiver.reopen();
     receiver.check("opened again");
 }
+
+#[test]
+fn the_older_checkpoint_makes_room_for_one_that_has_none() {
+    let pinned = donor().engine.newest_checkpoint().unwrap();
+    let mut receiver = receiver(2);
+    receiver.write(0..5, "later");
+    receiver.checkpoint();
+    let kept = || {
+        while receiver.engine.maintain(&|_| ()).unwrap() {}
+        receiver.names("checkpoints").len()
+    };
+    let used = Faults::default().capacity - receiver.disk.free_bytes(root()).unwrap();
+    receiver.disk.set_faults(Faults { capacity: used + (6 << 20), ..Faults::default() });
+    assert_eq!(kept(), 2);
+    let mut long = sent(pinned.manifest());
+    long.segments.iter_mut().for_each(|cut| cut.length = 1 << 20);
+    assert!(matches!(receiver.engine.begin_incoming(long), Err(Fault::Full { .. })));
+    assert_eq!(kept(), 1);
+}

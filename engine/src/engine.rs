@@ -100,8 +100,8 @@ pub struct Engine {
     is_receiving: Arc<AtomicBool>,
     /// Whether one was offered since the start.
     expects_checkpoint: AtomicBool,
-    /// The last one had no room, and not all was given back since that can be.
-    is_short_for_checkpoint: AtomicBool,
+    /// Bytes that must be free for the last one, which had no room; 0 once all was done for that.
+    room_wanted: AtomicU64,
     /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
     ahead: AtomicU64,
     /// Whether nobody waits for the log any more.

@@ -81,7 +81,7 @@ impl Engine {
         self.expects_checkpoint.store(true, Ordering::Relaxed);
         let needed = manifest.files().map(|(_, cut)| cut.length).sum::<u64>() + self.room_reserve();
         let room = self.check_free(needed, "receiving a checkpoint in");
-        self.is_short_for_checkpoint.store(room.is_err(), Ordering::Relaxed);
+        self.room_wanted.store(if room.is_err() { needed } else { 0 }, Ordering::Relaxed);
         room?;
         disk.create_folder(&folder.path).map_err(Fault::io("creating", &folder.path))?;
         let mut manifest = manifest;

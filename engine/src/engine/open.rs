@@ -184,7 +184,7 @@ impl Engine {
             pending_cuts: Mutex::default(),
             is_receiving: Arc::default(),
             expects_checkpoint: AtomicBool::new(false),
-            is_short_for_checkpoint: AtomicBool::new(false),
+            room_wanted: AtomicU64::new(0),
             ahead: AtomicU64::new(0),
             hurries: AtomicBool::new(false),
             is_adopting: AtomicBool::new(false),

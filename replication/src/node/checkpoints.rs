@@ -254,8 +254,14 @@ impl Node {
 
     /// A peer needs a later checkpoint than there is, as a sync was too long for it. A marker may need that peer's vote.
     pub(super) fn cut_for_peer(&mut self, at_least: Instance) {
-        let is_of_use = self.engine.last_checkpoint() < at_least && at_least <= self.executed();
-        if is_of_use && self.may_cut_alone() && !self.engine.is_disk_full() {
+        if self.engine.last_checkpoint() < at_least && at_least <= self.executed() {
+            self.cut_if_possible();
+        }
+    }
+
+    /// A cut of this replica alone, unless something is in the way.
+    pub(super) fn cut_if_possible(&mut self) {
+        if self.may_cut_alone() && !self.engine.is_disk_full() {
             self.cut_alone();
         }
     }

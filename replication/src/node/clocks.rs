@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! start: nothing is proposed --> most members' clocks agree --------> it goes by theirs
-//!                            '-> those that it hears don't, for long -> by the earliest that is not before the order's time
+//!                            '-> those that it hears don't, for long -> by the earliest
 //! ```
 
 use super::Node;
@@ -68,8 +68,8 @@ impl Clocks {
     }
 
     /// Finds the shift: none where the own clock is near those of most members, else what makes it like theirs. Where no clocks are those of
-    /// most, the time stays as it is, as long as that is still like one of them. The order's time is `ordered_ms` ahead of the own clock: one that is before it is wrong.
-    fn compare(&mut self, members: &[ReplicaId], own_origin: i64, ordered_ms: i64, now: u64) {
+    /// most, the time stays as it is, as long as that is still like one of them.
+    fn compare(&mut self, members: &[ReplicaId], own_origin: i64, now: u64) {
         self.origins.retain(|peer, _| members.contains(peer));
         let all = || std::iter::once(0).chain(self.origins.values().map(|origin| origin.saturating_sub(own_origin)));
         let are_most = |of: &i64| all().filter(|other| is_near(*of, *other)).count() > members.len() / 2;
@@ -82,10 +82,7 @@ impl Clocks {
             (Some(most), _) => Some(most),
             (None, Some(shift)) if all().any(|other| is_near(shift, other)) => Some(shift),
             (None, None) if !is_late => None,
-            (None, _) => {
-                let earliest = all().min_by_key(|shift| (*shift < ordered_ms && !is_near(*shift, ordered_ms), *shift));
-                earliest.map(|earliest| if is_near(earliest, 0) { 0 } else { earliest })
-            }
+            (None, _) => all().min().map(|earliest| if is_near(earliest, 0) { 0 } else { earliest }),
         };
     }
 
@@ -124,8 +121,7 @@ impl Node {
     /// Looks at all clocks. The first time that this tells the time, the batches that have waited for it go on.
     pub(super) fn compare_clocks(&mut self) {
         let (were_compared, own) = (self.clocks.are_compared(), origin(self.machine_ms(), self.elapsed_ms()));
-        let ordered_ms = origin(self.time_ms(), self.machine_ms());
-        self.clocks.compare(self.protocol.configuration().members(), own, ordered_ms, self.now);
+        self.clocks.compare(self.protocol.configuration().members(), own, self.now);
         if self.clocks.are_compared() && !were_compared {
             self.batches.set_time(self.agreed_ms());
             self.propose_all();
@@ -154,9 +150,6 @@ mod tests {
     use super::{CLOCK_SKEW_MS, Clocks, PATIENCE, ReplicaId, SET_BACK_MS};
     use crate::node::tests::logged::Logged;
 
-    /// Nothing was ordered yet.
-    const NO_ORDER: i64 = i64::MIN;
-
     #[test]
     fn clocks_that_are_far_apart_are_told_of_once_until_they_were_not() {
         let (logged, _guard) = Logged::start();
@@ -181,24 +174,12 @@ mod tests {
         let members: Vec<ReplicaId> = (1..=5).filter_map(ReplicaId::new).collect();
         let (mut clocks, hour) = (Clocks::default(), 3_600_000);
         clocks.origins.insert(members[1], hour);
-        (0..100).for_each(|now| clocks.compare(&members, hour, NO_ORDER, now));
+        (0..100).for_each(|now| clocks.compare(&members, hour, now));
         clocks.origins.insert(members[2], 0);
-        (100..100 + PATIENCE).for_each(|now| clocks.compare(&members, hour, NO_ORDER, now));
+        (100..100 + PATIENCE).for_each(|now| clocks.compare(&members, hour, now));
         assert!(!clocks.are_compared());
-        clocks.compare(&members, hour, NO_ORDER, 100 + PATIENCE);
+        clocks.compare(&members, hour, 100 + PATIENCE);
         assert_eq!(clocks.take_shift(), Some(-hour));
-    }
-
-    #[test]
-    fn of_clocks_that_differ_none_counts_that_is_before_the_orders_time_unless_all_are() {
-        let (members, hour): (Vec<ReplicaId>, i64) = ((1..=3).filter_map(ReplicaId::new).collect(), 3_600_000);
-        let shifts = [-2 * hour, -60_000, hour].map(|ordered_ms| {
-            let mut clocks = Clocks::default();
-            clocks.origins.insert(members[1], -hour);
-            (0..=PATIENCE).for_each(|now| clocks.compare(&members, 0, ordered_ms, now));
-            clocks.shift_ms
-        });
-        assert_eq!(shifts, [Some(-hour), Some(0), Some(-hour)]);
     }
 
     #[test]
@@ -207,7 +188,7 @@ mod tests {
         let mut clocks = Clocks::default();
         let mut shift = |theirs: u64, own: u64| {
             members[1..].iter().for_each(|peer| clocks.hear(*peer, theirs, own, own));
-            clocks.compare(&members, 0, 0, 0);
+            clocks.compare(&members, 0, 0);
             clocks.take_shift()
         };
         assert_eq!(shift(1000, 1000), None);
@@ -221,7 +202,7 @@ mod tests {
         let (mut clocks, hour) = (Clocks::default(), 3_600_000);
         let shifts = [(0, 0), (hour, 0), (hour, hour)].map(|(own, other)| {
             clocks.origins.insert(members[1], other);
-            clocks.compare(&members, own, NO_ORDER, 0);
+            clocks.compare(&members, own, 0);
             clocks.take_shift()
         });
         assert_eq!(shifts, [None, Some(-hour), Some(0)]);
@@ -235,7 +216,7 @@ mod tests {
         // How far the others of so many are ahead.
         let mut shift = |count: usize, ahead: &[i64]| {
             clocks.origins.extend(members[1..count].iter().copied().zip(ahead.iter().copied()));
-            clocks.compare(&members[..count], 0, NO_ORDER, 0);
+            clocks.compare(&members[..count], 0, 0);
             let shift = clocks.take_shift();
             assert_eq!(clocks.take_shift(), None, "it is told once");
             shift

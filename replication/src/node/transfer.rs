@@ -9,7 +9,7 @@
 //!         checks all of it in the background, then it takes the place of the state (rule 3)
 //! ```
 
-use super::message::{PeerMessage, StateDigest, Transfer};
+use super::message::{PeerMessage, Transfer};
 use super::start::OrderingFacts;
 use super::{Channel, Node, Output};
 use crate::batch::Refusal;
@@ -103,13 +103,22 @@ pub(super) struct Transfers {
 impl Transfers {
     /// Whether a checkpoint is on its way here.
     pub(super) fn is_receiving(&self) -> bool {
+        self.coming().is_some()
+    }
+
+    /// Whether one is, or what came of the last one is still being removed.
+    pub(super) fn is_busy(&self) -> bool {
         self.receiving.is_some() || self.arrived.is_some()
+    }
+
+    fn coming(&self) -> Option<&Manifest> {
+        let arrived = self.arrived.as_ref().filter(|arrived| !arrived.is_given_up);
+        self.receiving.as_ref().map(|it| &it.manifest).or(arrived.map(|it| &it.manifest))
     }
 
     /// Whether that one has what an instance did. Whoever is asked for its payload, and has it no more, would send another one.
     pub(super) fn bring(&self, instance: Instance) -> bool {
-        let manifest = self.receiving.as_ref().map(|it| &it.manifest).or(self.arrived.as_ref().map(|it| &it.manifest));
-        manifest.is_some_and(|manifest| Instance::ZERO < instance && instance <= manifest.instance)
+        self.coming().is_some_and(|manifest| Instance::ZERO < instance && instance <= manifest.instance)
     }
 }
 
@@ -153,7 +162,13 @@ impl Node {
             Ok(Some(checkpoint)) => checkpoint,
             // The question comes again.
             Ok(None) => return Ok(()),
-            Err(fault) => return self.cannot_donate(peer, self.engine.last_checkpoint(), fault),
+            Err(fault @ Fault::Corrupt { .. }) => {
+                self.cannot_donate(peer, self.engine.last_checkpoint(), &fault);
+                // The state is sound, and a new cut has a new manifest.
+                self.cut_if_possible();
+                return Ok(());
+            }
+            Err(fault) => return Err(fault),
         };
         // Of a configuration that is over it would help nobody.
         if checkpoint.manifest().instance < self.configuration().start() {
@@ -169,14 +184,11 @@ impl Node {
         Ok(())
     }
 
-    /// Damage is no reason to stop now, as the others need this replica: the peer asks another one.
-    fn cannot_donate(&mut self, peer: ReplicaId, instance: Instance, fault: Fault) -> Result<(), Fault> {
-        let Fault::Corrupt { .. } = fault else { return Err(fault) };
+    /// Damage is no reason to stop now, as the others need this replica: the peer asks another one, or later.
+    fn cannot_donate(&mut self, peer: ReplicaId, instance: Instance, fault: &Fault) {
         tracing::error!(%peer, %fault, "a checkpoint can't be sent to a replica: it is damaged");
         self.end_donation(peer, instance);
         self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause: MAX_PAUSE });
-        self.met_damage(fault);
-        Ok(())
     }
 
     /// A peer gets no more of the checkpoint at an instance.
@@ -216,7 +228,12 @@ impl Node {
             let offset = donation.offset;
             let bytes = match donation.checkpoint.read(segment, offset, len) {
                 Ok(bytes) => Bytes::from(bytes),
-                Err(fault) => return self.cannot_donate(peer, instance, fault),
+                Err(fault @ Fault::Corrupt { .. }) => {
+                    self.cannot_donate(peer, instance, &fault);
+                    self.met_damage(fault);
+                    return Ok(());
+                }
+                Err(fault) => return Err(fault),
             };
             donation.offset += len as u64;
             if donation.offset >= length {
@@ -299,7 +316,7 @@ impl Node {
         // Nor has who still holds its sessions back, which would stay so.
         let has_asked = !self.protocol.is_silent() && !self.handoffs.is_asking_first();
         let is_news = manifest.instance > self.executed() && facts.configuration.id() >= self.configuration().id();
-        has_asked && is_news && !self.transfers.is_receiving()
+        has_asked && is_news && !self.transfers.is_busy()
     }
 
     fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {
@@ -342,11 +359,14 @@ impl Node {
     pub fn incoming_checked(&mut self, checked: Result<Box<CheckedIncoming>, Fault>) -> Result<(), Fault> {
         self.is_stirred = true;
         match (checked, &mut self.transfers.arrived) {
-            (Ok(checked), Some(arrived)) => {
+            (Ok(checked), Some(arrived)) if !arrived.is_given_up => {
                 arrived.checked = Some(checked);
                 Ok(())
             }
-            (Ok(_), None) => Ok(()),
+            (Ok(_), arrived) => {
+                *arrived = None;
+                Ok(())
+            }
             (Err(fault), arrived) => {
                 let is_known = arrived.take().is_some_and(|arrived| arrived.is_given_up);
                 if is_known && matches!(fault, Fault::Refused(_)) { Ok(()) } else { not_taken(fault) }
@@ -391,7 +411,6 @@ impl Node {
         self.await_indexes(manifest.files().map(|(_, cut)| cut.length).sum());
         self.abandon_handoff();
         self.checkpoints.installed(instance, self.log.end());
-        self.digests.note_alone(StateDigest { instance, digest: manifest.digest() });
         if facts.configuration.id() > self.configuration().id() {
             self.go_over(facts.configuration.clone(), Some(facts.at(instance)));
         }

@@ -13,7 +13,6 @@ use skink_engine::command::Command;
 use skink_engine::env::Open;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
-use std::sync::Arc;
 
 /// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
 fn questions(is_line_busy: bool) -> usize {
@@ -145,18 +144,22 @@ fn no_more_is_sent_of_a_checkpoint_that_has_no_room_or_comes_from_another_one() 
     cluster.check_equal(&[1, 2, 3]);
 }
 
+/// Cuts off those files of a replica's checkpoint whose names end so. The state's own files keep their length.
+fn spoil_checkpoint(cluster: &mut Cluster, number: u8, end: &str) {
+    let engine = &cluster.node(number).engine;
+    let disk = &engine.environment().disk;
+    let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
+    for file in disk.list(&folder).unwrap().iter().filter(|file| file.ends_with(end)) {
+        disk.remove_file(&folder.join(file)).unwrap();
+        disk.open(&folder.join(file), Open::CreateNew).unwrap().write_all_at(b"short", 0).unwrap();
+    }
+}
+
 #[test]
 fn who_finds_its_checkpoint_damaged_leaves_it_to_another_one_and_stops_when_it_is_not_needed() {
-    for (name, damaged) in [("MANIFEST", 1), ("MANIFEST", 2), (".seg", 1), (".seg", 2)] {
+    for damaged in [1, 2] {
         let mut cluster = far_behind();
-        let engine = Arc::clone(&cluster.node(damaged).engine);
-        let (disk, instance) = (&engine.environment().disk, engine.last_checkpoint());
-        let folder = Manifest::folder(&engine.directory().checkpoints(), instance);
-        // The state's own files keep their length.
-        for file in disk.list(&folder).unwrap().iter().filter(|file| file.ends_with(name)) {
-            disk.remove_file(&folder.join(file)).unwrap();
-            disk.open(&folder.join(file), Open::CreateNew).unwrap().write_all_at(b"short", 0).unwrap();
-        }
+        spoil_checkpoint(&mut cluster, damaged, ".seg");
         cluster.faults.insert(id(damaged), None);
         cluster.heal();
         cluster.node(damaged).begin_donation(id(3)).unwrap();
@@ -164,6 +167,18 @@ fn who_finds_its_checkpoint_damaged_leaves_it_to_another_one_and_stops_when_it_i
         assert!(cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()), "it stopped too early");
         cluster.check_equal(&[3 - damaged, 3]);
     }
+}
+
+#[test]
+fn the_only_donor_takes_a_new_checkpoint_where_its_manifest_is_damaged() {
+    let mut cluster = far_behind();
+    spoil_checkpoint(&mut cluster, 1, "MANIFEST");
+    cluster.cut_off(2);
+    cluster.start(3);
+    cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+    cluster.heal();
+    cluster.run(1000);
+    cluster.check_equal(&[1, 2, 3]);
 }
 
 /// The others have the headers of what was missed, and not their payloads.

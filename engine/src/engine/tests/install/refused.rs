@@ -271,20 +271,23 @@ fn an_installation_without_room_for_its_manifest_changes_nothing() {
 }
 
 #[test]
-fn the_older_checkpoint_makes_room_for_one_that_has_none() {
-    let pinned = donor().engine.newest_checkpoint().unwrap();
-    let mut receiver = receiver(2);
-    receiver.write(0..5, "later");
-    receiver.checkpoint();
-    let kept = || {
-        while receiver.engine.maintain(&|_| ()).unwrap() {}
-        receiver.names("checkpoints").len()
-    };
-    let used = Faults::default().capacity - receiver.disk.free_bytes(root()).unwrap();
-    receiver.disk.set_faults(Faults { capacity: used + (6 << 20), ..Faults::default() });
-    assert_eq!(kept(), 2);
-    let mut long = sent(pinned.manifest());
+fn the_older_checkpoint_makes_room_for_one_that_has_none_where_that_is_enough() {
+    let mut long = sent(donor().engine.newest_checkpoint().unwrap().manifest());
+    long.instance = Instance::new(10_000).unwrap();
     long.segments.iter_mut().for_each(|cut| cut.length = 1 << 20);
-    assert!(matches!(receiver.engine.begin_incoming(long), Err(Fault::Full { .. })));
-    assert_eq!(kept(), 1);
+    let mut receiver = Replica::new(2);
+    for _ in 0..2 {
+        receiver.compact();
+        receiver.checkpoint();
+    }
+    let needed = (3 << 20) + receiver.engine.room_reserve();
+    let outcomes = [2 << 20, 20_000].map(|lacking| {
+        receiver.disk.set_faults(Faults::default());
+        let used = Faults::default().capacity - receiver.disk.free_bytes(root()).unwrap();
+        receiver.disk.set_faults(Faults { capacity: used + needed - lacking, ..Faults::default() });
+        assert!(matches!(receiver.engine.begin_incoming(long.clone()), Err(Fault::Full { .. })));
+        while receiver.engine.maintain(&|_| ()).unwrap() {}
+        (receiver.names("checkpoints").len(), receiver.engine.begin_incoming(long.clone()).is_ok())
+    });
+    assert_eq!(outcomes, [(2, false), (1, true)]);
 }

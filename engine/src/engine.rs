@@ -102,6 +102,8 @@ pub struct Engine {
     expects_checkpoint: AtomicBool,
     /// Bytes that must be free for the last one, which had no room; 0 once all was done for that.
     room_wanted: AtomicU64,
+    /// See [`Engine::set_catching_up`].
+    is_catching_up: AtomicBool,
     /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
     ahead: AtomicU64,
     /// Whether nobody waits for the log any more.

@@ -13,10 +13,10 @@ use std::time::Duration;
 const SPACE_PERCENT: u64 = 225;
 /// The same, above which only one checkpoint is kept.
 const KEEP_PERCENT: u64 = 190;
-/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned for long, as what that needs stays where it is
-/// and nothing is freed; and on a full disk, or where the file is nearly as long as one can be.
+/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned for long or the state catches up, as nothing
+/// is freed then; and on a full disk, or where the file is nearly as long as one can be.
 const DEAD_EIGHTHS: u64 = 4;
-const DEAD_EIGHTHS_PINNED: u64 = 6;
+const DEAD_EIGHTHS_PUT_OFF: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
 /// The same of the file whose turn it is, as too much of all together is dead.
 const DEAD_EIGHTHS_IN_TURN: u64 = 2;
@@ -57,6 +57,12 @@ impl Engine {
         self.maintain_with(DiskIs::Busy, &|_| ())
     }
 
+    /// From now on old commands write each key once at most, and no checkpoint can be taken; or no longer. Meanwhile only what is nearly all dead is
+    /// compacted: a copy frees nothing, and much of it would be dead by the end.
+    pub fn set_catching_up(&self, is_catching_up: bool) {
+        self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
+    }
+
     fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.drop_retired();
         // The checkpoint that there is needs the file that a segment has now.
@@ -76,16 +82,16 @@ impl Engine {
             let Some(guard) = segment.lock_installed() else { continue };
             let installed = guard.installed();
             let may_compact = !self.is_adopting.load(Ordering::Acquire);
-            let is_pinned = self.pins.is_any_lasting();
-            let eighths = match is_pinned {
+            let is_put_off = self.pins.is_any_lasting() || !is_full && self.is_catching_up.load(Ordering::Relaxed);
+            let eighths = match is_put_off {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
-                true => DEAD_EIGHTHS_PINNED,
+                true => DEAD_EIGHTHS_PUT_OFF,
                 false if is_full => DEAD_EIGHTHS_FULL,
                 false => DEAD_EIGHTHS,
             };
             let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
             let hinders = segment.hinders_ranges() && installed.dead_bytes() > 0;
-            let is_early = disk_is == DiskIs::Free && !is_pinned && (is_next || guard.is_rewritten() || hinders);
+            let is_early = disk_is == DiskIs::Free && !is_put_off && (is_next || guard.is_rewritten() || hinders);
             let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
             // One that ends without room has taken some from others meanwhile. An image only saves time later.

@@ -185,6 +185,7 @@ impl Engine {
             is_receiving: Arc::default(),
             expects_checkpoint: AtomicBool::new(false),
             room_wanted: AtomicU64::new(0),
+            is_catching_up: AtomicBool::new(false),
             ahead: AtomicU64::new(0),
             hurries: AtomicBool::new(false),
             is_adopting: AtomicBool::new(false),

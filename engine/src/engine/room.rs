@@ -105,8 +105,8 @@ impl Engine {
         let lacking = if wanted > 0 { wanted.saturating_sub(self.free_bytes()?) } else { 0 };
         // An older checkpoint is what a start falls back to: it does not go in vain.
         let is_enough = || lacking > 0 && self.space_estimate(&self.background.lock()).1 >= lacking;
-        let has_given =
-            self.give_back_spare(is_full || lacking > 0)? || (is_full || is_enough()) && self.drop_older_checkpoints()?;
+        let has_given = self.give_back_spare(is_full || lacking > 0)?
+            || (is_full || is_enough()) && self.drop_older_checkpoints()?;
         if has_given {
             self.room_wanted.fetch_max(wanted, Ordering::Relaxed);
         }

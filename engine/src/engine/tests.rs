@@ -148,6 +148,9 @@ fn while_a_cut_is_pinned_for_long_only_what_is_nearly_all_dead_is_compacted() {
     assert!(!engine.maintain(&|_| ()).unwrap(), "two thirds are dead");
     let _of_a_read = engine.pin(Instance::new(3000).unwrap(), 1_000);
     drop(pinned);
+    engine.set_catching_up(true);
+    assert!(!engine.maintain(&|_| ()).unwrap(), "nor while it catches up");
+    engine.set_catching_up(false);
     assert!(engine.maintain(&|_| ()).unwrap(), "reads may never end");
 }
 

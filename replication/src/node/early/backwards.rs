@@ -76,6 +76,7 @@ impl Node {
         }
         let backwards = &mut self.execution.early.backwards;
         backwards.go_on(executed);
+        self.engine.set_catching_up(!backwards.begun.is_empty());
         self.is_stirred |= self.protocol.fetch_first(&backwards.begun);
         Ok(())
     }

@@ -40,6 +40,8 @@ const OTHERS: [&str; 13] = [
     "lost+found",
     SEGMENTS_OLD,
 ];
+/// What can be there before `FORMAT`. Under any other name a start might remove what is somebody else's.
+const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
 const OUTLINE: &str = "outline";
 const LENDER: &str = "BACKUP";
 const SEGMENTS_OLD: &str = "segments.old";
@@ -125,7 +127,9 @@ impl Directory {
         }
         let names = disk.list(root).map_err(denied)?;
         let is_made = names.iter().any(|name| name == "FORMAT");
-        match foreign(&names) {
+        let had_parts = names.iter().any(|name| FOLDERS.contains(&name.as_str()));
+        let too_early = names.iter().find(|name| !is_made && !had_parts && !BEFORE_FORMAT.contains(&name.as_str()));
+        match foreign(&names).or(too_early) {
             Some(name) if is_made => return Err(refuse_foreign(&root.join(name))),
             Some(name) => {
                 return Err(refused(format!(
@@ -135,7 +139,6 @@ impl Directory {
             }
             None => {}
         }
-        let had_parts = names.iter().any(|name| FOLDERS.contains(&name.as_str()));
         if !is_made && had_parts {
             return Err(refused(format!(
                 "{}/FORMAT is missing, but parts of a Skink data directory are there: it was deleted in part; \

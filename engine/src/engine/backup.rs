@@ -7,9 +7,10 @@ use super::source::{OpenFile, copy_to_new};
 use crate::directory::Directory;
 use crate::env::{Disk, Open};
 use crate::error::Fault;
+use crate::key::SegmentId;
 use crate::manifest::Manifest;
 use crate::position::Instance;
-use crate::segment::Place;
+use crate::segment::{Place, SegmentCut, check_image_file};
 use std::path::Path;
 
 /// Bytes that are copied at a time.
@@ -55,7 +56,10 @@ impl Engine {
             // Whoever reads from the backup needs it, or all of the segment. There need not be one.
             let image = Place::image_name(id, cut.generation);
             if let Ok(source) = source.open(&image) {
-                copy(disk, &source, &folder.join(&image))?;
+                match copy_image(&self.place, id, &cut, &source, &folder.join(&image)) {
+                    Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "the backup does without this image"),
+                    result => result?,
+                }
             }
         }
         crate::files::write_atomically(disk, &Manifest::path(folder), &manifest.encode())?;
@@ -70,8 +74,29 @@ impl Engine {
     }
 }
 
+/// Copies a segment's image, durably, and checks it. One that is damaged or can't be read is [`Fault::Corrupt`], and leaves nothing behind.
+pub(super) fn copy_image(
+    place: &Place,
+    id: SegmentId,
+    cut: &SegmentCut,
+    source: &OpenFile,
+    to: &Path,
+) -> Result<(), Fault> {
+    let (disk, (from, _)) = (place.environment.disk.as_ref(), source);
+    // Checked where it was copied to: there, the disk is one to map files of.
+    let damage = match copy(disk, source, to).and_then(|()| check_image_file(place, id, cut.generation, to)) {
+        Err(Fault::Corrupt { offset, what, .. }) => Fault::corrupt(from, offset, what),
+        Err(Fault::Io { path, source, .. }) if path == *from => {
+            Fault::corrupt(from, 0, format!("it can't be read: {source}"))
+        }
+        result => return result.map(drop),
+    };
+    crate::files::remove_gently(disk, to)?;
+    Err(damage)
+}
+
 /// Copies a file, durably.
-pub(super) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
+fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
     let len = source.len().map_err(Fault::io("reading", from))?;
     let target = disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
     target.allocate(len).map_err(Fault::io("extending", to))?;

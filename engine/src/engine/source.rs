@@ -5,14 +5,14 @@
 //! | [`LocalCheckpoint`] | the data directory's own checkpoint | by a hard link |
 //! | [`BackupFolder`] | a checkpoint's folder, copied by whatever program | by a copy, of what was checked alone |
 
-use super::backup::copy;
+use super::backup::copy_image;
 use super::open::MAX_SEGMENTS;
 use crate::directory::Directory;
 use crate::env::{Disk, DiskFile, Environment, Open};
 use crate::error::Fault;
 use crate::key::{HASH_VERSION, SegmentId};
 use crate::manifest::Manifest;
-use crate::segment::{Place, SegmentCut, check_image_file, check_open_file, too_short};
+use crate::segment::{Place, SegmentCut, check_open_file, too_short};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -169,17 +169,8 @@ impl SegmentSource for BackupFolder {
         let (from, to) = (self.folder.join(&name), folder.join(&name));
         let file = match disk.open(&from, Open::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            result => result.map_err(Fault::io("opening", &from))?,
+            result => result.map_err(|error| Fault::corrupt(&from, 0, format!("it can't be opened: {error}")))?,
         };
-        let source = (from, file);
-        copy(disk, &source, &to)?;
-        let (from, _) = source;
-        // Checked where it was copied to: there, the disk is one to map files of.
-        let Err(damage) = check_image_file(&self.place, id, cut.generation, &to) else { return Ok(()) };
-        disk.remove_file(&to).map_err(Fault::io("removing", &to))?;
-        Err(match damage {
-            Fault::Corrupt { offset, what, .. } => Fault::corrupt(&from, offset, what),
-            fault => fault,
-        })
+        copy_image(&self.place, id, cut, &(from, file), &to)
     }
 }

@@ -177,6 +177,29 @@ fn a_backup_that_the_server_made_is_restored_too() {
 }
 
 #[test]
+fn images_that_are_damaged_or_unreadable_are_left_out_of_a_backup_and_of_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let [root, copy, target] = ["data", "copy", "restored"].map(|name| folder.path().join(name));
+    let environment = Environment::real();
+    let (engine, opened) = Engine::open(environment.clone(), &root, options()).unwrap();
+    (1..=40).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100]));
+    engine.refresh_images(0).unwrap();
+    engine.checkpoint(&engine.cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
+    let an_image = |folder: &Path| {
+        folder.join(environment.disk.list(folder).unwrap().iter().find(|name| name.ends_with(".idx")).unwrap())
+    };
+    let image = an_image(&Manifest::folder(&engine.directory().checkpoints(), instance(40)));
+    environment.disk.open(&image, Open::ReadWrite).unwrap().write_all_at(b"damage", 20).unwrap();
+    engine.backup(&copy).unwrap();
+    assert!(verify(&environment, &copy).unwrap().is_clean());
+    let image = an_image(&copy);
+    std::fs::remove_file(&image).and_then(|()| std::fs::create_dir(&image)).unwrap();
+    let restored = Engine::restore(&environment, &copy, &target, RestoreOptions::default()).unwrap();
+    assert_eq!(restored.damaged_images.len(), 1);
+    assert!(verify(&environment, &target).unwrap().is_clean());
+}
+
+#[test]
 fn log_files_hold_the_longest_value_of_the_backup() {
     use crate::engine::create::{check_log_file_len, fitting_log_file_len};
     assert_eq!(fitting_log_file_len(16 << 20), 64 << 20);

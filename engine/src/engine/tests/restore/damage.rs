@@ -178,10 +178,12 @@ fn files_of_another_backup_are_found() {
 fn only_an_empty_folder_is_restored_into() {
     let (environment, disk, model) = with_backup(6);
     disk.create_folder(target()).unwrap();
-    let file = target().join("notes");
-    disk.open(&file, Open::CreateNew).unwrap();
-    assert!(restore(&environment).unwrap_err().to_string().contains("notes"));
-    disk.remove_file(&file).unwrap();
+    // A start would take the second for its own, and remove it.
+    for name in ["notes", "incoming"] {
+        disk.create_folder(&target().join(name)).unwrap();
+        assert!(restore(&environment).unwrap_err().to_string().contains(name));
+        disk.remove_folder(&target().join(name)).unwrap();
+    }
     restore(&environment).unwrap();
     assert_restored(&environment, &model, "an empty folder");
     assert!(restore(&environment).unwrap_err().to_string().contains("data directory already"));

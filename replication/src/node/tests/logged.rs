@@ -2,11 +2,11 @@
 
 use parking_lot::Mutex;
 use std::fmt::{self, Write};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::DefaultGuard;
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 /// The lines that this thread logged: level, message and fields.
 #[derive(Clone, Default)]
@@ -15,6 +15,9 @@ pub(in crate::node) struct Logged(Arc<Mutex<Vec<String>>>);
 impl Logged {
     /// From now on, until the guard goes.
     pub(in crate::node) fn start() -> (Logged, DefaultGuard) {
+        // Where there is a single subscriber, the first thread that comes to a line decides for all whether it is logged: also one without any.
+        static SECOND: OnceLock<Dispatch> = OnceLock::new();
+        SECOND.get_or_init(|| Dispatch::new(Logged::default()));
         let logged = Logged::default();
         let guard = tracing::subscriber::set_default(logged.clone());
         (logged, guard)

@@ -86,6 +86,14 @@ impl Engine {
         Ok(has_older)
     }
 
+    /// Bytes of the segment files that only the checkpoint before the newest one has.
+    pub(super) fn bytes_of_older_checkpoint(&self) -> u64 {
+        let background = self.background.lock();
+        let [.., older, newest] = &background.checkpoints[..] else { return 0 };
+        let cuts = older.segments.iter().zip(newest.segments.iter());
+        cuts.filter(|(old, new)| old.generation != new.generation).map(|(old, _)| old.length).sum()
+    }
+
     fn drop_folders(&self, background: &mut Background, keep: usize) -> Result<(), Fault> {
         while background.checkpoints.len() > keep {
             let old = background.checkpoints.remove(0);
@@ -159,7 +167,8 @@ impl Engine {
         match (at, old) {
             (Some(at), Some(old)) => {
                 background.checkpoints.remove(at);
-                self.give_up(background, old)
+                // Somebody may have removed its folder.
+                if is_replacing { self.give_up(background, old) } else { Ok(()) }
             }
             _ => files::remove_folder(disk, &replaced),
         }

@@ -294,7 +294,7 @@ impl Engine {
 
     /// Bytes of segment files on the disk, and how many of them are of generations that were replaced; from what is
     /// known in memory.
-    pub(super) fn space_estimate(&self, background: &Background) -> (u64, u64) {
+    fn space_estimate(&self, background: &Background) -> (u64, u64) {
         let present: u64 = self.segments.iter().map(|segment| segment.cut().length).sum();
         let mut replaced: hashbrown::HashMap<PathBuf, u64, std::hash::RandomState> = hashbrown::HashMap::default();
         for (path, bytes) in &self.garbage.lock().files {

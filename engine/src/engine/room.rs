@@ -102,9 +102,13 @@ impl Engine {
     /// Removes something that can be done without, where the disk is full or has no room for another replica's checkpoint; answers whether there was any.
     pub(super) fn give_back_room(&self, is_full: bool) -> Result<bool, Fault> {
         let wanted = self.room_wanted.swap(0, Ordering::Relaxed);
-        let lacking = if wanted > 0 { wanted.saturating_sub(self.free_bytes()?) } else { 0 };
+        let mut lacking = 0;
+        if wanted > 0 {
+            self.drop_unread_folders()?;
+            lacking = wanted.saturating_sub(self.free_bytes()?);
+        }
         // An older checkpoint is what a start falls back to: it does not go in vain.
-        let is_enough = || lacking > 0 && self.space_estimate(&self.background.lock()).1 >= lacking;
+        let is_enough = || lacking > 0 && self.bytes_of_older_checkpoint() >= lacking;
         let has_given = self.give_back_spare(is_full || lacking > 0)?
             || (is_full || is_enough()) && self.drop_older_checkpoints()?;
         if has_given {

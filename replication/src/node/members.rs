@@ -381,7 +381,7 @@ impl Node {
 
     /// Asks for a checkpoint where the log alone leads nowhere.
     fn ask_for_state(&mut self) {
-        let may_come = self.transfers.is_receiving() || self.handoffs.is_asking_first();
+        let may_come = self.transfers.is_busy() || self.handoffs.is_asking_first();
         if self.is_removed() || self.protocol.is_silent() || may_come {
             return;
         }

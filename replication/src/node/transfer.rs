@@ -288,6 +288,7 @@ impl Node {
     /// No more comes. Also what is given up goes to be checked, and is removed there: that can take many seconds.
     fn end_receiving(&mut self, is_given_up: bool) {
         if let Some(Receiving { incoming, manifest, facts, .. }) = self.transfers.receiving.take() {
+            let is_given_up = is_given_up && incoming.missing().is_some();
             self.transfers.arrived = Some(Arrived { manifest, facts, checked: None, is_given_up });
             self.outputs.push(Output::CheckIncoming(incoming));
         }
@@ -359,14 +360,11 @@ impl Node {
     pub fn incoming_checked(&mut self, checked: Result<Box<CheckedIncoming>, Fault>) -> Result<(), Fault> {
         self.is_stirred = true;
         match (checked, &mut self.transfers.arrived) {
-            (Ok(checked), Some(arrived)) if !arrived.is_given_up => {
+            (Ok(checked), Some(arrived)) => {
                 arrived.checked = Some(checked);
                 Ok(())
             }
-            (Ok(_), arrived) => {
-                *arrived = None;
-                Ok(())
-            }
+            (Ok(_), None) => Ok(()),
             (Err(fault), arrived) => {
                 let is_known = arrived.take().is_some_and(|arrived| arrived.is_given_up);
                 if is_known && matches!(fault, Fault::Refused(_)) { Ok(()) } else { not_taken(fault) }

@@ -13,6 +13,7 @@ use skink_engine::command::Command;
 use skink_engine::env::Open;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
+use std::path::Path;
 
 /// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
 fn questions(is_line_busy: bool) -> usize {
@@ -170,15 +171,22 @@ fn who_finds_its_checkpoint_damaged_leaves_it_to_another_one_and_stops_when_it_i
 }
 
 #[test]
-fn the_only_donor_takes_a_new_checkpoint_where_its_manifest_is_damaged() {
-    let mut cluster = far_behind();
-    spoil_checkpoint(&mut cluster, 1, "MANIFEST");
-    cluster.cut_off(2);
-    cluster.start(3);
-    cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
-    cluster.heal();
-    cluster.run(1000);
-    cluster.check_equal(&[1, 2, 3]);
+fn the_only_donor_takes_a_new_checkpoint_where_its_manifest_is_damaged_or_gone() {
+    for is_gone in [false, true] {
+        let mut cluster = far_behind();
+        spoil_checkpoint(&mut cluster, 1, "MANIFEST");
+        if is_gone {
+            let engine = &cluster.node(1).engine;
+            let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
+            engine.environment().disk.rename(&folder, Path::new("/elsewhere")).unwrap();
+        }
+        cluster.cut_off(2);
+        cluster.start(3);
+        cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+        cluster.heal();
+        cluster.run(1000);
+        cluster.check_equal(&[1, 2, 3]);
+    }
 }
 
 /// The others have the headers of what was missed, and not their payloads.

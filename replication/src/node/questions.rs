@@ -26,6 +26,7 @@ impl Node {
     /// Asks a peer for what is missing here, unless it is on its way.
     pub(super) fn ask(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
         let Request::Payload { id, instance } = request else {
+            // While what came in vain is removed, a donor may be asked; another checkpoint would be declined.
             if !self.transfers.is_receiving() && !self.asks_donor_instead(peer) && !self.transfers.is_busy() {
                 self.send(peer, Channel::Control, &PeerMessage::Ask(request));
             }

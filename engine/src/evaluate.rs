@@ -182,12 +182,11 @@ fn oversized(command: &Command, context: Context) -> Option<CommandError> {
     if keys > MAX_KEYS_PER_COMMAND {
         return Some(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND });
     }
-    oversized_value(command, context)
+    oversized_value(command, context.max_value_len)
 }
 
-/// The limit on the values that a command carries; a transaction's commands are looked at one by one.
-fn oversized_value(command: &Command, context: Context) -> Option<CommandError> {
-    let max = context.max_value_len;
+/// The error of a command that carries a value of more than `max` bytes; a transaction's commands are looked at one by one.
+pub fn oversized_value(command: &Command, max: usize) -> Option<CommandError> {
     let too_long =
         |value: &Bytes| (value.len() > max).then_some(CommandError::ValueTooLong { len: value.len() as u64, max });
     match command {

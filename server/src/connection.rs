@@ -11,6 +11,7 @@
 //! not empty, reads go through the proxy behind the writes. What needs more than one key's segment waits until
 //! nothing is waiting. A connection that asks faster than it reads is not read from: memory is bounded.
 
+mod absent;
 mod identity;
 mod memory;
 mod operation;
@@ -421,6 +422,10 @@ impl Connection {
             OperationResult::Ordered(result, shape) => self.write_ordered(result, &shape),
             OperationResult::Frame(frame) => self.reply(|writer| frame.write(writer)),
             OperationResult::Submit(command, shape) => self.submit(command, shape, false),
+            OperationResult::Appeared(command, shape) => {
+                self.session.lose_watch();
+                self.begin_read(command, shape);
+            }
             OperationResult::Watch(Ok(found)) => self.watched(found),
             OperationResult::Watch(Err(refusal)) => self.fail_watch(refusal_text(&refusal)),
             OperationResult::Refused(refusal) => self.reply(|writer| writer.error(refusal_text(&refusal))),

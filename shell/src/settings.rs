@@ -80,9 +80,9 @@ pub struct Settings {
     #[arg(long, value_name = "MODE")]
     #[serde(default, deserialize_with = "file::recovery")]
     pub recovery: Option<Recovery>,
-    /// Threads that talk to clients [default: half of the cores]
+    /// Threads that talk to clients [default: half of the cores, 16 at most]
     #[arg(long, value_name = "N")]
-    pub io_threads: Option<Within<1, 256>>,
+    pub io_threads: Option<Within<1, 64>>,
     /// What to log on stderr; without it, what RUST_LOG says, or else info
     #[arg(long, value_name = "LEVEL")]
     pub log: Option<LogLevel>,

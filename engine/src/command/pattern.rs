@@ -91,8 +91,9 @@ fn class(text: &[u8], at: usize) -> (Box<Set>, usize) {
     let mut set = Set::default();
     let mut rest = text.get(start..end.min(text.len())).unwrap_or_default();
     while let [b'\\', low, behind @ ..] | [low, behind @ ..] = rest {
+        let is_escaped = rest.len() > behind.len() + 1;
         rest = match behind {
-            [b'-', high, behind @ ..] => {
+            [b'-', high, behind @ ..] if !is_escaped => {
                 set.add(*low.min(high)..=*low.max(high));
                 behind
             }
@@ -136,6 +137,7 @@ mod tests {
         assert!(glob("h[a-b]llo", "hbllo") && !glob("h[a-b]llo", "hcllo"));
         assert!(glob(r"a\*c", "a*c") && !glob(r"a\*c", "abc"));
         assert!(!glob("a[", "a["), "an open class holds nothing");
+        assert!(glob(r"[\.-_]", "-") && !glob(r"[\.-_]", ":"), "what is escaped begins no range");
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
     let mut replies = Vec::with_capacity(transaction.commands.len());
     let (mut replies_len, mut rewritten, mut scanned) = (0, 0, 0);
     for (index, command) in transaction.commands.iter().enumerate() {
-        let outcome = match oversized_value(command, context) {
+        let outcome = match oversized_value(command, context.max_value_len) {
             Some(error) => Outcome::fail(error),
             None => evaluate_single(command, &overlay, context)?,
         };

@@ -35,6 +35,8 @@ pub(super) enum OperationResult {
     Frame(Frame),
     /// Keys as they are in the current state.
     Watch(Result<Result<Vec<Precondition>, Fault>, Refusal>),
+    /// A key that was watched as missing is there; this read has found that out, and is still to be done.
+    Appeared(Command, Shape),
     /// All of the state is here, for a read that goes through the order.
     Submit(Command, Shape),
     /// The state can't be made current.
@@ -45,7 +47,7 @@ pub(super) enum OperationResult {
 
 /// Waits until the state is as new as all that was acknowledged by now, and looks at it there, in the thread that works for the replica.
 /// With `is_present` the state will do that there is between two batches.
-fn when_current<T: Send + 'static>(
+pub(super) fn when_current<T: Send + 'static>(
     replica: Arc<Replica>,
     touches: Touches,
     is_present: bool,

@@ -24,6 +24,9 @@ pub(super) enum Answered {
 
 impl Connection {
     pub(super) fn begin_read(&mut self, command: Command, shape: Shape) {
+        if let Some(absent) = self.absent_of(&command) {
+            return self.read_while_absent(command, shape, absent);
+        }
         let (replica, is_stale) = (&self.context.server.replica, self.session.reads_stale());
         if command.is_over_ranges() || command == Command::Count {
             if !self.waiting.is_empty() {

@@ -12,6 +12,7 @@ use skink_engine::command::{
     Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition,
 };
 use skink_engine::error::Fault;
+use skink_engine::evaluate::oversized_value;
 use skink_replication::workers::Turns;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -43,6 +44,13 @@ impl Connection {
     pub(super) fn begin_or_queue(&mut self, spec: &'static CommandSpec, request: Result<Request, RequestError>) {
         if let Ok(Request::Connection(ConnectionRequest::Select(database @ (..=-1 | 1..)))) = request {
             return self.select(database);
+        }
+        self.session.is_elsewhere |= request.is_err() && spec.name == "select";
+        if self.session.queued.is_some()
+            && let Some(error) = self.beyond_limits(&request)
+        {
+            self.session.spoil_transaction();
+            return self.reply(|writer| writer.error(error));
         }
         let queued = match &mut self.session.queued {
             Some(queued) if !spec.flags.has(Flags::NOT_QUEUED) => queued,
@@ -88,6 +96,18 @@ impl Connection {
         };
         self.session.spoil_transaction();
         self.reply(|writer| writer.error(error));
+    }
+
+    /// The error of a command that Redis would execute: who has written a transaction for that does not expect the rest to happen without it.
+    fn beyond_limits(&self, request: &Result<Request, RequestError>) -> Option<String> {
+        match request {
+            Ok(Request::Execute { command, .. }) => {
+                let max = self.context.server.replica.engine().format().shape.max_value_len as usize;
+                oversized_value(command, max).map(|error| format!("ERR {error}"))
+            }
+            Err(error @ RequestError::ExpireXxWithLt) => Some(error.to_string()),
+            _ => None,
+        }
     }
 
     pub(super) fn begin(&mut self, request: Request) {
@@ -288,8 +308,8 @@ impl Connection {
         let Some(queued) = self.session.queued.take() else {
             return self.reply(|writer| writer.error("ERR EXEC without MULTI"));
         };
-        let watched = std::mem::take(&mut self.session.watched);
-        let has_failed_watch = self.session.failed_watch.take().is_some();
+        let has_failed_watch = self.session.failed_watch.is_some();
+        let watched = self.session.unwatch();
         if queued.is_spoiled || has_failed_watch {
             return self.reply(|writer| {
                 writer.error("EXECABORT Transaction discarded because of previous errors.");

@@ -3,6 +3,8 @@
 use crate::redis::Shape;
 use bytes::Bytes;
 use skink_engine::command::{Command, Precondition};
+use skink_engine::position::Revision;
+use std::collections::HashSet;
 
 /// Most commands in one transaction.
 pub(super) const MAX_QUEUED: usize = 65_535;
@@ -39,6 +41,8 @@ pub(super) struct Session {
     pub(super) name: Bytes,
     pub(super) queued: Option<Queued>,
     pub(super) watched: Vec<Precondition>,
+    /// Those of the watched keys that were not there, as long as none of them was seen.
+    absent: HashSet<Bytes>,
     /// A `WATCH` has failed: `EXEC` is not to go on as if nothing had been asked for.
     pub(super) failed_watch: Option<FailedWatch>,
     /// A hash of the keys of the last `WATCH`.
@@ -60,6 +64,7 @@ impl Session {
             name: Bytes::new(),
             queued: None,
             watched: Vec::new(),
+            absent: HashSet::new(),
             failed_watch: None,
             last_watch: 0,
             watched_bytes: 0,
@@ -84,8 +89,24 @@ impl Session {
     pub(super) fn watch(&mut self, found: Vec<Precondition>) {
         let before = if self.watched.is_empty() { 0 } else { self.watched_bytes };
         self.watched_bytes = before + found.iter().map(|precondition| precondition.key.len()).sum::<usize>();
+        self.absent.extend(found.iter().filter(|it| it.revision.is_none()).map(|it| it.key.clone()));
         self.watched.extend(found);
         self.failed_watch.take_if(|failed| *failed == FailedWatch::Of(self.last_watch));
+    }
+
+    /// Whether any key is watched that was not there.
+    pub(super) fn watches_absent(&self) -> bool {
+        !self.absent.is_empty()
+    }
+
+    pub(super) fn is_watched_as_absent(&self, key: &[u8]) -> bool {
+        self.absent.contains(key)
+    }
+
+    /// One of those was there meanwhile: `EXEC` is to do nothing, whatever it finds. No key has the revision that it will ask for.
+    pub(super) fn lose_watch(&mut self) {
+        self.absent = HashSet::new();
+        self.watched.iter_mut().take(1).for_each(|it| it.revision = Some(Revision::ZERO));
     }
 
     /// Drops the transaction and what it watches.
@@ -94,10 +115,10 @@ impl Session {
         self.queued = None;
     }
 
-    /// Nothing is watched any more.
-    pub(super) fn unwatch(&mut self) {
-        self.watched.clear();
-        self.failed_watch = None;
+    /// Nothing is watched any more; what was.
+    pub(super) fn unwatch(&mut self) -> Vec<Precondition> {
+        (self.absent, self.failed_watch) = (HashSet::new(), None);
+        std::mem::take(&mut self.watched)
     }
 
     /// The last `WATCH` has failed.

@@ -7,11 +7,11 @@ use skink_tests::{Server, Watchdog};
 #[test]
 fn a_transaction_with_a_mistake_does_nothing() {
     let _watchdog = Watchdog::minutes(5, "a_transaction_with_a_mistake_does_nothing");
-    let server = Server::start(&[]);
+    let (server, long) = (Server::start(&[]), format!("SET l {}", "v".repeat((16 << 20) + 1)));
     for mut connection in [server.connect(), server.connect_resp3()] {
-        for mistake in ["SET k", "NONSENSE", "GET", "INFO x"] {
+        for mistake in ["SET k", "NONSENSE", "GET", "INFO x", "EXPIRE k 5 XX LT", &long] {
             check(&mut connection, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
-            assert!(say(&mut connection, mistake).starts_with("-ERR "), "{mistake}");
+            assert!(say(&mut connection, mistake).starts_with("-ERR "), "{mistake:.20}");
             check(
                 &mut connection,
                 &[
@@ -39,7 +39,7 @@ fn wrong_arguments_are_answered_by_exec_and_leave_the_other_commands() {
         assert_eq!(wire.say("SET k 1"), "+OK\\r\\n");
         assert_eq!(wire.say("MULTI"), "+OK\\r\\n");
         let lines =
-            ["SET k 2", "SET k v WHAT", "PING", "ECHO x", "PING a b", "SELECT 0", "SELECT x", "UNWATCH", "INCR k"];
+            ["SET k 2", "SET k v WHAT", "PING", "ECHO x", "PING a b", "SELECT 0", "INCRBY k x", "UNWATCH", "INCR k"];
         for line in lines {
             assert_eq!(wire.say(line), "+QUEUED\\r\\n", "{line}");
         }
@@ -136,6 +136,38 @@ fn a_watched_key_that_changes_stops_the_transaction() {
     check(&mut one, &[("DEL k", ":1"), ("WATCH k", "+OK"), ("MULTI", "+OK"), ("SET k mine", "+QUEUED")]);
     check(&mut other, &[("SET k theirs", "+OK")]);
     check(&mut one, &[("EXEC", "nil"), ("GET k", "\"theirs\"")]);
+}
+
+/// Else it would be spent twice.
+#[test]
+fn a_key_that_was_seen_between_its_coming_and_its_going_stops_the_transaction() {
+    let _watchdog = Watchdog::minutes(5, "a_key_that_was_seen_between_its_coming_and_its_going_stops_the_transaction");
+    let server = Server::start(&[]);
+    let (mut one, mut other) = (server.connect(), server.connect());
+    let spend = |outcome| [("MULTI", "+OK"), ("DEL voucher", "+QUEUED"), ("EXEC", outcome)];
+    check(&mut other, &[("SET rate 2", "+OK")]);
+    let reads = [
+        ("GET voucher", "nil", "\"100\""),
+        ("EXISTS voucher", ":0", ":1"),
+        ("STRLEN voucher", ":0", ":3"),
+        ("TTL voucher", ":-2", ":-1"),
+        ("MGET rate voucher", "[\"2\" nil]", "[\"2\" \"100\"]"),
+    ];
+    for (read, without, with) in reads {
+        check(&mut one, &[("WATCH rate voucher", "+OK"), (read, without)]);
+        check(&mut other, &[("SET voucher 100", "+OK")]);
+        check(&mut one, &[(read, with), (read, with)]);
+        check(&mut other, &[("DEL voucher", ":1")]);
+        check(&mut one, &spend("nil"));
+        // The next attempt is a new one.
+        check(&mut one, &[("WATCH rate voucher", "+OK"), (read, without)]);
+        check(&mut one, &spend("[:0]"));
+    }
+    let mut wire = server.wire();
+    wire.send(&pipeline(&["WATCH k", "GET k", "SET k 1", "GET k", "DEL k", "GET k", "MULTI", "SET k 2", "EXEC"]));
+    let replies: Vec<u8> = (0..9).flat_map(|_| wire.reply()).collect();
+    let expected = "+OK\r\n$-1\r\n+OK\r\n$1\r\n1\r\n:1\r\n$-1\r\n+OK\r\n+QUEUED\r\n*-1\r\n";
+    assert_eq!(String::from_utf8(replies).unwrap(), expected);
 }
 
 #[test]

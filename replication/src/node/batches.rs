@@ -242,7 +242,10 @@ impl OwnBatches {
 
     /// Nobody proposes them any more; those who wait are to be told.
     pub(super) fn give_up(&mut self) -> Vec<BatchReply> {
-        std::mem::take(&mut self.outstanding).into_values().filter_map(|outstanding| outstanding.reply).collect()
+        let replies = self.outstanding.values_mut().filter_map(|outstanding| outstanding.reply.take()).collect();
+        // What is begun ahead of order is known by its positions among all commands, and the payload lacks the reads.
+        self.outstanding.retain(|_, it| it.is_decided && it.commands.iter().any(|local| !local.is_ordered));
+        replies
     }
 
     /// Batches up to this sequence were executed elsewhere: nobody here knows what came of them.

@@ -276,7 +276,25 @@ impl Node {
                 is_ready &= self.settle_chain(*digest, before, reader)?;
             }
         }
-        Ok(is_ready && self.settle(&touches.iter().map(|digest| (instance, *digest)).collect::<Vec<_>>(), reader)?)
+        let goals: Vec<Goal> = touches.iter().map(|digest| (instance, *digest)).collect();
+        Ok(is_ready && self.settle(&goals, reader)? && self.execute_keyless(instance, reader)?)
+    }
+
+    /// No key leads to a command that has none, and its batch is not answered without it.
+    fn execute_keyless(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
+        if self.execution.plan.is_executed(instance) {
+            return Ok(true);
+        }
+        if !self.load(instance, reader)? {
+            return Ok(false);
+        }
+        let part = self.execution.plan.get(instance).and_then(|planned| planned.part.as_ref());
+        for number in part.map(|part| part.keyless()).unwrap_or_default() {
+            if !self.execute_one(instance, number)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Executes what old commands there are, up to an instance, on the keys that something touches, if that can be done

@@ -314,7 +314,7 @@ impl Node {
                 }
             }
             Handoff::Done { instance } => self.handoffs.donor.done(from, instance),
-            Handoff::Pinned { instance, jump } => self.pinned(from, instance, jump),
+            Handoff::Pinned { instance, time_ms, jump } => self.pinned(from, instance, time_ms, jump),
             Handoff::Refused => match self.handoffs.receiving {
                 Receiving::Asking { peer, .. } if peer == Some(from) => self.ask_next_donor(Fallback::Refused),
                 Receiving::Open(ref mut open) if open.donor == Some(from) => {
@@ -364,7 +364,7 @@ impl Node {
     }
 
     /// A peer has a cut for this replica.
-    fn pinned(&mut self, from: ReplicaId, instance: Instance, jump: Option<Box<Jump>>) {
+    fn pinned(&mut self, from: ReplicaId, instance: Instance, time_ms: u64, jump: Option<Box<Jump>>) {
         let base = self.executed();
         let is_of_use = match &self.handoffs.receiving {
             Receiving::Asking { peer, .. } => {
@@ -406,6 +406,8 @@ impl Node {
         let open = self.next_open(from, base, instance);
         tracing::info!(donor = %from, %instance, base = %open.base, "another replica hands over its state");
         self.open_handoff(open);
+        // Reads don't wait for the headers up to the cut, which would say so.
+        self.execution.early.time_ms = self.execution.early.time_ms.max(time_ms);
         // What they are for comes with versions.
         self.protocol.skip_payloads(instance);
         self.meet_held();

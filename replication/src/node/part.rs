@@ -132,6 +132,8 @@ impl Part {
             (self.done, self.left) = (vec![false; count], count);
             self.replies = is_own.then(|| vec![None; count]);
         }
+        // What is done is known by position: without the reads that its clients have put in, others would be at their places.
+        assert_eq!(self.done.len(), count, "E3: a batch that is begun is read again as it was");
         self.loaded = Some(loaded);
     }
 
@@ -149,6 +151,12 @@ impl Part {
 
     pub(super) fn is_done(&self, number: usize) -> bool {
         self.done.get(number).copied().unwrap_or(false)
+    }
+
+    /// Those of the commands that are here, touch no key, and are not executed.
+    pub(super) fn keyless(&self) -> Vec<usize> {
+        let is_keyless = |number| self.loaded.as_ref().and_then(|it| it.touches(number)).is_some_and(<[_]>::is_empty);
+        (0..self.done.len()).filter(|number| !self.done[*number] && is_keyless(*number)).collect()
     }
 
     /// Whether all of it is executed.
@@ -171,8 +179,7 @@ impl Part {
         }
         // Passed over, it would be executed after others that must come later.
         let Some(loaded) = &self.loaded else { panic!("E1: a command is executed that is not here") };
-        // Of a batch whose clients were given up only what is ordered is left.
-        let Some(local) = loaded.commands.get(number) else { return Ok(()) };
+        let local = &loaded.commands[number];
         let reply = executor.execute(&local.command, work.instance.revision(loaded.indexes[number]), work.time_ms)?;
         if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
             *slot = Some(self.room.keep(reply));

@@ -234,7 +234,7 @@ impl Node {
             // It refuses requests until it has the state up to where it came in.
             || self.batches.incarnation().is_none()
             || known.get().saturating_sub(executed.get()) > SMALL_BACKLOG
-            || self.execution.is_heavy() && !self.is_over_the_old()
+            || self.lacks_many_bytes()
         {
             Condition::CatchingUp
         } else {
@@ -254,6 +254,11 @@ impl Node {
     /// Whether it has all that is decided, but for what is under way.
     pub(super) fn is_up_to_date(&self) -> bool {
         self.own_status().condition == Condition::Serving
+    }
+
+    /// Whether what waits to be executed takes long, however few batches it is.
+    pub(crate) fn lacks_many_bytes(&self) -> bool {
+        self.execution.is_heavy() && !self.is_over_the_old()
     }
 
     /// Whether it knows what is decided, and has nearly all of it.

@@ -55,7 +55,7 @@ impl Node {
             // It is held back with its session.
             PeerMessage::Order(_) => Ok(()),
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => Ok(()),
-            PeerMessage::Handoff(Handoff::Pinned { instance, jump: Some(jump) }) if jump.instance == *instance => {
+            PeerMessage::Handoff(Handoff::Pinned { instance, jump: Some(jump), .. }) if jump.instance == *instance => {
                 Ok(())
             }
             _ => self.read_whole_log(),

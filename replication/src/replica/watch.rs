@@ -94,7 +94,7 @@ impl Watch {
             if left == 0 {
                 self.report.last_old.get_or_insert(self.report.since_start);
             }
-            if left == 0 && !gets_state && node.lag() <= SMALL_BACKLOG {
+            if left == 0 && !gets_state && node.lag() <= SMALL_BACKLOG && !node.lacks_many_bytes() {
                 self.report.state = RecoveryState::UpToDate;
                 node.forget_fallback();
                 (self.report.time_left, self.report.batches_per_second, self.report.handoff_rate) = (None, 0, 0);

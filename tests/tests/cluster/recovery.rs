@@ -62,6 +62,16 @@ fn run(test: &'static str, mode: &'static str) {
     for time in ["first_answer_ms", "up_to_date_ms"] {
         assert!(row(&cluster, late, time).parse::<u64>().is_ok(), "{time}");
     }
+    let steps = ["it is known what the checkpoint does not have", "the first request since the start", "up to date"];
+    let of_mode = match mode {
+        "handoff" => Some("the state is handed over"),
+        "on-demand" => None,
+        _ => Some("all segments are installed"),
+    };
+    for step in steps.into_iter().chain(of_mode) {
+        let log = || cluster.server(late).log();
+        wait_until(step, || log().lines().any(|line| line.contains(step) && line.contains(" ms=")), log);
+    }
     cluster.finish();
 }
 
@@ -217,6 +227,7 @@ fn is_seen_catching_up(cluster: &mut Cluster, late: usize) -> bool {
     while row(cluster, late, "state") != "up to date" {
         assert_eq!(cluster.info(late, "loading").as_deref(), Some("0"));
         if cluster.info(late, "async_loading").as_deref() == Some("1") {
+            assert_eq!(cluster.wire(late).say("STRLEN long/49"), format!(":{}\\r\\n", value.len()));
             return true;
         }
     }

@@ -153,7 +153,7 @@ impl Donor {
 }
 
 impl Node {
-    /// Whether the state is all here (R4).
+    /// Whether the state is all here (R3).
     fn may_give(&self) -> bool {
         let has_all = !self.handoffs.is_open() && !self.transfers.is_receiving() && !self.lacks_start();
         has_all && !self.protocol.is_silent() && !self.handoffs.donor.is_damaged
@@ -220,7 +220,7 @@ impl Node {
             }
             tracing::info!(%peer, instance = %executed, missing, "the state is handed over to a replica that comes back");
             let jump = self.jump_for(peer, wish.log_end).map(Box::new);
-            self.hand(peer, Channel::Control, Handoff::Pinned { instance: executed, jump });
+            self.hand(peer, Channel::Control, Handoff::Pinned { instance: executed, time_ms: self.time_ms(), jump });
         }
         self.give_parts()
     }

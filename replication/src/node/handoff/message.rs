@@ -37,6 +37,8 @@ pub enum Handoff {
     Pinned {
         /// The last instance that is in it.
         instance: Instance,
+        /// The order's time there, in milliseconds since 1970.
+        time_ms: u64,
         /// Where the order and execution are there, if the asker may jump to it.
         jump: Option<Box<Jump>>,
     },
@@ -142,14 +144,14 @@ pub struct Versions(Bytes);
 
 /// Gathers versions.
 #[derive(Debug, Default)]
-pub(super) struct VersionsWriter(Vec<u8>);
+pub(in crate::node) struct VersionsWriter(Vec<u8>);
 
 impl VersionsWriter {
     pub(super) fn with_capacity(bytes: usize) -> VersionsWriter {
         VersionsWriter(Vec::with_capacity(bytes))
     }
 
-    pub(super) fn add(&mut self, version: &Version<'_>) {
+    pub(in crate::node) fn add(&mut self, version: &Version<'_>) {
         let (key_len, value_len) = (version.key.len() as u16, version.value.len() as u32);
         self.0.extend_from_slice(&key_len.to_le_bytes());
         self.0.extend_from_slice(&value_len.to_le_bytes());
@@ -164,7 +166,7 @@ impl VersionsWriter {
         self.0.len()
     }
 
-    pub(super) fn finish(self) -> Versions {
+    pub(in crate::node) fn finish(self) -> Versions {
         Versions(self.0.into())
     }
 }
@@ -214,8 +216,8 @@ pub(in crate::node) fn samples() -> Vec<Handoff> {
     let hashes = vec![u64::MAX, 300];
     vec![
         Handoff::Ask { executed: earlier, at_least: instance, log_end: instance },
-        Handoff::Pinned { instance, jump: Some(Box::new(jump)) },
-        Handoff::Pinned { instance, jump: None },
+        Handoff::Pinned { instance, time_ms: jump.time_ms, jump: Some(Box::new(jump)) },
+        Handoff::Pinned { instance, time_ms: 300, jump: None },
         Handoff::Refused,
         Handoff::Little,
         Handoff::PullKeys { instance, hashes: hashes.clone() },

@@ -1,7 +1,13 @@
 //! Peers that are who they say, and send what makes no sense.
 
 use super::cluster::Cluster;
+use super::handoff::{busy, missed, report, slow};
 use super::logged::Logged;
+use crate::node::Passes;
+use crate::node::handoff::message::{Handoff, VersionsWriter};
+use crate::node::message::PeerMessage;
+use crate::wire::WireVersion;
+use skink_engine::engine::Version;
 
 #[test]
 fn garbage_ends_the_session_is_told_of_once_and_others_go_on() {
@@ -23,4 +29,38 @@ fn garbage_ends_the_session_is_told_of_once_and_others_go_on() {
     cluster.run(3);
     assert_eq!(logged.count(&["peer=2", "it is cut off"]), 1, "{:?}", logged.lines());
     cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn what_a_donor_was_not_asked_for_is_not_taken_and_the_state_comes_all_the_same() {
+    // The key that it says was asked for, the one that it gives, and whether that is of an instance behind its cut.
+    for (asked, given, is_later) in
+        [("busy/7", "forged", false), ("busy/7", "busy/7", true), ("forged", "forged", false)]
+    {
+        let (logged, _guard) = Logged::start();
+        let mut cluster = missed(&busy(900));
+        slow(&mut cluster);
+        let touches = cluster.touches("busy/7");
+        let told = cluster.ask(3, vec![touches]);
+        cluster.until("the read is answered", |_| {
+            told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()))
+        });
+        let before = report(&mut cluster, 3);
+        assert!(!before.is_done);
+        let instance = before.instance;
+        let revision = if is_later { instance.next() } else { instance }.revision(0);
+        let mut versions = VersionsWriter::default();
+        versions.add(&Version { key: given.as_bytes(), value: b"forged", revision, expires_at_ms: 0 });
+        let hashes = vec![cluster.node(3).engine.hash(asked.as_bytes()).get()];
+        let message = PeerMessage::Handoff(Handoff::Keys { instance, hashes, versions: versions.finish() });
+        cluster.say(before.donor.get(), 3, |version| {
+            let (head, body) = message.encode(WireVersion::NEWEST);
+            [&[version], &head[1..], &body[..]].concat()
+        });
+        cluster.run(1);
+        assert_eq!(logged.count(&["ERROR", "hands over what nobody asked for"]), 1, "{:?}", logged.lines());
+        let engine = &cluster.node(3).engine;
+        assert!(!engine.read(given.as_bytes(), 0, |stored| stored.is_some_and(|it| it.value == b"forged")).unwrap());
+        cluster.check_equal(&[1, 2, 3]);
+    }
 }

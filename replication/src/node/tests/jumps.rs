@@ -33,7 +33,11 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
         assert!(jump.instance > asked_with);
         let (instance, node) = (jump.instance, cluster.node(back));
         assert!(node.asks_donor_instead(id(donor)));
-        node.handoff_arrived(id(donor), Handoff::Pinned { instance, jump: Some(Box::new(jump)) }).unwrap();
+        node.handoff_arrived(
+            id(donor),
+            Handoff::Pinned { instance, time_ms: jump.time_ms, jump: Some(Box::new(jump)) },
+        )
+        .unwrap();
         node.jump().unwrap();
         assert_eq!(node.handoffs.is_open(), !has_accepted_more);
     }

@@ -1,11 +1,13 @@
 //! A replica that comes back, while it has old commands to execute: what its clients need is executed first.
 
 use super::cluster::{Cluster, id};
-use crate::batch::Refusal;
+use crate::batch::{LocalCommand, Refusal};
 use crate::node::{Passes, Question, Touches, View};
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
 use parking_lot::Mutex;
+use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
@@ -60,6 +62,55 @@ fn a_write_is_answered_before_old_ones_that_are_not_on_its_key() {
     cluster.has(3, &["new".into()]);
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(cluster.node(3).early_counts().parked_batches, 0);
+}
+
+/// As behind a write of its connection, `MULTI` and `EXEC` with nothing on keys between them.
+#[test]
+fn a_command_without_keys_does_not_make_its_batch_wait_for_old_ones() {
+    let mut cluster = Cluster::new(3);
+    missed(&mut cluster, &busy(400));
+    cluster.check_equal(&[1, 2, 3]);
+    // It falls behind while it runs.
+    cluster.node(3).options.burst = 0;
+    let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    let put = LocalCommand { command: Command::Put(Put::new(PutMode::Upsert, "new", "")), is_ordered: true };
+    let nothing = LocalCommand { command: Command::ReadMany { keys: Vec::new() }, is_ordered: false };
+    for commands in [vec![put, nothing.clone()], vec![nothing]] {
+        let answer = cluster.submit(3, commands);
+        cluster.until("it is answered", |_| answer.lock().is_some());
+        assert!(answer.lock().take().unwrap().is_ok());
+    }
+    assert!(cluster.node(3).lag() > 300);
+    cluster.node(3).options.burst = 8;
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+/// A replica that is removed gives up its clients, and goes on executing what is decided.
+#[test]
+fn a_batch_that_was_begun_is_not_executed_twice_when_its_clients_are_given_up() {
+    let mut cluster = Cluster::new(3);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.node(3).options.burst = 0;
+    cluster.node(3).options.early_lag = usize::MAX;
+    let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    let read = LocalCommand { command: Command::Read { key: "other".into() }, is_ordered: false };
+    let count = LocalCommand { command: Command::Increment { key: "count".into(), by: 1 }, is_ordered: true };
+    cluster.submit(3, vec![read, count]);
+    cluster.run(5);
+    let instance = cluster.node(1).executed();
+    let node = cluster.node(3);
+    node.options.early_lag = 1;
+    node.enter_delivered();
+    node.execution.early.load_for_reads();
+    let engine = Arc::clone(&node.engine);
+    assert!(node.load(instance, &mut BodyReader::new(engine.log_files())).unwrap());
+    assert!(node.execute_one(instance, 1).unwrap());
+    node.execution.plan.get_mut(instance).unwrap().part.as_mut().unwrap().loaded = None;
+    assert_eq!(node.batches.give_up().len(), 1);
+    node.options.burst = 8;
+    cluster.check_equal(&[1, 2, 3]);
 }
 
 /// Whoever sees a write sees all that was acknowledged before it was sent, also where it was executed ahead.
@@ -217,6 +268,21 @@ fn a_write_that_waits_too_long_for_old_commands_is_said_to_be_late() {
     cluster.node(3).options.burst = 8;
     cluster.check_equal(&[1, 2, 3]);
     cluster.has(3, &["busy/7".into()]);
+}
+
+#[test]
+fn a_read_that_waits_too_long_for_old_commands_is_told_to_try_again() {
+    let mut cluster = Cluster::new(3);
+    missed(&mut cluster, &busy(400));
+    cluster.node(3).options.burst = 0;
+    let refusal: Arc<Mutex<Option<Refusal>>> = Arc::default();
+    let told = Arc::clone(&refusal);
+    let tell = Arc::new(move |_, result: Result<View, Refusal>| *told.lock() = result.err());
+    cluster.node(3).when_current(Question { touches: vec![Touches::Everything], is_present: false, tell });
+    cluster.until("it is refused", |_| refusal.lock().is_some());
+    let refusal = refusal.lock().take();
+    assert!(matches!(&refusal, Some(Refusal::CatchingUp(why)) if why.contains("has not executed")), "{refusal:?}");
+    assert_eq!(cluster.node(3).early_counts().parked_reads, 0);
 }
 
 /// What was told of a read, and whether the state had it then.

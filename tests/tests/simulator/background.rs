@@ -81,6 +81,7 @@ impl World {
             20..25 => engine.refresh_images(0)?,
             25..28 => while engine.remove_leftover()? {},
             28..31 => engine.scrub(chance as usize % engine.segment_count())?,
+            31 => process.wants_space = true,
             _ => {}
         }
         if engine.expiring_count() > 0 {

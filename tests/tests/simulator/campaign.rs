@@ -3,6 +3,7 @@
 use crate::mistakes::Mistake;
 use crate::plan::Plan;
 use crate::world::World;
+use skink_replication::node::Node;
 use skink_replication::paxos::{Rule, Rules};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -25,13 +26,55 @@ pub struct Done {
     pub batches: u64,
     pub operations: u64,
     pub changes: usize,
-    pub undecided: u64,
     /// Disks that forgot what they had said to be durable.
     pub lies: u64,
+    /// Replicas that were asked to stop, and did.
+    pub stops: u64,
+    /// Reads that went through the order, as a key had expired by the clock alone.
+    pub doubts: u64,
+    pub recoveries: Recoveries,
+}
+
+/// How processes came back.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Recoveries {
+    /// Those that were handed a state to its end.
+    pub handoffs: u64,
+    /// Those that installed another replica's checkpoint.
+    pub transfers: u64,
+    /// Reads that were answered before old commands.
+    pub early_reads: u64,
+    /// Commands that were executed before older ones.
+    pub early_commands: u64,
     /// Old commands that replays have left out.
     pub dead_commands: u64,
     /// Batches that were executed from the end of what was missed.
     pub backward_batches: u64,
+}
+
+impl Recoveries {
+    pub fn add(&mut self, node: &Node) {
+        let counts = node.early_counts();
+        *self = self.plus(Recoveries {
+            handoffs: node.handoff().is_some_and(|it| it.is_done).into(),
+            transfers: node.transfer().is_some_and(|it| it.installation.is_some()).into(),
+            early_reads: counts.reads,
+            early_commands: counts.commands,
+            dead_commands: counts.dead,
+            backward_batches: counts.backward_batches,
+        });
+    }
+
+    pub fn plus(self, other: Recoveries) -> Recoveries {
+        Recoveries {
+            handoffs: self.handoffs + other.handoffs,
+            transfers: self.transfers + other.transfers,
+            early_reads: self.early_reads + other.early_reads,
+            early_commands: self.early_commands + other.early_commands,
+            dead_commands: self.dead_commands + other.dead_commands,
+            backward_batches: self.backward_batches + other.backward_batches,
+        }
+    }
 }
 
 /// A run; a panic is what it says.
@@ -45,16 +88,19 @@ pub fn one_run(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Result<Done
             std::fs::write(path, trace).unwrap();
         }
         result.unwrap_or_else(|panic| resume_unwind(panic))?;
-        Ok(Done {
+        (0..world.machines.len()).for_each(|at| world.machines[at].end_process());
+        let done = Done {
             instances: world.last().get(),
             batches: world.reference.batches_executed() as u64,
             operations: world.clients.answered,
             changes: world.reference.changes(),
-            undecided: world.checkers.undecided as u64,
             lies: world.lies,
-            dead_commands: world.machines.iter().map(|machine| machine.dead_commands).sum(),
-            backward_batches: world.machines.iter().map(|machine| machine.backward_batches).sum(),
-        })
+            stops: world.stops,
+            doubts: world.clients.doubts,
+            recoveries: world.machines.iter().fold(Recoveries::default(), |sum, it| sum.plus(it.recoveries)),
+        };
+        let is_something = done.instances >= done.batches && done.batches > 0;
+        if is_something { Ok(done) } else { Err(format!("NOTHING is executed: {done:?}")) }
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();

@@ -10,6 +10,7 @@ pub mod o1;
 pub mod o2;
 pub mod o3;
 pub mod o4;
+pub mod reads;
 pub mod refused;
 pub mod s2;
 pub mod s3;
@@ -18,6 +19,5 @@ pub mod s3;
 #[derive(Debug, Default)]
 pub struct Checkers {
     pub states: s3::States,
-    /// Objects whose histories have too many orders to be tried.
-    pub undecided: usize,
+    pub heard: reads::Heard,
 }

@@ -5,16 +5,13 @@ use crate::batches::Fate;
 use crate::checkers;
 use crate::history::{Call, Ending};
 use crate::mistakes::Mistake;
-use crate::operations::{Request, mostly_overwriting, outcome_of, random_request};
-use crate::plan::{MAX_VALUE_LEN, MS, Plan};
+use crate::operations::{Request, mostly_overwriting, outcome_of, random_request, with_flushes};
+use crate::plan::{MS, Plan};
 use crate::process::PROXIES;
 use crate::world::{Next, Told, World};
 use skink_engine::command::Reply;
-use skink_engine::evaluate::Context;
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal};
-use skink_replication::node::{Passes, Question, Touches, View};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Batches of a proxy that are under way at the same time.
 const MAX_IN_FLIGHT: usize = 4;
@@ -30,10 +27,10 @@ struct Client {
 
 /// Something that a client has asked for.
 #[derive(Debug)]
-struct Operation {
-    client: usize,
-    request: Request,
-    invoked: u64,
+pub struct Operation {
+    pub client: usize,
+    pub request: Request,
+    pub invoked: u64,
     at: usize,
     batch: Option<u64>,
 }
@@ -51,15 +48,17 @@ pub struct Abandoned {
 pub struct Clients {
     clients: Vec<Client>,
     last: u64,
-    operations: BTreeMap<u64, Operation>,
+    pub operations: BTreeMap<u64, Operation>,
     /// Those that nobody waits for any more, and that may have happened.
     abandoned: BTreeMap<u64, Abandoned>,
-    last_question: u64,
+    pub last_question: u64,
     /// Which reads wait for the same answer, and in which life of which machine.
-    questions: BTreeMap<u64, (usize, u64, Vec<Option<u64>>)>,
+    pub questions: BTreeMap<u64, (usize, u64, Vec<Option<u64>>)>,
     pub answered: u64,
     /// Reads that passed while others of their question had to wait, or after those.
     pub passed_early: u64,
+    /// Reads that went through the order, as a key had expired by the clock alone.
+    pub doubts: u64,
     pub have_stopped: bool,
 }
 
@@ -79,8 +78,13 @@ impl Clients {
             questions: BTreeMap::new(),
             answered: 0,
             passed_early: 0,
+            doubts: 0,
             have_stopped: false,
         }
+    }
+
+    pub fn proxy_of(&self, client: usize) -> u16 {
+        self.clients[client].proxy
     }
 
     pub fn are_idle(&self) -> bool {
@@ -107,8 +111,12 @@ impl World {
         }
         self.clients.last += 1;
         let operation = self.clients.last;
-        let choose = if self.plan.overwrites { mostly_overwriting } else { random_request };
-        let request = choose(&mut self.random, operation);
+        let choose = match (self.plan.overwrites, self.plan.flushes) {
+            (true, _) => mostly_overwriting,
+            (_, true) => with_flushes,
+            _ => random_request,
+        };
+        let request = choose(&mut self.random, self.reference.model(), operation);
         let invoked = self.history.stamp();
         self.note(|| format!("client {number} asks {at} as {operation}: {:?}", request.tracked));
         self.queue(at, proxy, operation, &request);
@@ -126,7 +134,7 @@ impl World {
         Ok(())
     }
 
-    fn queue(&mut self, at: usize, proxy: u16, operation: u64, request: &Request) {
+    pub fn queue(&mut self, at: usize, proxy: u16, operation: u64, request: &Request) {
         let Some(process) = &mut self.machines[at].process else { return };
         let proxy = process.proxy(proxy);
         match request.read() {
@@ -143,29 +151,6 @@ impl World {
             self.hand_in_reads(at, proxy);
             self.hand_in_writes(at, proxy);
         }
-    }
-
-    fn hand_in_reads(&mut self, at: usize, proxy: u16) {
-        let Some(process) = &mut self.machines[at].process else { return };
-        let reads = std::mem::take(&mut process.proxy(proxy).reads);
-        if reads.is_empty() {
-            return;
-        }
-        self.clients.last_question += 1;
-        let question = self.clients.last_question;
-        let engine = &process.engine;
-        let touches = reads.iter().map(|(_, command)| Touches::of(command, |key| engine.hash(key))).collect();
-        let teller = self.teller.clone();
-        let tell = Arc::new(move |passes, result| drop(teller.send(Told::Reads { question, passes, result })));
-        process.is_current |= process.node.is_current_alone();
-        if process.is_current {
-            // A server that is alone doesn't even ask.
-            tell(Passes::Rest, Ok(View::Later));
-        } else {
-            process.node.when_current(Question { touches, is_present: false, tell });
-        }
-        let operations = reads.into_iter().map(|(operation, _)| Some(operation)).collect();
-        self.clients.questions.insert(question, (at, self.machines[at].life, operations));
     }
 
     fn hand_in_writes(&mut self, at: usize, proxy: u16) {
@@ -185,6 +170,7 @@ impl World {
                 |operation: &u64| self.clients.operations.get(operation).is_some_and(|it| it.request.only_deletes());
             let has_room = process.engine.check_room(numbers.iter().all(only_deletes)).is_ok();
             let number = self.batches.add(at, life, proxy, operations);
+            self.checkers.heard.handed_in.insert(number, self.history.stamp());
             for operation in numbers {
                 if let Some(operation) = self.clients.operations.get_mut(&operation) {
                     operation.batch = Some(number);
@@ -238,6 +224,7 @@ impl World {
                 }
                 checkers::e1::check_replies(&self.reference, number, &replies)?;
                 checkers::acknowledged::check(self, number)?;
+                self.checkers.heard.answered.insert(number, self.history.stamp());
                 if let (Some(process), Some(known)) = (&self.machines[at].process, self.reference.executed(number)) {
                     let last = process.executed.max(process.node.last_early());
                     checkers::e3::check_executed(known.instance, process.came_with, last)?;
@@ -263,56 +250,7 @@ impl World {
         Ok(())
     }
 
-    /// Reads may be executed, or not.
-    pub fn reads_told(&mut self, question: u64, passes: Passes, result: Result<View, Refusal>) -> Result<(), String> {
-        self.note(|| format!("{passes:?} of reads {question} are {result:?}"));
-        let Some((at, life, operations)) = self.clients.questions.get_mut(&question) else { return Ok(()) };
-        let (at, life) = (*at, *life);
-        let told: Vec<u64> = match passes {
-            Passes::Rest => operations.iter_mut().filter_map(Option::take).collect(),
-            Passes::Some(numbers) => {
-                let mut told = Vec::new();
-                for number in numbers {
-                    let operation = operations.get_mut(number).and_then(Option::take);
-                    told.push(operation.ok_or_else(|| format!("READS {number} of {question} is told of twice"))?);
-                }
-                self.clients.passed_early += told.len() as u64;
-                told
-            }
-        };
-        if operations.iter().all(Option::is_none) {
-            self.clients.questions.remove(&question);
-        }
-        if life != self.machines[at].life {
-            return Ok(());
-        }
-        for operation in told {
-            match &result {
-                Err(_) => self.refused(operation),
-                Ok(view) if !matches!(view, View::Now) && self.random.percent(30) => {
-                    let delay = self.random.between(0, 3 * MS);
-                    self.plan_in(delay, Next::Read { at, life, operation, view: view.clone() });
-                }
-                Ok(_) => self.read(at, operation)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Executes a read on the state as it is.
-    pub fn read(&mut self, at: usize, operation: u64) -> Result<(), String> {
-        let command = self.clients.operations.get(&operation).and_then(|it| it.request.read().cloned());
-        let (Some(command), Some(process)) = (command, &self.machines[at].process) else { return Ok(()) };
-        let now_ms = process.node.read_time_ms().max(process.engine.environment().clock.now_ms());
-        let revision = process.node.executed().revision(0);
-        let context = Context { revision, now_ms, max_value_len: MAX_VALUE_LEN as usize };
-        match process.engine.execute(&command, context) {
-            Ok(reply) => self.answered(operation, &[reply]),
-            Err(fault) => self.failed(at, &fault),
-        }
-    }
-
-    fn answered(&mut self, operation: u64, replies: &[Reply]) -> Result<(), String> {
+    pub fn answered(&mut self, operation: u64, replies: &[Reply]) -> Result<(), String> {
         let Some(Operation { client, request, invoked, .. }) = self.clients.operations.remove(&operation) else {
             return Ok(());
         };
@@ -331,7 +269,7 @@ impl World {
     }
 
     /// Nothing of it has happened: the client tries somewhere else.
-    fn refused(&mut self, operation: u64) {
+    pub fn refused(&mut self, operation: u64) {
         if let Some(Operation { client, .. }) = self.clients.operations.remove(&operation) {
             self.goes_elsewhere(client);
         }

@@ -15,12 +15,14 @@ pub struct WallClock {
     now_ms: Arc<AtomicU64>,
     /// How far ahead of it this machine is.
     ahead_ms: Arc<AtomicI64>,
+    /// What its process adds, as that is far from the clocks of the others.
+    shift_ms: Arc<AtomicI64>,
 }
 
 impl WallClock {
     /// Another machine's.
     pub fn beside(&self) -> WallClock {
-        WallClock { now_ms: Arc::clone(&self.now_ms), ahead_ms: Arc::default() }
+        WallClock { now_ms: Arc::clone(&self.now_ms), ..WallClock::default() }
     }
 
     /// Moves the virtual time.
@@ -32,12 +34,17 @@ impl WallClock {
     pub fn jump(&self, ahead_ms: i64) {
         self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
+
+    /// So much is added from now on.
+    pub fn shift(&self, shift_ms: i64) {
+        self.shift_ms.store(shift_ms, Ordering::Relaxed);
+    }
 }
 
 impl Clock for WallClock {
     fn now_ms(&self) -> u64 {
         let now_ms = START_MS + self.now_ms.load(Ordering::Relaxed);
-        now_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
+        now_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed) + self.shift_ms.load(Ordering::Relaxed))
     }
 
     fn elapsed(&self) -> Duration {

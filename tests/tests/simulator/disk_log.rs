@@ -45,6 +45,8 @@ pub struct DiskLog {
     start: LogPosition,
     /// Where the next write goes.
     end: LogPosition,
+    /// Another write has come behind all that is before.
+    followed: LogPosition,
     /// The newest checkpoint, and the promise in its manifest.
     pub checkpoint: Instance,
     pub checkpoint_promise: Round,
@@ -71,7 +73,9 @@ impl DiskLog {
     /// Reads what was written since.
     pub fn go_on(&mut self, files: &LogFiles) -> Result<Result<(), String>, Fault> {
         let found = scan(files, self.end, false)?;
-        self.end = found.end;
+        if found.end > self.end {
+            self.followed = std::mem::replace(&mut self.end, found.end);
+        }
         Ok(self.apply(&found.frames, LogPosition::ZERO))
     }
 
@@ -135,6 +139,11 @@ impl DiskLog {
 
     pub fn payload(&self, id: &BatchId) -> Option<LogPosition> {
         self.payloads.get(id).copied()
+    }
+
+    /// Where payloads are that are not in the last write, whose damage can't be told from a write that never ended.
+    pub fn followed_payloads(&self) -> Vec<LogPosition> {
+        self.payloads.values().copied().filter(|position| *position < self.followed).collect()
     }
 
     /// Whether what was decided at an instance is on this disk: in the log with its payload, or in the checkpoint.

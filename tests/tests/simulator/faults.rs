@@ -6,7 +6,9 @@ use crate::world::{Next, World};
 use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
+use skink_engine::log::{MAX_FRAME_OVERHEAD, damaged};
 use skink_replication::status::Condition;
+use std::path::PathBuf;
 
 /// How a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,28 +157,37 @@ impl World {
         self.note(|| format!("{at} has lost its disk"));
     }
 
-    /// One bit of a segment, an image or a manifest is not what was written. The log's last write is left alone: its damage
-    /// can't be told from a write that never ended.
+    /// One bit of a segment, an image, a manifest, the catalog or the log is not what was written.
     fn flip_bit(&mut self, at: usize) {
-        let paths = self.machines[at].disk.paths();
-        let is_state = |path: &&std::path::PathBuf| {
-            let path = path.to_string_lossy();
-            path.contains("/segments/") || path.contains("/checkpoints/") || path.contains("/images/")
-        };
-        let paths: Vec<_> = paths.iter().filter(is_state).collect();
-        if paths.is_empty() {
-            return;
-        }
-        let path = paths[self.random.below(paths.len() as u64) as usize];
+        let place = if self.random.percent(40) { self.byte_of_log(at) } else { self.byte_of_state(at) };
+        let (Some((path, offset)), bit) = (place, self.random.below(8) as u8) else { return };
         let machine = &mut self.machines[at];
-        let Ok(len) = machine.disk.metadata(path).map(|metadata| metadata.len) else { return };
-        if len == 0 {
-            return;
-        }
-        let (offset, bit) = (self.random.below(len), self.random.below(8) as u8);
-        if machine.disk.flip_bit(path, offset, bit).is_ok() {
+        if machine.disk.flip_bit(&path, offset, bit).is_ok() {
             machine.is_damaged = true;
             self.note(|| format!("bit {bit} of byte {offset} of {} of {at} is flipped", path.display()));
+        }
+    }
+
+    fn byte_of_state(&mut self, at: usize) -> Option<(PathBuf, u64)> {
+        let disk = &self.machines[at].disk;
+        let mut paths = disk.paths();
+        let parts = ["/segments/", "/checkpoints/", "/images/", "/catalog"];
+        paths.retain(|path| parts.iter().any(|part| path.to_string_lossy().contains(part)));
+        let path = paths.get(self.random.below(paths.len().max(1) as u64) as usize)?;
+        let len = disk.metadata(path).ok().map(|metadata| metadata.len).filter(|len| *len > 0)?;
+        Some((path.clone(), self.random.below(len)))
+    }
+
+    /// In the head of a payload's frame, or in its body.
+    fn byte_of_log(&mut self, at: usize) -> Option<(PathBuf, u64)> {
+        let machine = &self.machines[at];
+        let positions = machine.log.followed_payloads();
+        let position = positions.get(self.random.below(positions.len().max(1) as u64) as usize)?;
+        match damaged(machine.process.as_ref()?.engine.log_files(), *position, "") {
+            Fault::Corrupt { path, offset, .. } => {
+                Some((path, offset + self.random.below(MAX_FRAME_OVERHEAD as u64 + 8)))
+            }
+            _ => None,
         }
     }
 
@@ -230,7 +241,9 @@ impl World {
                 let ahead = self.random.between(0, 20_000) as i64 - 10_000;
                 self.machines[a].clock.jump(ahead);
             }
-            92..96 if self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
+            // Damage would keep a lie from ever coming out.
+            92..96 if !self.plan.has_lies && self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
+            96.. => self.stop(a)?,
             _ => {}
         }
         Ok(())

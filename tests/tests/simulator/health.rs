@@ -51,6 +51,23 @@ impl World {
         Err("STUCK: two members take no third one".into())
     }
 
+    /// Whoever has forgotten what it had said to be durable catches up, with the right state, or has found damage and got another disk.
+    fn await_forgetful(&mut self) -> Result<(), String> {
+        let Some(at) = self.machines.iter().position(|machine| machine.has_forgotten) else { return Ok(()) };
+        let last = self.reference.last();
+        for _ in 0..1500 {
+            let node = self.machines[at].process.as_ref().map(|process| &process.node);
+            if !self.machines[at].has_forgotten {
+                return Ok(());
+            }
+            if node.is_some_and(|node| node.settled() >= last && node.is_in_order()) {
+                return self.look_at_every_key(at)?.or_else(|fault| self.failed(at, &fault));
+            }
+            self.run_for(10)?;
+        }
+        Err(format!("STUCK: {at} has forgotten something, and {}", self.what_is_left(at).unwrap_or_default()))
+    }
+
     /// Disks with damage are replaced, when all others have what is on them.
     fn replace_damaged(&mut self) -> Result<(), String> {
         if self.machines.iter().any(|machine| machine.is_damaged) {
@@ -70,6 +87,7 @@ impl World {
         self.run_for(self.plan.faulty_ms)?;
         self.heal()?;
         self.run_for(1500)?;
+        self.await_forgetful()?;
         self.replace_damaged()?;
         self.run_for(2000)?;
         // Replicas that were handed the state by one whose disk is gone begin again after some seconds.
@@ -107,6 +125,10 @@ impl World {
         let (executed, last) = (process.node.executed(), self.reference.last());
         if executed != last {
             return Some(format!("has executed {executed} of {last}"));
+        }
+        // Else its state could not be compared with the model's.
+        if process.node.settled() != executed || !process.node.is_in_order() || process.node.is_full() {
+            return Some(format!("is at no instance: {:?}, {:?}", process.node.status().own(), process.node.handoff()));
         }
         let outstanding = process.node.outstanding();
         (outstanding > 0 && !process.node.is_taking_checkpoint())

@@ -1,5 +1,6 @@
 //! A machine: what outlives a process, its disk and its clock, and the process on it.
 
+use crate::campaign::Recoveries;
 use crate::clock::WallClock;
 use crate::disk_log::{DiskLog, NO_PROMISE};
 use crate::mistakes::{HastyDisk, Mistake};
@@ -71,10 +72,8 @@ pub struct Machine {
     pub is_damaged: bool,
     /// What was durable when the disk began to lie, if it does: that shows when its power goes.
     pub lies_since: Option<Remembered>,
-    /// Old commands that its processes have left out, until they ended.
-    pub dead_commands: u64,
-    /// Batches that they have executed from the end of what they had missed.
-    pub backward_batches: u64,
+    /// What its processes have done to come back, until they ended.
+    pub recoveries: Recoveries,
     /// It has forgotten what it said to be durable.
     pub has_forgotten: bool,
 }
@@ -101,8 +100,7 @@ impl Machine {
             is_faulty: false,
             is_damaged: false,
             lies_since: None,
-            dead_commands: 0,
-            backward_batches: 0,
+            recoveries: Recoveries::default(),
             has_forgotten: false,
         }
     }
@@ -168,9 +166,9 @@ impl Machine {
     /// The process ends; what it had under way is lost with it.
     pub fn end_process(&mut self) {
         self.life += 1;
-        if let Some(counts) = self.process.take().map(|process| process.node.early_counts()) {
-            self.dead_commands += counts.dead;
-            self.backward_batches += counts.backward_batches;
+        self.clock.shift(0);
+        if let Some(process) = self.process.take() {
+            self.recoveries.add(&process.node);
         }
     }
 

@@ -6,6 +6,7 @@
 //! seeds a line. `SKINK_SIM_TRACE=PATH` writes what happened in the last run to a file.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+mod assorted;
 mod background;
 mod batches;
 mod campaign;
@@ -26,21 +27,27 @@ mod plan;
 mod process;
 #[path = "../../../replication/tests/ordering/random.rs"]
 mod random;
+mod reading;
 mod reference;
 mod runtime;
 mod sessions;
+mod stops;
 mod watch;
 mod world;
 
-use campaign::{number, one_run};
+use campaign::{Recoveries, number, one_run};
 use mistakes::Mistake;
 use plan::{FIRST_STORM, Plan};
 use skink_replication::paxos::{Rule, Rules};
+use skink_replication::recovery::RecoveryMode;
 use std::time::{Duration, Instant};
 use world::World;
 
 /// Seeds that every test run takes.
 const FIXED_SEEDS: u64 = 20;
+
+/// With these, all replicas come back in the speedy way, or in the classic one; the last two are calm enough for the lie of a disk to come out.
+const SELDOM: [u64; 7] = [34, 35, 36, 66, 70, 91, 123];
 
 /// Others that have found a fault: one stopped a replica as soon as it said that it was removed, and the rest had no majority; in
 /// one nobody handed over the rest of a state across a change of members; in one a checkpoint said that the log goes on where a file
@@ -68,32 +75,42 @@ fn whole_replicas_keep_their_promises() {
     let storms = number("SKINK_SIM_STORMS").map_or(0, |_| FIRST_STORM);
     let first = if seconds.is_some() { storms + campaign::fresh_seed() } else { 1 };
     let started = Instant::now();
-    let (mut runs, mut operations, mut changes, mut lies, mut dead, mut backward) = (0, 0, 0, 0, 0, 0);
+    let (mut runs, mut operations, mut changes, mut lies, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
+    let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
     let is_fixed = seconds.is_none();
-    let fixed = (first..first + FIXED_SEEDS).chain(FOUND).chain(FIRST_STORM..FIRST_STORM + 6);
+    let fixed = (first..first + FIXED_SEEDS).chain(SELDOM).chain(FOUND).chain(FIRST_STORM..FIRST_STORM + 6);
     let seeds: Box<dyn Iterator<Item = u64>> = if seconds.is_some() { Box::new(first..) } else { Box::new(fixed) };
     for seed in seeds.take_while(|_| seconds.is_none_or(|seconds| started.elapsed() < seconds)) {
         let again =
             format!("reproduce: SKINK_SIM_SEED={seed} cargo test -p skink-tests --test simulator whole_replicas");
         let done = one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\n{again}"));
-        assert_eq!(done.undecided, 0, "histories are decided\n{again}");
-        assert!(done.instances >= done.batches && done.batches > 0, "something is executed\n{again}");
         runs += 1;
         operations += done.operations;
         changes += done.changes;
         lies += done.lies;
-        dead += done.dead_commands;
-        backward += done.backward_batches;
+        stops += done.stops;
+        doubts += done.doubts;
+        let plan = Plan::of_seed(seed, rules, mistake);
+        let is_of_all =
+            |mode: &RecoveryMode| plan.members > 1 && (0..plan.members).all(|at| plan.recovery(at) == *mode);
+        if let Some(mode) = RecoveryMode::ALL.iter().position(is_of_all) {
+            by_mode[mode] = by_mode[mode].plus(done.recoveries);
+        }
     }
     let seconds = started.elapsed().as_secs_f64();
     println!(
-        "{runs} runs from seed {first}, {operations} operations, {changes} changes of members, {lies} lies of disks, {dead} dead commands, {backward} batches from the end, in {seconds:.1} s"
+        "{runs} runs from seed {first}, {operations} operations, {changes} changes of members, {lies} lies of disks, {stops} stops, {doubts} reads in doubt, in {seconds:.1} s"
     );
+    RecoveryMode::ALL.iter().zip(&by_mode).for_each(|(mode, recoveries)| println!("{mode:?}: {recoveries:?}"));
     // One seed in six has spare machines, and not each of these uses them: of a few fresh seeds it may be none.
-    assert!(!is_fixed || changes > 0, "members come and go");
-    assert!(!is_fixed || lies > 0, "disks lie");
-    assert!(!is_fixed || dead > 0, "replays are sliced");
-    assert!(!is_fixed || backward > 0, "what was missed is executed from its end");
+    if is_fixed {
+        assert!(changes > 0 && lies > 0 && stops > 0 && doubts > 0, "all kinds of things happen");
+        let [classic, speedy, on_demand, handoff] = by_mode;
+        assert!(classic.transfers > 0 && classic.early_commands == 0 && classic.handoffs == 0);
+        assert!(speedy.early_reads > 0 && speedy.early_commands > 0 && speedy.handoffs == 0);
+        assert!(on_demand.early_reads > 0 && on_demand.backward_batches > 0 && on_demand.dead_commands > 0);
+        assert!(handoff.early_reads > 0 && handoff.handoffs > 0);
+    }
 }
 
 #[test]

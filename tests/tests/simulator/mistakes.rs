@@ -23,10 +23,12 @@ pub enum Mistake {
     MessagesOvertake,
     /// To the scheduler no two commands are on the same key: none waits for another.
     NothingConflicts,
+    /// Reads take the clock's word that a key has expired.
+    ReadsGoByTheClock,
 }
 
 impl Mistake {
-    pub const ALL: [Mistake; 7] = [
+    pub const ALL: [Mistake; 8] = [
         Mistake::LogIsNotDurable,
         Mistake::ReadsDoNotWait,
         Mistake::CheckpointIsDoneEarly,
@@ -34,6 +36,7 @@ impl Mistake {
         Mistake::LostDiskIsNotTold,
         Mistake::MessagesOvertake,
         Mistake::NothingConflicts,
+        Mistake::ReadsGoByTheClock,
     ];
 }
 

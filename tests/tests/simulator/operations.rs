@@ -1,13 +1,14 @@
 //! What clients ask for: as commands, as actions for the history, and what the replies mean.
 
+use crate::assorted::Assorted;
 use crate::history::{Action, Outcome};
 use crate::random::Random;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, CommandError, Expiry, ExpiryRule, Precondition, Put, PutMode, Range, RangeQuery, Reply, Transaction,
-    Versioned,
+    Command, CommandError, Precondition, Put, PutMode, Range, RangeQuery, Reply, Transaction, Versioned,
 };
 use skink_engine::position::Revision;
+use skink_engine::testing::model::Model;
 use skink_replication::batch::LocalCommand;
 
 /// Accounts that transfers go between.
@@ -24,10 +25,10 @@ pub struct Request {
 }
 
 impl Request {
-    /// The one command of a request that only reads.
+    /// The one command of a request that only reads, and not at a place in the order.
     pub fn read(&self) -> Option<&Command> {
         match &self.commands[..] {
-            [one] if one.command.is_read_only() => Some(&one.command),
+            [one] if one.is_ordered && one.command.is_read_only() => Some(&one.command),
             _ => None,
         }
     }
@@ -58,21 +59,29 @@ fn shown(value: &Bytes) -> Bytes {
     shown.into()
 }
 
-/// Something at random. `number` makes what is written unique.
-pub fn random_request(random: &mut Random, number: u64) -> Request {
+/// Something at random. `number` makes what is written unique; conditions are of what is `known`.
+pub fn random_request(random: &mut Random, known: &Model, number: u64) -> Request {
     match random.below(100) {
-        0..50 => on_value(random, number),
-        50..56 => on_long_value(random, number),
-        56..86 => on_accounts(random, number),
-        86 => on_everything(),
-        _ => expiring(random, number),
+        0..40 => on_value(random, number),
+        40..46 => on_long_value(random, number),
+        46..70 => on_accounts(random, number),
+        70 => on_everything(),
+        _ => Request { tracked: None, commands: vec![ordered(Assorted { random, known, number }.command())] },
+    }
+}
+
+/// The same, and now and then all is deleted, which no history of one object could explain.
+pub fn with_flushes(random: &mut Random, known: &Model, number: u64) -> Request {
+    match random.below(150) {
+        0 => Request { tracked: None, commands: vec![ordered(Command::Flush)] },
+        _ => Request { tracked: None, ..random_request(random, known, number) },
     }
 }
 
 /// The same of clients that do little else than overwrite and read.
-pub fn mostly_overwriting(random: &mut Random, number: u64) -> Request {
+pub fn mostly_overwriting(random: &mut Random, known: &Model, number: u64) -> Request {
     let (object, action, command) = match random.below(100) {
-        0..5 => return random_request(random, number),
+        0..5 => return random_request(random, known, number),
         5..25 => {
             let numbers = [0; 2].map(|_| random.below(ACCOUNTS as u64) as usize);
             let entries = numbers.map(|it| (account(it), number.to_string().into())).into();
@@ -163,18 +172,6 @@ fn on_everything() -> Request {
     let preconditions = vec![Precondition { key, revision: Some(Revision::ZERO) }];
     let transaction = Transaction { preconditions, commands: vec![Command::Flush], all_or_nothing: true };
     Request { tracked: None, commands: vec![ordered(Command::Transaction(transaction))] }
-}
-
-/// Keys that expire by the time of the order: what clients see of them is not checked, the states of the replicas are.
-fn expiring(random: &mut Random, number: u64) -> Request {
-    let key = Bytes::from(format!("expiring/{}", random.below(10)));
-    let expiry = Expiry::InMs(random.between(1, 3000) as i64 - 100);
-    let command = match random.below(3) {
-        0 => Command::SetExpiry { key, expiry, rule: ExpiryRule::IfSome },
-        1 => Command::Append { key, bytes: Bytes::from(format!("{number} ")) },
-        _ => Command::Put(Put { expiry, ..Put::new(PutMode::Upsert, key, number.to_string()) }),
-    };
-    Request { tracked: None, commands: vec![ordered(command)] }
 }
 
 /// What a client makes of the replies to its commands.

@@ -36,6 +36,8 @@ pub struct Plan {
     pub clients: usize,
     /// They do little else than overwrite and read.
     pub overwrites: bool,
+    /// Now and then one of them deletes everything.
+    pub flushes: bool,
     pub gate: Gate,
     pub rules: Rules,
     pub mistake: Option<Mistake>,
@@ -73,6 +75,7 @@ impl Plan {
             has_lies,
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual,
+            flushes: seed % 13 == 5 && is_usual,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             mistake,
@@ -80,6 +83,11 @@ impl Plan {
             calm_ms: pauses[(if has_lies { seed / 8 } else { seed } % 4) as usize],
             change_ms: if is_storm { 40 } else { 200 },
         }
+    }
+
+    /// Whether all rules are on, and no mistake is made.
+    pub fn is_usual(&self) -> bool {
+        self.mistake.is_none() && self.rules == Rules::default()
     }
 
     /// The members that a cluster begins with.
@@ -110,7 +118,7 @@ impl Plan {
     }
 
     /// How a replica comes back: in some runs, each of them in another way.
-    fn recovery(&self, index: usize) -> RecoveryMode {
+    pub fn recovery(&self, index: usize) -> RecoveryMode {
         let own = if self.seed % 5 == 3 { 3 * index } else { 0 };
         RecoveryMode::ALL[[3, 2, 3, 1, 3, 2, 0][((self.seed / 11) as usize + own) % 7]]
     }

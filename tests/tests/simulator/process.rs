@@ -89,11 +89,20 @@ pub struct Process {
     pub executed: Instance,
     /// Reads are answered without a question.
     pub is_current: bool,
+    /// The last time of which the node has said that no command that is still to be executed is earlier.
+    pub settled_ms: u64,
+    /// The thread in the background says that a checkpoint would let go of files.
+    pub wants_space: bool,
+    /// When its thread last looked at what had gathered.
+    pub gathered_at: Option<u64>,
 }
 
 impl Process {
     pub fn new(engine: Arc<Engine>, node: Node) -> Process {
         Process {
+            settled_ms: node.settled_time_ms().unwrap_or_default(),
+            gathered_at: None,
+            wants_space: false,
             engine,
             node,
             phase: Phase::Ready,

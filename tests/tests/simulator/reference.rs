@@ -8,7 +8,7 @@ use crate::plan::MAX_VALUE_LEN;
 use bytes::Bytes;
 use skink_engine::command::{Access, Command, Footprint, Reply, Versioned};
 use skink_engine::evaluate::Context;
-use skink_engine::position::Instance;
+use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::Model;
 use skink_replication::batch::{self, LocalCommand};
 use skink_replication::header::Content;
@@ -22,6 +22,16 @@ pub struct Executed {
     pub instance: Instance,
     /// Of its commands, local reads among them, in their order.
     pub replies: Vec<Reply>,
+}
+
+/// What an instance does to the state.
+#[derive(Debug)]
+pub struct Step {
+    /// The number of the batch that is executed there, if it is a client's.
+    pub batch: Option<u64>,
+    /// The order's time.
+    pub time_ms: u64,
+    pub writes: Vec<(Command, Revision)>,
 }
 
 /// The order and its outcome.
@@ -38,6 +48,7 @@ pub struct Reference {
     /// By the batch's number.
     executed: BTreeMap<u64, Executed>,
     barriers: Vec<Barrier>,
+    steps: Vec<Step>,
 }
 
 /// What a key and its version add to the state's digest.
@@ -59,6 +70,7 @@ impl Reference {
             digests: Vec::new(),
             executed: BTreeMap::new(),
             barriers: Vec::new(),
+            steps: Vec::new(),
         }
     }
 
@@ -118,6 +130,11 @@ impl Reference {
         &self.model
     }
 
+    /// One for each header.
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
     /// Somebody says what an instance is: all must say the same.
     pub fn check(&self, instance: Instance, slot: &Slot) -> Result<(), String> {
         self.slot(instance).map_or(Ok(()), |chosen| check_same(instance, chosen, slot))
@@ -137,6 +154,7 @@ impl Reference {
             Slot::Entry(Entry::Header(header)) => {
                 let is_new = self.once.is_next(&header.id);
                 self.time_ms = self.time_ms.max(header.time_ms);
+                self.steps.push(Step { batch: None, time_ms: self.time_ms, writes: Vec::new() });
                 if is_new && matches!(header.content, Content::Commands { .. }) {
                     let Some(payload) = payload else { return Err(format!("PAYLOAD of {instance} is missing")) };
                     let commands =
@@ -189,6 +207,9 @@ impl Reference {
                 sum
             };
             let before = sum(&self.model);
+            let step = self.steps.last_mut().unwrap();
+            step.batch = number;
+            step.writes.extend((!command.is_read_only()).then(|| (command.clone(), revision)));
             replies.push(self.model.execute(command, context));
             digest = digest.wrapping_sub(before).wrapping_add(sum(&self.model));
             if *is_ordered && at + 1 < local.len() {

@@ -23,6 +23,9 @@ use std::time::Duration;
 /// Bytes of a checkpoint that may be on their way to a peer.
 const DONATION_BACKLOG: usize = 128 << 10;
 
+/// Time without a cycle after which the node hears that it stood still.
+const STANDSTILL: u64 = 25 * TICK;
+
 impl World {
     pub fn start(&mut self, at: usize) -> Result<(), String> {
         if self.machines[at].process.is_some() || self.machines[at].seat.is_none() {
@@ -119,6 +122,9 @@ impl World {
         let Machine { process: Some(process), configuration: known, .. } = &mut self.machines[at] else {
             return Ok(());
         };
+        if process.gathered_at.replace(self.now).is_some_and(|before| self.now - before >= STANDSTILL) {
+            process.node.stood_still();
+        }
         let inputs = std::mem::take(&mut process.inputs);
         for input in inputs {
             let node = &mut process.node;
@@ -151,9 +157,15 @@ impl World {
             }
         }
         self.hand_in(at);
-        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
+        let Machine { process: Some(process), clock, .. } = &mut self.machines[at] else { return Ok(()) };
+        if let Some(shift_ms) = process.node.take_clock_shift() {
+            clock.shift(shift_ms);
+        }
         if std::mem::take(&mut process.is_tick_due) {
             process.node.tick()?;
+            if std::mem::take(&mut process.wants_space) {
+                process.node.free_space();
+            }
             if process.node.is_stalled() {
                 let peers: Vec<usize> = process.sessions.keys().map(|peer| index(*peer)).collect();
                 peers.into_iter().for_each(|peer| self.refuse(at, peer));

@@ -1,15 +1,17 @@
 //! Where the checkers look: at what is on the disk, at what leaves, at the state, and at all of it in the end.
 
 use crate::checkers::linearizability::{self, Verdict};
-use crate::checkers::{acknowledged, e3, o2, o4, refused, s2};
+use crate::checkers::{acknowledged, e3, o2, o4, reads, refused, s2};
 use crate::clients::Abandoned;
 use crate::history::{Ending, State};
 use crate::operations::ACCOUNTS;
+use crate::plan::MAX_VALUE_LEN;
 use crate::world::World;
 use bytes::Bytes;
 use skink_engine::error::Fault;
+use skink_engine::evaluate::Context;
 use skink_engine::log::BodyReader;
-use skink_engine::position::Instance;
+use skink_engine::position::{Instance, Revision};
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::wire::WireVersion;
@@ -94,6 +96,7 @@ impl World {
         }
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(Ok(())) };
+        process.settled_ms = process.node.settled_time_ms().unwrap_or(process.settled_ms);
         let executed = process.node.executed();
         e3::check_forward(at, process.executed, executed)?;
         let has_moved = executed > process.executed;
@@ -107,7 +110,7 @@ impl World {
         if self.random.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }
     }
 
-    fn look_at_every_key(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
+    pub fn look_at_every_key(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         let Some(process) = &self.machines[at].process else { return Ok(Ok(())) };
         // What was executed ahead of order is that of no instance.
         if process.node.is_full() || !process.node.is_in_order() {
@@ -203,7 +206,9 @@ impl World {
             let initial = if object == "accounts" { State::Accounts(vec![0; ACCOUNTS]) } else { State::Value(None) };
             match linearizability::check(calls, initial.clone()) {
                 Verdict::Linearizable => {}
-                Verdict::Undecided => self.checkers.undecided += 1,
+                // With a mistake or without a rule it would count as noticed.
+                Verdict::Undecided if !self.plan.is_usual() => {}
+                Verdict::Undecided => return Err(format!("UNDECIDED: the history of {object} has too many orders")),
                 Verdict::Wrong { explained } => {
                     let count = calls.len();
                     let first = linearizability::first_unexplained(calls, &initial);
@@ -213,7 +218,8 @@ impl World {
                 }
             }
         }
-        Ok(())
+        let first = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: MAX_VALUE_LEN as usize };
+        reads::check(&self.checkers.heard, self.reference.steps(), first)
     }
 
     /// What is moved between accounts is neither made nor lost, where nobody overwrites them.

@@ -88,6 +88,8 @@ pub struct World {
     pub last_loss: Option<u64>,
     /// Disks that forgot what they had said to be durable.
     pub lies: u64,
+    /// Replicas that were asked to stop, and did.
+    pub stops: u64,
     pub trace: Option<String>,
 }
 
@@ -117,6 +119,7 @@ impl World {
             unrest: 0,
             last_loss: None,
             lies: 0,
+            stops: 0,
             trace: None,
         };
         for at in 0..plan.members {

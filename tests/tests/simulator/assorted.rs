@@ -1,0 +1,124 @@
+//! Commands of every kind on a few keys, which come, go and expire. No history is kept of them: the model says what their replies and the
+//! states must be, and where in the order a read can have been.
+
+use crate::random::Random;
+use bytes::Bytes;
+use skink_engine::command::{
+    Command, Condition, Expiry, ExpiryRule, Precondition, Put, PutMode, Range, RangeQuery, Transaction, Unmet,
+};
+use skink_engine::testing::model::Model;
+
+const PREFIX: &str = "assorted/";
+const KEYS: u64 = 10;
+
+/// Makes commands; a client's conditions are what it has just read, which is what `known` has.
+pub struct Assorted<'a> {
+    pub random: &'a mut Random,
+    pub known: &'a Model,
+    /// Makes what is written unique.
+    pub number: u64,
+}
+
+impl Assorted<'_> {
+    pub fn command(&mut self) -> Command {
+        match self.random.below(100) {
+            0..35 => self.read(),
+            35..40 => self.wide_read(),
+            40..80 => self.write(),
+            _ => self.transaction(),
+        }
+    }
+
+    fn key(&mut self) -> Bytes {
+        format!("{PREFIX}{}", self.random.below(KEYS)).into()
+    }
+
+    fn keys(&mut self) -> Vec<Bytes> {
+        (0..self.random.between(2, 4)).map(|_| self.key()).collect()
+    }
+
+    fn value(&self) -> Bytes {
+        self.number.to_string().into()
+    }
+
+    fn expiry(&mut self) -> Expiry {
+        match self.random.below(10) {
+            0..4 => Expiry::Never,
+            4 => Expiry::Keep,
+            5..8 => Expiry::InMs(self.random.between(1, 60) as i64 - 5),
+            _ => Expiry::InMs(self.random.between(1, 3000) as i64),
+        }
+    }
+
+    fn read(&mut self) -> Command {
+        match self.random.below(10) {
+            0..5 => Command::Read { key: self.key() },
+            5..7 => Command::ReadMany { keys: self.keys() },
+            7 => Command::Exists { keys: self.keys() },
+            8 => Command::Length { key: self.key() },
+            _ => Command::ReadPart { key: self.key(), start: 1, end: -1 },
+        }
+    }
+
+    fn wide_read(&mut self) -> Command {
+        let query = RangeQuery::new(Range::prefix(PREFIX.as_bytes()), self.random.between(1, 2 * KEYS) as u32);
+        match self.random.below(4) {
+            0 => Command::Count,
+            1 => Command::CountRange(query),
+            _ => Command::ReadRange(query),
+        }
+    }
+
+    fn condition(&mut self, key: &Bytes) -> Option<Condition> {
+        let version = self.known.entries().get(&key[..])?;
+        match self.random.below(6) {
+            0 => Some(Condition::ValueIs(version.value.clone())),
+            1 => Some(Condition::RevisionIs(version.revision)),
+            _ => None,
+        }
+    }
+
+    fn write(&mut self) -> Command {
+        let (key, value) = (self.key(), self.value());
+        match self.random.below(16) {
+            0..4 => Command::Put(Put { expiry: self.expiry(), ..Put::new(PutMode::Upsert, key, value) }),
+            4..7 => {
+                let mode = [PutMode::Create, PutMode::Update, PutMode::Upsert][self.random.below(3) as usize];
+                let (condition, expiry) = (self.condition(&key), self.expiry());
+                let unmet = if self.random.percent(50) { Unmet::Missing } else { Unmet::Fail };
+                let return_previous = self.random.percent(30);
+                Command::Put(Put { key, value, mode, condition, expiry, return_previous, unmet })
+            }
+            7 | 8 => Command::PutMany {
+                entries: self.keys().into_iter().map(|key| (key, value.clone())).collect(),
+                only_if_none_exists: self.random.percent(40),
+            },
+            9 => Command::Delete { condition: self.condition(&key), key },
+            10 => Command::DeleteMany { keys: self.keys() },
+            11 => Command::WritePart { key, offset: self.random.below(4), bytes: value },
+            12 => Command::Append { key, bytes: value },
+            13 => Command::Increment { key, by: 3 },
+            _ => {
+                let rules = [ExpiryRule::Always, ExpiryRule::IfNone, ExpiryRule::IfSome, ExpiryRule::IfLater];
+                let rule = rules[self.random.below(4) as usize];
+                Command::SetExpiry { key, expiry: Expiry::InMs(self.random.between(1, 300) as i64 - 20), rule }
+            }
+        }
+    }
+
+    /// It may watch keys that it does not write, read, and be about no key at all.
+    fn transaction(&mut self) -> Command {
+        let watch = |this: &mut Self| {
+            let key = this.key();
+            Precondition { revision: this.known.entries().get(&key[..]).map(|version| version.revision), key }
+        };
+        let preconditions = (0..self.random.below(3)).map(|_| watch(self)).collect();
+        let part = |this: &mut Self| match this.random.below(100) {
+            0..30 => this.read(),
+            30..33 => this.wide_read(),
+            _ => this.write(),
+        };
+        let commands = (0..self.random.below(5)).map(|_| part(self)).collect();
+        Command::Transaction(Transaction { preconditions, commands, all_or_nothing: self.random.percent(50) })
+    }
+}

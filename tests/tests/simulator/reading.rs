@@ -1,0 +1,109 @@
+//! Reads, as a server does them: asked for together, executed beside the order when the node lets them pass, or in it where a key's expiry is in doubt.
+
+use crate::checkers::reads::Read;
+use crate::mistakes::Mistake;
+use crate::plan::MS;
+use crate::world::{Next, Told, World};
+use skink_engine::error::Fault;
+use skink_engine::evaluate::ReadTime;
+use skink_replication::batch::Refusal;
+use skink_replication::node::{Passes, Question, Touches, View};
+use std::sync::Arc;
+
+impl World {
+    pub fn hand_in_reads(&mut self, at: usize, proxy: u16) {
+        let Some(process) = &mut self.machines[at].process else { return };
+        let reads = std::mem::take(&mut process.proxy(proxy).reads);
+        if reads.is_empty() {
+            return;
+        }
+        self.clients.last_question += 1;
+        let question = self.clients.last_question;
+        let engine = &process.engine;
+        let touches = reads.iter().map(|(_, command)| Touches::of(command, |key| engine.hash(key))).collect();
+        let teller = self.teller.clone();
+        let tell = Arc::new(move |passes, result| drop(teller.send(Told::Reads { question, passes, result })));
+        process.is_current |= process.node.is_current_alone();
+        if process.is_current {
+            // A server that is alone doesn't even ask.
+            tell(Passes::Rest, Ok(View::Later));
+        } else {
+            process.node.when_current(Question { touches, is_present: false, tell });
+        }
+        let operations = reads.into_iter().map(|(operation, _)| Some(operation)).collect();
+        self.clients.questions.insert(question, (at, self.machines[at].life, operations));
+    }
+
+    /// Reads may be executed, or not.
+    pub fn reads_told(&mut self, question: u64, passes: Passes, result: Result<View, Refusal>) -> Result<(), String> {
+        self.note(|| format!("{passes:?} of reads {question} are {result:?}"));
+        let Some((at, life, operations)) = self.clients.questions.get_mut(&question) else { return Ok(()) };
+        let (at, life) = (*at, *life);
+        let told: Vec<u64> = match passes {
+            Passes::Rest => operations.iter_mut().filter_map(Option::take).collect(),
+            Passes::Some(numbers) => {
+                let mut told = Vec::new();
+                for number in numbers {
+                    let operation = operations.get_mut(number).and_then(Option::take);
+                    told.push(operation.ok_or_else(|| format!("READS {number} of {question} is told of twice"))?);
+                }
+                self.clients.passed_early += told.len() as u64;
+                told
+            }
+        };
+        if operations.iter().all(Option::is_none) {
+            self.clients.questions.remove(&question);
+        }
+        if life != self.machines[at].life {
+            return Ok(());
+        }
+        for operation in told {
+            match &result {
+                Err(_) => self.refused(operation),
+                Ok(view) if !matches!(view, View::Now) && self.random.percent(30) => {
+                    let delay = self.random.between(0, 3 * MS);
+                    self.plan_in(delay, Next::Read { at, life, operation, view: view.clone() });
+                }
+                Ok(_) => self.read(at, operation)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes a read on the state as it is.
+    pub fn read(&mut self, at: usize, operation: u64) -> Result<(), String> {
+        let is_damaged = self.machines[at].is_damaged;
+        let asked =
+            self.clients.operations.get(&operation).and_then(|it| Some((it.request.read()?.clone(), it.invoked)));
+        let (Some((command, invoked)), Some(process)) = (asked, &mut self.machines[at].process) else { return Ok(()) };
+        let clock_ms = process.engine.environment().clock.now_ms();
+        let settled_ms = process.settled_ms;
+        let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
+        let goes_by_clock = self.plan.mistake == Some(Mistake::ReadsGoByTheClock);
+        let time = if goes_by_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
+        match process.engine.read_beside(&command, time) {
+            Ok(Some(reply)) => {
+                let returned = self.history.stamp();
+                self.checkers.heard.reads.push(Read { command, reply: reply.clone(), invoked, returned });
+                return self.answered(operation, &[reply]);
+            }
+            Ok(None) => self.read_in_order(at, operation),
+            // The replica goes on, until the others can do without it.
+            Err(fault @ Fault::Corrupt { .. }) if is_damaged => {
+                process.node.met_damage(fault);
+                self.refused(operation);
+            }
+            Err(fault) => return self.failed(at, &fault),
+        }
+        Ok(())
+    }
+
+    fn read_in_order(&mut self, at: usize, number: u64) {
+        let Some(operation) = self.clients.operations.get_mut(&number) else { return };
+        operation.request.commands.iter_mut().for_each(|local| local.is_ordered = false);
+        let (client, request) = (operation.client, operation.request.clone());
+        self.clients.doubts += 1;
+        self.queue(at, self.clients.proxy_of(client), number, &request);
+        self.wake(at);
+    }
+}

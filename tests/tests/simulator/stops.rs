@@ -1,0 +1,33 @@
+//! A replica is asked to stop: it leaves a last checkpoint, wherever it is in a recovery, and tells its clients.
+
+use crate::faults::End;
+use crate::plan::MS;
+use crate::process::{Job, Phase};
+use crate::world::{Next, World};
+
+impl World {
+    /// Between two cycles; a fault of the disk may still come in its way.
+    pub fn stop(&mut self, at: usize) -> Result<(), String> {
+        let life = self.machines[at].life;
+        let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else {
+            return Ok(());
+        };
+        if let Some(cut) = process.node.last_cut() {
+            process.jobs.push_back(Job::Checkpoint { cut, replies: Vec::new() });
+        }
+        process.node.shut_down();
+        self.note(|| format!("{at} is asked to stop"));
+        self.perform(at)?;
+        while self.machines[at].process.as_ref().is_some_and(|process| !process.jobs.is_empty()) {
+            self.background(at)?;
+        }
+        if self.machines[at].life == life {
+            self.stops += 1;
+            let end = if self.random.percent(50) { End::PowerCut } else { End::Killed };
+            self.crash(at, end)?;
+            let delay = self.random.between(10 * MS, 400 * MS);
+            self.plan_in(delay, Next::Start(at));
+        }
+        Ok(())
+    }
+}

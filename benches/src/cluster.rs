@@ -224,15 +224,14 @@ impl Cluster {
 
     /// Starts a replica that is down; doesn't wait until it is ready.
     pub fn restart(&mut self, replica: usize) -> Result<(), ClusterError> {
-        self.restart_with(replica, &[])
+        self.restart_with(replica, &[]).map(drop)
     }
 
-    /// The same, with more arguments for this start.
-    fn restart_with(&mut self, replica: usize, more: &[&str]) -> Result<(), ClusterError> {
+    /// The same, with more arguments for this start; answers with when its process was started.
+    fn restart_with(&mut self, replica: usize, more: &[&str]) -> Result<Instant, ClusterError> {
         let replica = &mut self.replicas[replica];
         let command = replica.command.clone().with(more.iter().map(|argument| (*argument).to_owned()));
-        replica.server = Some(command.spawn_on(&replica.folder, replica.address.port())?);
-        Ok(())
+        Ok(replica.server.insert(command.spawn_on(&replica.folder, replica.address.port())?).started())
     }
 
     /// Lets a replica stand still.

@@ -10,7 +10,7 @@ use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::contender::Contender;
 use skink_benches::cluster::recovery::{
-    self, Absence, DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, Recovery, Step, UP_TO_DATE, Updates,
+    self, Absence, DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, Recovery, SAVED, Step, UP_TO_DATE, Updates,
 };
 use skink_benches::load::Keys;
 use skink_benches::plot::{Bars, Chart, Curve, Scale};
@@ -169,11 +169,15 @@ fn compare(report: &mut Report, cases: &[Case]) {
     for case in cases {
         let (name, classic) =
             (case.name(), Case { mode: "classic".to_owned(), dependency: case.dependency.clone() }.name());
-        let [first, whole] = [FIRST_NEW, UP_TO_DATE].map(|metric| report.ratios_to(metric, &name, &classic));
+        let [first, whole, saved] =
+            [FIRST_NEW, UP_TO_DATE, SAVED].map(|metric| report.ratios_to(metric, &name, &classic));
         for (round, (first, whole)) in first.into_iter().zip(whole).enumerate() {
             report.add(&name, round, Measurement::higher("recovery speed-up", "x", 1.0 / first));
             report.add(&name, round, Measurement::lower("gamma, by the first answer", "x", first));
             report.add(&name, round, Measurement::lower("gamma, by fully up to date", "x", whole));
+        }
+        for (round, saved) in saved.into_iter().enumerate() {
+            report.add(&name, round, Measurement::lower("gamma, by up to date and saved", "x", saved));
         }
     }
 }

@@ -22,6 +22,9 @@ use std::time::{Duration, Instant};
 const CLIENTS: usize = 64;
 /// Bound of everything that is waited for.
 const LIMIT: Duration = Duration::from_secs(180);
+/// Between two looks for the first answer; and between two of those that go on for seconds, and must not be a load of their own.
+const FIRST_LOOK: Duration = Duration::from_millis(1);
+const LATER_LOOK: Duration = Duration::from_millis(25);
 /// The key that is written while the follower is away: any, as a wrong version counts as no answer.
 const NUMBER: u64 = 0;
 
@@ -66,11 +69,10 @@ pub fn measure(
         let more = if away.loses_disk { cluster.make_place(follower, other, up.start.elapsed())? } else { &[] };
 
         cluster.write_newest(writer, workload, newest)?;
-        let begin = Instant::now();
-        cluster.restart_with(follower, more)?;
-        cluster.wait_until(begin, |cluster| cluster.reads_newest(follower, workload, newest))?;
+        let begin = cluster.restart_with(follower, more)?;
+        cluster.wait_until(begin, FIRST_LOOK, |cluster| cluster.reads_newest(follower, workload, newest))?;
         let answered = begin.elapsed();
-        cluster.wait_until(begin, |cluster| cluster.is_replica_in_step(follower))?;
+        cluster.wait_until(begin, LATER_LOOK, |cluster| cluster.is_replica_in_step(follower))?;
         let in_step = begin.elapsed();
         // So that there is enough to compare.
         thread::sleep(away.stretch.saturating_sub(in_step));
@@ -120,12 +122,17 @@ impl Cluster {
         Ok(&[])
     }
 
-    fn wait_until(&self, begin: Instant, mut is_so: impl FnMut(&Self) -> bool) -> Result<(), ClusterError> {
+    fn wait_until(
+        &self,
+        begin: Instant,
+        pause: Duration,
+        mut is_so: impl FnMut(&Self) -> bool,
+    ) -> Result<(), ClusterError> {
         while begin.elapsed() < LIMIT {
             if is_so(self) {
                 return Ok(());
             }
-            thread::sleep(Duration::from_millis(1));
+            thread::sleep(pause);
         }
         Err(io::Error::from(io::ErrorKind::TimedOut).into())
     }

@@ -15,7 +15,7 @@ mod clients;
 mod figures;
 mod progress;
 
-pub use figures::{DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, UP_TO_DATE};
+pub use figures::{DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, SAVED, UP_TO_DATE};
 pub use progress::Step;
 
 use super::{Cluster, ClusterError, resilient};
@@ -161,13 +161,16 @@ pub fn measure(
         control.hurry(false);
         await_answers(control, before + absence.missing);
         ask(load.addresses[0], &[b"SET", MISSED_KEY, newest.as_bytes()])?;
-        let (old_commands, begin) = (control.answered(), Instant::now());
-        cluster.restart_with(follower, &["--recovery", absence.mode])?;
+        let old_commands = control.answered();
+        let begin = cluster.restart_with(follower, &["--recovery", absence.mode])?;
         control.move_on();
-        let ready = first(own, begin, &[b"PING"], is_done)?;
         let clients = OwnClients { has_moved_on: true, ..clients };
-        let (answers, (first_read, first_write)) =
-            clients.run_until_up_to_date(begin, || first_answers(own, begin, newest.as_bytes()))?;
+        let (ready, (answers, (first_read, first_write))) = thread::scope(|scope| {
+            let firsts = scope.spawn(|| first_answers(own, begin, newest.as_bytes()));
+            let ready = first(own, begin, &[b"PING"], is_done)?;
+            let firsts = || firsts.join().expect("who waits for the first answers panicked");
+            Ok::<_, ClusterError>((ready, clients.run_until_up_to_date(begin, firsts)?))
+        })?;
         Ok(Seen {
             up,
             normal,

@@ -58,7 +58,8 @@ pub fn measure(
         .duration(stretch);
     let load = cluster.contender().shape(load);
     thread::sleep(stretch.min(Duration::from_secs(1)));
-    cluster.run(&load.clone().duration(stretch / 10), workload)?;
+    // With other keys than those that are measured first.
+    cluster.run(&load.clone().first_version(first_version + (1 << 39)).duration(stretch / 10), workload)?;
     let before = total_processor_time(cluster)?;
     let outcome = cluster.run(&load, workload)?;
     let processor = total_processor_time(cluster)?.saturating_sub(before);

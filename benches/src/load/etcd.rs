@@ -68,7 +68,7 @@ async fn drive(load: &Load, workload: &Workload, control: &Control) -> Result<Ou
     }
     let start = Instant::now();
     let shared = RefCell::new(Shared::new(load, workload, control, start));
-    let loops = (0..load.connections).map(|index| closed_loop(&shared, &clients, index % connections));
+    let loops = (0..load.connections).map(|index| closed_loop(&shared, &clients, index));
     let mut running: FuturesUnordered<_> = loops.collect();
     let mut failure = None;
     while let Some(result) = running.next().await {
@@ -87,20 +87,26 @@ async fn drive(load: &Load, workload: &Workload, control: &Control) -> Result<Ou
     Ok(shared.outcome)
 }
 
-/// One client, at first over connection `at`.
-async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], mut at: usize) -> Result<(), LoadError> {
+/// The client with this number.
+async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], number: usize) -> Result<(), LoadError> {
     let (workload, load) = (shared.borrow().workload, shared.borrow().load);
+    let mut at = number % clients.len();
     let mut client = clients[at].clone();
     // With a rate, when this client's next turn is; a client that was kept from many turns leaves them out.
-    let mut due = shared.borrow().outcome.start;
+    let offset = load.interval().unwrap_or_default().mul_f64(number as f64 / load.connections as f64);
+    let mut due = shared.borrow().outcome.start + offset;
     loop {
+        // Its latency counts from then, as that of the other contenders' clients does.
+        let mut was_due = None;
         if let Some(interval) = load.interval() {
             tokio::time::sleep_until(due.into()).await;
             let now = Instant::now();
-            due = due.max(now.checked_sub(Duration::from_secs(1)).unwrap_or(now)) + interval;
+            due = due.max(now.checked_sub(Duration::from_secs(1)).unwrap_or(now));
+            was_due = Some(due);
+            due += interval;
         }
         let Some(batch) = shared.borrow_mut().next_batch() else { return Ok(()) };
-        let sent = Instant::now();
+        let sent = was_due.unwrap_or_else(Instant::now);
         let requests = match &batch {
             Batch::Writes(writes) => writes.len() as u64,
             Batch::Read(_) => 1,

@@ -21,6 +21,8 @@ pub const FIRST_NEW: &str = "first new command answered";
 pub const LAST_OLD: &str = "last old command";
 /// Metric: when it also has what came meanwhile.
 pub const UP_TO_DATE: &str = "fully up to date";
+/// Metric: when all that is on its own disk, too.
+pub const SAVED: &str = "up to date and saved";
 
 fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
@@ -59,6 +61,7 @@ pub(super) fn of(seen: &Seen, load: &Outcome, least: Duration) -> Vec<Measuremen
         Measurement::lower(LOG, "ms", ms(course.last_old.saturating_sub(course.download + course.installation))),
         Measurement::lower(LAST_OLD, "ms", ms(course.last_old)),
         Measurement::lower(UP_TO_DATE, "ms", ms(course.up_to_date)),
+        Measurement::lower(SAVED, "ms", ms(course.saved)),
         Measurement::higher("throughput, normal", "k/s", all_normal / 1e3),
         Measurement::higher("new commands that it executes until the last old one / normal", "x", new / all_normal),
         Measurement::higher("own clients, before: within 10 ms", "%", prompt(&seen.normal)),

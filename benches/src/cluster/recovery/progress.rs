@@ -29,13 +29,15 @@ pub(super) struct Course {
     pub installation: Duration,
     pub last_old: Duration,
     pub up_to_date: Duration,
+    /// When it was seen to have all that on its own disk, too: a state that is handed over is in no log.
+    pub saved: Duration,
 }
 
-/// Follows it until it is up to date, and a while more.
+/// Follows it until it is up to date and has saved that, and a while more.
 pub(super) fn follow(address: SocketAddr, begin: Instant, more: Duration) -> Result<Course, ClusterError> {
     let mut client = Client::connect(address, LIMIT)?;
     let mut steps = vec![Step { at: begin.elapsed(), old_left: 1.0, new_commands: 0 }];
-    let mut course = None;
+    let (mut course, mut saved) = (None, None);
     while begin.elapsed() < LIMIT {
         thread::sleep(LOOK);
         let Ok(Reply::Bulk(text)) = client.request(&[b"INFO", b"recovery"]) else {
@@ -65,11 +67,22 @@ pub(super) fn follow(address: SocketAddr, begin: Instant, more: Duration) -> Res
                 installation: time("installation_ms"),
                 last_old: time("last_old_ms"),
                 up_to_date,
+                saved: up_to_date,
             });
         }
-        if let Some(course) = course.take_if(|course| begin.elapsed() >= course.up_to_date + more) {
-            return Ok(Course { steps, ..course });
+        if course.is_some() && saved.is_none() && has_saved(&mut client)? {
+            saved = Some(begin.elapsed());
+        }
+        if let Some(saved) = saved
+            && let Some(course) = course.take_if(|course| begin.elapsed() >= course.up_to_date + more)
+        {
+            return Ok(Course { steps, saved, ..course });
         }
     }
     Err(io::Error::from(io::ErrorKind::TimedOut).into())
+}
+
+fn has_saved(client: &mut Client) -> Result<bool, ClusterError> {
+    let serves = |text: &[u8]| String::from_utf8_lossy(text).lines().any(|line| line == "replica_state:serving");
+    Ok(matches!(client.request(&[b"INFO", b"replication"])?, Reply::Bulk(text) if serves(text)))
 }

@@ -334,7 +334,7 @@ impl Cluster {
         if !self.contender.speaks_redis() {
             return self.is_etcd_ready();
         }
-        if self.contender == Contender::Bare {
+        if self.contender.is_bare() {
             // They listen when they have met.
             return self.servers().all(|server| server.client().is_ok());
         }

@@ -1,5 +1,6 @@
 //! What the kernel says about a process and a folder: memory, processor time, disk, bytes written.
 
+use crate::report::Measurement;
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::io;
@@ -24,6 +25,35 @@ pub fn processor_time(pid: u32) -> io::Result<Duration> {
     let ticks: Option<u64> = fields.and_then(|fields| fields.map(|field| field.parse::<u64>().ok()).sum());
     let seconds = ticks.map(|ticks| ticks as f64 / rustix::param::clock_ticks_per_second() as f64);
     seconds.map(Duration::from_secs_f64).ok_or_else(|| missing("processor time"))
+}
+
+/// What the processors of the machine have done since it was started, in the system's ticks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MachineTime {
+    all: u64,
+    /// They had something to do, and the host of this virtual machine did not let them.
+    stolen: u64,
+}
+
+impl MachineTime {
+    /// `None` where the system does not say.
+    pub fn now() -> Option<MachineTime> {
+        MachineTime::of(&fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    /// The first line has user, nice, system, idle, iowait, irq, softirq and steal (proc_stat(5)).
+    fn of(stat: &str) -> Option<MachineTime> {
+        let ticks = stat.lines().next()?.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().ok());
+        let ticks: Vec<u64> = ticks.collect::<Option<_>>()?;
+        Some(MachineTime { all: ticks.iter().sum(), stolen: *ticks.get(7)? })
+    }
+
+    /// The share of the time since then that the host has taken, as a figure of a scenario: with more than a few percent, the others are the host's.
+    pub fn stolen_since(self, label: &str) -> Option<Measurement> {
+        let now = MachineTime::now()?;
+        let share = now.stolen.saturating_sub(self.stolen) as f64 / now.all.saturating_sub(self.all).max(1) as f64;
+        Some(Measurement::lower(format!("{label}: processor time that the host took"), "%", 100.0 * share))
+    }
 }
 
 /// Bytes that a process caused to be written to disk, counted when it dirties them; its children aside.
@@ -91,6 +121,12 @@ fn missing(name: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_of_guests_is_in_that_of_users_already() {
+        let time = MachineTime::of("cpu  10 1 20 300 4 0 5 60 7 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n");
+        assert_eq!((time, MachineTime::of("cpu 1 2 3 4")), (Some(MachineTime { all: 400, stolen: 60 }), None));
+    }
 
     #[test]
     fn this_process_has_memory_and_grows_with_it() {

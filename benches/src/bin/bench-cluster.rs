@@ -11,6 +11,7 @@ use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::contender::{CONTENDERS, Contender};
 use skink_benches::cluster::steady::{self, Scenario, updates_label};
 use skink_benches::cluster::{Cluster, ClusterError, failover, memory, outage};
+use skink_benches::figures::MachineTime;
 use skink_benches::peers::bare;
 use skink_benches::plot::{Chart, Curve, Scale};
 use skink_benches::report::{Goal, Measurement, Reach, Report, interleave};
@@ -41,7 +42,7 @@ struct Arguments {
     /// Also measure Skink with all commands executed one after the other, and with two threads a replica that execute them.
     #[arg(long)]
     schedulers: bool,
-    /// Also measure three servers that order and write requests and keep no state: what this machine leaves to any.
+    /// Also measure three servers that order and write requests and keep no state, and three that keep the least: what this machine leaves to any.
     #[arg(long)]
     bare: bool,
     /// Also measure three replicas of this binary of Skink, to see what a change brings.
@@ -86,9 +87,9 @@ impl Step {
 
     fn concerns(&self, contender: Contender) -> bool {
         match self {
-            Self::Steady(scenario) => contender != Contender::Bare || scenario.read_share == 0.0,
+            Self::Steady(scenario) => !contender.is_bare() || scenario.read_share == 0.0,
             Self::Failover => contender.is_led_by_any(),
-            Self::Outage | Self::Memory => contender.replicas() > 1 && contender != Contender::Bare,
+            Self::Outage | Self::Memory => contender.replicas() > 1 && !contender.is_bare(),
         }
     }
 }
@@ -112,7 +113,12 @@ fn main() -> Result<(), Box<dyn Error>> {
             let first_version = ((round * steps.len() + index + 1) as u64) << 40;
             interleave(&in_turn(clusters.len(), round), 1, |number, _| {
                 let cluster = &mut clusters[*number];
-                for measurement in perform(step, cluster, &arguments, &workload, first_version)? {
+                let before = MachineTime::now();
+                let mut measurements = perform(step, cluster, &arguments, &workload, first_version)?;
+                if !measurements.is_empty() {
+                    measurements.extend(before.and_then(|before| before.stolen_since(step.label())));
+                }
+                for measurement in measurements {
                     report.add(cluster.contender().name(), round, measurement);
                 }
                 Ok::<_, ClusterError>(())
@@ -170,7 +176,7 @@ impl Arguments {
             Contender::RedisWait | Contender::RedisAlone => self.no_redis,
             Contender::SkinkSequential | Contender::SkinkThreads => !self.schedulers,
             Contender::SkinkBaseline => self.baseline.is_none(),
-            Contender::Bare => !self.bare,
+            Contender::Bare | Contender::BareTable => !self.bare,
             Contender::Skink | Contender::SkinkAlone => false,
         };
         by_flag || self.without.iter().any(|name| name == contender.name())
@@ -190,7 +196,7 @@ fn start(arguments: &Arguments, workload: &Workload) -> Result<Vec<Cluster>, Box
     for contender in CONTENDERS.into_iter().filter(|contender| !arguments.leaves_out(*contender)) {
         let skink = match (contender, &arguments.baseline) {
             (Contender::SkinkBaseline, Some(baseline)) => baseline,
-            (Contender::Bare, _) => &this,
+            (Contender::Bare | Contender::BareTable, _) => &this,
             _ => &skink,
         };
         if let Some(obstacle) = contender.obstacle(skink) {

@@ -12,6 +12,7 @@
 //! | `redis-alone` | 1 | it | it is on disk |
 //! | `etcd` | 3 | all | a majority has it on disk |
 //! | `bare-three` | 3, which keep no state ([`bare`]) | all | a majority has it on disk |
+//! | `bare-table` | the same, with the last value of each key in memory | all | a majority has it on disk |
 
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait};
 use crate::peers::server::ServerCommand;
@@ -44,10 +45,12 @@ pub enum Contender {
     Etcd,
     /// Three servers that order and write requests, and forget them.
     Bare,
+    /// The same, with the last value of each key in memory.
+    BareTable,
 }
 
 /// All, in the order in which they are reported.
-pub const CONTENDERS: [Contender; 9] = [
+pub const CONTENDERS: [Contender; 10] = [
     Contender::Skink,
     Contender::SkinkSequential,
     Contender::SkinkThreads,
@@ -57,6 +60,7 @@ pub const CONTENDERS: [Contender; 9] = [
     Contender::RedisAlone,
     Contender::Etcd,
     Contender::Bare,
+    Contender::BareTable,
 ];
 
 /// Ports of a contender's replicas.
@@ -81,6 +85,7 @@ impl Contender {
             Self::RedisAlone => "redis-alone",
             Self::Etcd => etcd_server::NAME,
             Self::Bare => bare::THREE,
+            Self::BareTable => bare::WITH_TABLE,
         }
     }
 
@@ -93,14 +98,20 @@ impl Contender {
             | Self::SkinkThreads
             | Self::RedisWait
             | Self::Etcd
-            | Self::Bare => 3,
+            | Self::Bare
+            | Self::BareTable => 3,
             Self::SkinkAlone | Self::RedisAlone => 1,
         }
     }
 
+    /// Whether it only tells what the machine leaves to others.
+    pub fn is_bare(self) -> bool {
+        matches!(self, Self::Bare | Self::BareTable)
+    }
+
     /// Whether any replica takes requests, and another one leads when the leader is gone.
     pub fn is_led_by_any(self) -> bool {
-        !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone | Self::Bare)
+        !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone) && !self.is_bare()
     }
 
     /// How many of its replicas take requests: the first so many.
@@ -117,7 +128,7 @@ impl Contender {
     pub fn obstacle(self, skink: &Path) -> Option<String> {
         let program = match self {
             Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
-            Self::Bare => return None,
+            Self::Bare | Self::BareTable => return None,
             Self::RedisWait | Self::RedisAlone => Path::new(redis_server::PROGRAM),
             Self::Etcd if !cfg!(feature = "etcd") => return Some("this program was built without `etcd`".to_owned()),
             Self::Etcd => Path::new(etcd_server::PROGRAM),
@@ -150,7 +161,7 @@ impl Contender {
             Self::RedisWait if replica == 0 => redis_server::master_command(),
             Self::RedisWait => redis_server::replica_command(ports.clients.first().copied().unwrap_or_default()),
             Self::Etcd => etcd_server::command(replica, &ports.peers),
-            Self::Bare => bare::member_command(skink, replica, &ports.peers),
+            Self::Bare | Self::BareTable => bare::member_command(skink, replica, &ports.peers, self == Self::BareTable),
         }
     }
 

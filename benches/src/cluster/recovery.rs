@@ -19,6 +19,7 @@ pub use figures::{DOWNLOAD, FIRST_NEW, INSTALLATION, LAST_OLD, LOG, SAVED, UP_TO
 pub use progress::Step;
 
 use super::{Cluster, ClusterError, resilient};
+use crate::figures::MachineTime;
 use crate::load::{Control, Keys, Load};
 use crate::report::Measurement;
 use crate::resp::{Client, Reply};
@@ -161,7 +162,7 @@ pub fn measure(
         control.hurry(false);
         await_answers(control, before + absence.missing);
         ask(load.addresses[0], &[b"SET", MISSED_KEY, newest.as_bytes()])?;
-        let old_commands = control.answered();
+        let (old_commands, machine) = (control.answered(), MachineTime::now());
         let begin = cluster.restart_with(follower, &["--recovery", absence.mode])?;
         control.move_on();
         let clients = OwnClients { has_moved_on: true, ..clients };
@@ -181,10 +182,12 @@ pub fn measure(
             first_read,
             first_write,
             answers,
+            stolen: machine.and_then(|before| before.stolen_since("recovery")),
         })
     })?;
     cluster.await_ready()?;
-    let measurements = figures::of(&seen, &outcome, updates.stretch / 3);
+    let mut measurements = figures::of(&seen, &outcome, updates.stretch / 3);
+    measurements.extend(seen.stolen);
     Ok(Recovery { measurements, steps: seen.answers.course.steps, old_commands: seen.old_commands })
 }
 
@@ -215,6 +218,7 @@ struct Seen {
     first_read: Duration,
     first_write: Duration,
     answers: Answers,
+    stolen: Option<Measurement>,
 }
 
 pub(super) fn ask(address: SocketAddr, request: &[&[u8]]) -> Result<(), ClusterError> {

@@ -1,10 +1,11 @@
 //! Servers that do the least: they read requests, may keep their bytes in one file, and answer `+OK`, all in one thread.
-//! They hold no state. What they reach is what the sockets, the disk, the kernel and the load generator leave to a server on this
+//! They hold no state, or the least that there can be. What they reach is what the sockets, the disk, the kernel and the load generator leave to a server on this
 //! machine: a limit for the others, not a peer of theirs.
 
 mod clients;
 mod kept;
 mod member;
+mod table;
 
 use crate::peers::server::ServerCommand;
 use clap::Subcommand;
@@ -14,9 +15,12 @@ use member::Member;
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
+use table::Table;
 
 /// The name of three that replicate.
 pub const THREE: &str = "bare-three";
+/// The same, with the last value of each key in memory.
+pub const WITH_TABLE: &str = "bare-table";
 
 /// What a bare server does. Not for use by hand.
 #[derive(Debug, Clone, Subcommand)]
@@ -43,6 +47,9 @@ pub enum Task {
         member: usize,
         /// Loopback ports at which the members meet.
         peers: Vec<u16>,
+        /// Keeps the last value of each key in memory.
+        #[arg(long)]
+        table: bool,
     },
 }
 
@@ -55,10 +62,15 @@ pub fn command(durable: bool) -> io::Result<ServerCommand> {
 }
 
 /// One of three, started by a program that hands its [`Task`] to [`perform`].
-pub fn member_command(program: &Path, member: usize, peers: &[u16]) -> ServerCommand {
-    ServerCommand::new(THREE, program, ["bare-member", "{port}", "{dir}"].map(str::to_owned))
-        .with([member.to_string()])
-        .with(peers.iter().map(u16::to_string))
+pub fn member_command(program: &Path, member: usize, peers: &[u16], has_table: bool) -> ServerCommand {
+    ServerCommand::new(
+        if has_table { WITH_TABLE } else { THREE },
+        program,
+        ["bare-member", "{port}", "{dir}"].map(str::to_owned),
+    )
+    .with([member.to_string()])
+    .with(peers.iter().map(u16::to_string))
+    .with(has_table.then(|| "--table".to_owned()))
 }
 
 /// Serves until the process is ended.
@@ -73,8 +85,8 @@ pub fn perform(task: &Task) -> Result<(), Box<dyn Error>> {
                 clients.answer(&answers);
             }
         }
-        Task::BareMember { port, folder, member, peers } => {
-            let mut member = Member::meet(*port, Kept::create(folder)?, *member, peers)?;
+        Task::BareMember { port, folder, member, peers, table } => {
+            let mut member = Member::meet(*port, Kept::create(folder)?, table.then(Table::default), *member, peers)?;
             loop {
                 member.turn()?;
             }

@@ -51,7 +51,7 @@ impl Clients {
         Ok(epoll::add(&self.epoll, stream, EventData::new_u64(OTHER), flags)?)
     }
 
-    /// Waits until something comes, and gives the bytes of requests to `keep`.
+    /// Waits until something comes, and gives the bytes of whole requests to `keep`.
     pub(super) fn gather(&mut self, mut keep: impl FnMut(&[u8])) -> io::Result<Answers> {
         self.events.clear();
         match epoll::wait(&self.epoll, spare_capacity(&mut self.events), None) {
@@ -103,14 +103,15 @@ impl Clients {
             }
             Ok(read) => &self.chunk[..read],
         };
-        keep(bytes);
         let before = answers.bytes.len();
         if connection.partial.is_empty() {
             let consumed = answer(bytes, &mut answers.bytes);
+            keep(&bytes[..consumed]);
             connection.partial.extend_from_slice(&bytes[consumed..]);
         } else {
             connection.partial.extend_from_slice(bytes);
             let consumed = answer(&connection.partial, &mut answers.bytes);
+            keep(&connection.partial[..consumed]);
             connection.partial.drain(..consumed);
         }
         if answers.bytes.len() > before {
@@ -131,7 +132,7 @@ fn answer(input: &[u8], out: &mut Vec<u8>) -> usize {
 }
 
 /// Length of the request at the start of `input`, an array of bulk strings; none if its end hasn't come.
-fn request_bytes(input: &[u8]) -> Option<usize> {
+pub(super) fn request_bytes(input: &[u8]) -> Option<usize> {
     let (count, mut at) = number(input, 0)?;
     for _ in 0..count {
         let (length, start) = number(input, at)?;
@@ -141,7 +142,7 @@ fn request_bytes(input: &[u8]) -> Option<usize> {
 }
 
 /// The number in the line at `at`, behind the line's first byte, and where the next line begins.
-fn number(input: &[u8], at: usize) -> Option<(usize, usize)> {
+pub(super) fn number(input: &[u8], at: usize) -> Option<(usize, usize)> {
     let mut number = 0;
     for (offset, byte) in input.get(at + 1..)?.iter().enumerate() {
         match byte {

@@ -1,5 +1,5 @@
 //! One of three bare servers, with the messages and the writes of a leader's order and nothing else: no state, no checksums, no elections, no
-//! second thread. What a turn has read from clients is a batch.
+//! second thread. What a turn has read from clients is a batch. With a [`Table`], that gets all batches when nobody waits for the turn any more.
 //!
 //! ```text
 //! any member:  batch -> both others
@@ -10,6 +10,7 @@
 
 use super::clients::{Answers, CHUNK_BYTES, Clients};
 use super::kept::Kept;
+use super::table::Table;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -77,11 +78,14 @@ struct Peer {
     head: Vec<u8>,
     /// Bytes of a batch that are still to come.
     left: usize,
+    /// What has come of its batches and is not in the table, if there is one.
+    unexecuted: Option<Vec<u8>>,
 }
 
 pub(super) struct Member {
     clients: Clients,
     kept: Kept,
+    table: Option<Table>,
     peers: Vec<Peer>,
     order: Order,
     /// Those of the latest own batches.
@@ -92,7 +96,7 @@ pub(super) struct Member {
 
 impl Member {
     /// Waits for the others, and then listens for clients.
-    pub(super) fn meet(port: u16, kept: Kept, own: usize, ports: &[u16]) -> io::Result<Self> {
+    pub(super) fn meet(port: u16, kept: Kept, table: Option<Table>, own: usize, ports: &[u16]) -> io::Result<Self> {
         if ports.len() != MEMBERS || own >= MEMBERS {
             return Err(io::Error::other(format!("there are {MEMBERS} members, each with a port")));
         }
@@ -108,10 +112,11 @@ impl Member {
             stream.read_exact(&mut member)?;
             peers.push(Peer::new(usize::from(member[0]) % MEMBERS, stream)?);
         }
+        peers.iter_mut().for_each(|peer| peer.unexecuted = table.as_ref().map(|_| Vec::new()));
         let clients = Clients::listen(port)?;
         peers.iter().try_for_each(|peer| clients.also_wait_for(&peer.stream))?;
         let (order, chunk) = (Order { own, ..Order::default() }, vec![0; 4 * CHUNK_BYTES]);
-        Ok(Self { clients, kept, peers, order, waiting: VecDeque::new(), batch: Vec::new(), chunk })
+        Ok(Self { clients, kept, table, peers, order, waiting: VecDeque::new(), batch: Vec::new(), chunk })
     }
 
     pub(super) fn turn(&mut self) -> io::Result<()> {
@@ -137,6 +142,10 @@ impl Member {
             self.kept.write()?;
             self.peers.iter_mut().try_for_each(|peer| peer.send(&self.order, &[]))?;
         }
+        if let Some(table) = &mut self.table {
+            table.execute(&mut self.batch);
+            self.peers.iter_mut().filter_map(|peer| peer.unexecuted.as_mut()).for_each(|came| table.execute(came));
+        }
         Ok(())
     }
 }
@@ -155,7 +164,15 @@ impl Peer {
     fn new(member: usize, stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        Ok(Self { member, stream, told: Standing::default(), out: Vec::new(), head: Vec::new(), left: 0 })
+        Ok(Self {
+            member,
+            stream,
+            told: Standing::default(),
+            out: Vec::new(),
+            head: Vec::new(),
+            left: 0,
+            unexecuted: None,
+        })
     }
 
     /// Sends a batch, news, and what had no room before.
@@ -198,6 +215,7 @@ impl Peer {
             bytes = rest;
             if self.left > 0 {
                 kept.append(part);
+                self.unexecuted.iter_mut().for_each(|came| came.extend_from_slice(part));
                 self.left -= part.len();
                 order.here[self.member] += u64::from(self.left == 0);
                 continue;

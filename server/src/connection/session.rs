@@ -94,6 +94,11 @@ impl Session {
         self.failed_watch.take_if(|failed| *failed == FailedWatch::Of(self.last_watch));
     }
 
+    /// Whether the client counts on a `WATCH`.
+    pub(super) fn watches(&self) -> bool {
+        !self.watched.is_empty() || self.failed_watch.is_some()
+    }
+
     /// Whether any key is watched that was not there.
     pub(super) fn watches_absent(&self) -> bool {
         !self.absent.is_empty()

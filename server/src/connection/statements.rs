@@ -21,6 +21,13 @@ impl Connection {
             // The caret below the line is for people; an error of the protocol is one line.
             Err(error) => return self.reply(|writer| writer.error(format!("SYNTAX {}", one_line(&error.to_string())))),
         };
+        if self.session.watches() && statements.iter().any(is_writing_transaction) {
+            return self.reply(|writer| {
+                writer.error(
+                    "ERR WATCH holds for EXEC alone, not for COMMIT, and nothing of the text has happened; use IF REVISION, or UNWATCH",
+                );
+            });
+        }
         if statements.len() != 1 {
             let all_on_keys = statements.iter().all(|statement| matches!(statement, Statement::Command { .. }));
             if !all_on_keys {
@@ -120,6 +127,10 @@ impl Connection {
     fn begin_backup(&mut self, folder: std::path::PathBuf) {
         self.operation = Some(super::operation::backup(&self.context.server.replica, folder));
     }
+}
+
+fn is_writing_transaction(statement: &Statement) -> bool {
+    matches!(statement, Statement::Command { command, kind: StatementKind::Transaction(_), .. } if !command.is_read_only())
 }
 
 /// One line of a text of several, the interesting one first.

@@ -33,9 +33,7 @@ pub enum GroupProblem {
     #[error("only statements that read or write keys can stand between BEGIN and COMMIT")]
     NotACommand,
     /// A read that may be stale, in a transaction.
-    #[error(
-        "READ STALE can't stand between BEGIN and COMMIT: what a transaction reads is never stale; leave out STALE"
-    )]
+    #[error("READ STALE can't stand between BEGIN and COMMIT: all of a transaction is at one point; leave out STALE")]
     StaleRead,
 }
 

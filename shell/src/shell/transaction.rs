@@ -72,13 +72,15 @@ impl Transaction {
 
 /// What went wrong, where the reply to a command is no error and says so all the same.
 pub fn failure(name: &[u8], reply: &Reply) -> Option<String> {
+    let is_exec = is(name, &["EXEC"]);
+    let (part, whole) = if is_exec { ("command", "transaction") } else { ("statement", "text") };
     match reply {
-        _ if !is(name, &["EXEC"]) => None,
-        Reply::Null => Some("ERR the transaction was not executed, as a key that is watched has changed".into()),
+        _ if !is_exec && !is(name, &["STATEMENT"]) => None,
+        Reply::Null if is_exec => {
+            Some("ERR the transaction was not executed, as a key that is watched has changed".into())
+        }
         Reply::Array(replies) => replies.iter().zip(1..).find_map(|(reply, number)| match reply {
-            Reply::Error(error) => {
-                Some(format!("{error} (command {number} of the transaction; the others were executed)"))
-            }
+            Reply::Error(error) => Some(format!("{error} ({part} {number} of the {whole}; the others were executed)")),
             _ => None,
         }),
         _ => None,
@@ -87,7 +89,15 @@ pub fn failure(name: &[u8], reply: &Reply) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Admission, Reply, Transaction};
+    use super::{Admission, Reply, Transaction, failure};
+
+    #[test]
+    fn an_error_among_the_results_of_a_text_is_a_failure_and_a_missing_key_is_none() {
+        let results = Reply::Array(vec![Reply::Null, Reply::Error("NOTFOUND k".into())]);
+        let said = failure(b"statement", &results);
+        assert_eq!(said.as_deref(), Some("NOTFOUND k (statement 2 of the text; the others were executed)"));
+        assert_eq!(failure(b"statement", &Reply::Null), None);
+    }
 
     /// Requests that are answered, then one with which the connection fails.
     fn after(answered: &[&str], broken: &str) -> Transaction {

@@ -128,3 +128,18 @@ fn a_backup_is_a_copy_that_verifies() {
     let verified = skink_tests::server::verify(&backup);
     assert!(verified.is_clean, "{}", verified.text);
 }
+
+#[test]
+fn a_transaction_of_statements_does_not_pass_over_a_watch_in_silence() {
+    let _watchdog = Watchdog::minutes(5, "a_transaction_of_statements_does_not_pass_over_a_watch_in_silence");
+    let server = Server::start(&[]);
+    let mut connection = server.connect();
+    let pay = "BEGIN; UPSERT 'account' = '90'; COMMIT";
+    assert_eq!(say(&mut connection, "WATCH account"), "+OK");
+    for text in [pay.to_owned(), format!("UPSERT 'account' = '1'; {pay}")] {
+        assert!(statement(&mut connection, &text).starts_with("-ERR WATCH holds for EXEC alone"));
+    }
+    assert_eq!(statement(&mut connection, "BEGIN; READ 'account'; COMMIT"), "[nil]");
+    assert_eq!(say(&mut connection, "UNWATCH"), "+OK");
+    assert_eq!(statement(&mut connection, pay), "[+OK]");
+}

@@ -391,7 +391,8 @@ impl Node {
             return Ok(());
         };
         let instance = manifest.instance;
-        if instance <= self.executed() {
+        // Who has learned meanwhile that it was removed knows no more what of its log a start would need behind that checkpoint.
+        if instance <= self.executed() || self.is_removed() {
             return Ok(());
         }
         let log_position = self.log.start_of(self.protocol.needed_by(instance));

@@ -53,8 +53,10 @@ const SELDOM: [u64; 7] = [34, 35, 36, 66, 70, 91, 123];
 /// one nobody handed over the rest of a state across a change of members; in one a checkpoint said that the log goes on where a file
 /// ended, and the start looked for a frame in the next one's header; in one a write that waited for room was taken for refused; in one a learner answered before the checkers knew the entry;
 /// in one a removal was answered by the only replica that knew of it, which then lost its disk; in one a start took the wrong place for a stop sign that was
-/// right behind its checkpoint; in one a removed replica's error did not say that the command may have been executed.
-const FOUND: [u64; 8] = [210, 816, 3240, 1_797_532_089_920, 1_798_181_996_337, 1_798_311_392_244, 9_000_840, 9_003_468];
+/// right behind its checkpoint; in one a removed replica's error did not say that the command may have been executed;
+/// in one a replica that was removed installed a checkpoint that was on its way, and took its log for damaged at the next start.
+const FOUND: [u64; 9] =
+    [210, 816, 3240, 1_797_532_089_920, 1_798_181_996_337, 1_798_311_392_244, 9_000_840, 9_003_468, FIRST_STORM + 5200];
 
 /// Rules that are switched off, and the mistake that is made.
 fn switches() -> (Rules, Option<Mistake>) {

@@ -146,7 +146,7 @@ fn never_end(part: &[u8]) {
 fn the_memory_of_a_long_request_goes_though_the_next_one_has_begun() {
     let _watchdog = Watchdog::minutes(5, "the_memory_of_a_long_request_goes_though_the_next_one_has_begun");
     let server = Server::start(&["--io-threads", "1"]);
-    let long = [request(&[b"SELECT", &noise(15 << 20, 9)]), b"*2\r\n$3\r\nGET\r\n".to_vec()].concat();
+    let long = [request(&[b"INCRBY", b"k", &noise(15 << 20, 9)]), b"*2\r\n$3\r\nGET\r\n".to_vec()].concat();
     let before = server.anonymous_memory();
     let mut wires: Vec<Wire> = (0..40).map(|_| server.wire()).collect();
     for wire in &mut wires {

@@ -14,7 +14,7 @@
 //! | `EXPIRE` and the like | `XX` with `LT` is refused | not sent |
 //! | `WATCH` | a key that was made and deleted meanwhile has not changed | keys are made before |
 //! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `WAIT` `BGSAVE` in `MULTI` | can't be queued | not sent there |
-//! | `SELECT` | another database than 0 is an error that stays | not sent |
+//! | `SELECT` | an error stays | other databases are not sent; `SELECT 0` behind a mistake, and none in `MULTI` |
 //! | `READONLY` `READWRITE` `CLUSTER` | accepted, or refused, whatever is asked | not sent |
 //! | errors that repeat an argument | what is no text has signs in its place | sent with text |
 
@@ -155,7 +155,8 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
         let pair = &mut pairs[other];
         let words = random::command(random);
         let name = name(&words);
-        if !pair.may_send(&name) {
+        let is_wrong_select = name == "select" && words.len() == 2 && words[1] != b"0";
+        if !pair.may_send(&name) || is_wrong_select && pair.queued.is_some() {
             continue;
         }
         let mut batch = Vec::new();
@@ -166,6 +167,9 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
             batch.push(exists());
         }
         batch.push(words);
+        if is_wrong_select {
+            batch.push(vec![b"SELECT".to_vec(), b"0".to_vec()]);
+        }
         // Both change the version.
         if name == "hello" || name == "reset" {
             batch.push(vec![b"HELLO".to_vec(), version.as_bytes().to_vec()]);

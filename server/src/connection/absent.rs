@@ -7,7 +7,7 @@
 use super::Connection;
 use super::operation::{OperationResult, when_current};
 use crate::io_thread::ThreadContext;
-use crate::proxy::{Mailbox, goes_by_clock, read_at_present};
+use crate::proxy::{Mailbox, read_at_present};
 use crate::redis::{Request, Shape};
 use skink_engine::command::{Command, Footprint, Precondition, Reply, Transaction};
 use skink_replication::node::Touches;
@@ -41,7 +41,7 @@ impl Connection {
             return;
         }
         let (context, mailbox) = (Rc::clone(&self.context), Rc::clone(&self.mailbox));
-        self.operation = Some(Box::pin(read(context, mailbox, command, shape, absent, self.session.reads_stale())));
+        self.operation = Some(Box::pin(read(context, mailbox, command, shape, absent)));
     }
 }
 
@@ -51,7 +51,6 @@ async fn read(
     command: Command,
     shape: Shape,
     Absent { preconditions, are_all }: Absent,
-    is_stale: bool,
 ) -> OperationResult {
     let guarded = Command::Transaction(match command.clone() {
         Command::Transaction(transaction) => Transaction { preconditions, ..transaction },
@@ -59,13 +58,13 @@ async fn read(
     });
     let replica = &context.server.replica;
     let mut reply = None;
-    // The order counts the bytes of values on their way to clients; but it takes nothing while the disk is full, and stale reads do without it.
-    if are_all || goes_by_clock(replica, is_stale) {
+    // The order counts the bytes of values on their way to clients; but it takes nothing while the disk is full.
+    if are_all || replica.lacks_room() {
         let touches = Touches::of(&guarded, |key| replica.engine().hash(key));
         let (there, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), of.settled_ms());
         let look =
-            move || read_at_present(&there, is_stale, settled_ms, |time| there.engine().read_beside(&guarded, time));
-        reply = match when_current(Arc::clone(replica), touches, is_stale || replica.is_current(), look).await {
+            move || read_at_present(&there, false, settled_ms, |time| there.engine().read_beside(&guarded, time));
+        reply = match when_current(Arc::clone(replica), touches, replica.is_current(), look).await {
             Ok(Ok(Ok(reply))) => reply,
             Ok(Ok(Err(fault))) => return OperationResult::Reply(Err(fault), shape),
             Ok(Err(refusal)) => return OperationResult::Refused(refusal),

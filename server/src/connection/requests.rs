@@ -310,6 +310,10 @@ impl Connection {
         };
         let has_failed_watch = self.session.failed_watch.is_some();
         let watched = self.session.unwatch();
+        // Who watches keys knows what to do with a null. To others, libraries may pass it off as a success.
+        if has_failed_watch && !queued.is_spoiled && !watched.is_empty() {
+            return self.reply(|writer| writer.null_array());
+        }
         if queued.is_spoiled || has_failed_watch {
             return self.reply(|writer| {
                 writer.error("EXECABORT Transaction discarded because of previous errors.");

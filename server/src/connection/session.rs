@@ -73,9 +73,10 @@ impl Session {
         }
     }
 
-    /// Whether what begins now may read from what this replica has, though others may have newer.
+    /// Whether what begins now may read from what this replica has, though others may have newer. Not behind a `WATCH`: a state
+    /// that catches up may go back, and `EXEC` would vouch for what is older than what was watched.
     pub(super) fn reads_stale(&self) -> bool {
-        self.stale_reads || self.is_statement_stale
+        (self.stale_reads || self.is_statement_stale) && !self.watches()
     }
 
     /// About the bytes that it takes.
@@ -94,9 +95,9 @@ impl Session {
         self.failed_watch.take_if(|failed| *failed == FailedWatch::Of(self.last_watch));
     }
 
-    /// Whether the client counts on a `WATCH`.
+    /// Whether any key is watched.
     pub(super) fn watches(&self) -> bool {
-        !self.watched.is_empty() || self.failed_watch.is_some()
+        !self.watched.is_empty()
     }
 
     /// Whether any key is watched that was not there.

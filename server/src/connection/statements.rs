@@ -105,7 +105,7 @@ impl Connection {
         let Statement::Command { command, is_stale, .. } = statement else {
             return self.reply(|writer| writer.error("ERR only statements on keys can be explained"));
         };
-        let reads_stale = *is_stale || self.session.reads_stale();
+        let reads_stale = *is_stale && !self.session.watches() || self.session.reads_stale();
         let lines = information::explain(&self.context.server, command, reads_stale);
         self.reply(|writer| {
             writer.array(lines.len());

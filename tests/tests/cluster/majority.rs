@@ -3,7 +3,7 @@
 use crate::SMALL;
 use crate::load::Load;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
-use skink_tests::wire::pipeline;
+use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Watchdog, Wire, seed};
 
 fn options() -> Vec<&'static str> {
@@ -92,18 +92,47 @@ fn a_transaction_whose_watch_was_refused_is_not_executed() {
     let mut cluster = Cluster::start(&options());
     cluster.leader();
     [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
-    let (mut wire, mut patient) = (cluster.wire(1), cluster.wire(1));
-    assert!(wire.say("WATCH k").starts_with("-CLUSTERDOWN ") && patient.say("WATCH k").starts_with("-CLUSTERDOWN "));
+    let [mut wire, mut pooled, mut patient] = [(); 3].map(|()| cluster.wire(1));
+    for wire in [&mut wire, &mut pooled, &mut patient] {
+        assert!(wire.say("WATCH k").starts_with("-CLUSTERDOWN "));
+    }
     [2, 3].iter().for_each(|replica| cluster.restart(*replica));
     let set = || cluster.wire(1).say("SET k other");
     wait_until("a write", || set() == "+OK\\r\\n", set);
     let exec = |wire: &mut Wire| ["MULTI", "SET k own", "EXEC"].map(|words| wire.say(words))[2].clone();
-    assert_eq!(wire.say("WATCH other"), "+OK\\r\\n");
     assert!(exec(&mut wire).starts_with("-EXECABORT "));
+    // Its next user counts on no WATCH, or on its own: libraries try again where that is lost.
+    pooled.send(&request(&[b"STATEMENT", b"BEGIN; UPSERT 'other' = 'v'; COMMIT"]));
+    assert_eq!(pooled.reply(), b"*1\r\n+OK\r\n");
+    assert_eq!(pooled.say("WATCH other"), "+OK\\r\\n");
+    assert_eq!(exec(&mut pooled), "*-1\\r\\n");
     assert_eq!(cluster.wire(1).say("GET k"), "$5\\r\\nother\\r\\n");
     assert_eq!(exec(&mut wire), "*1\\r\\n+OK\\r\\n");
     assert_eq!(patient.say("WATCH k"), "+OK\\r\\n");
     assert_eq!(exec(&mut patient), "*1\\r\\n+OK\\r\\n");
+    cluster.finish();
+}
+
+/// `EXEC` vouches for nothing that is older than its `WATCH`.
+#[test]
+fn no_read_is_stale_while_keys_are_watched() {
+    let _watchdog = Watchdog::minutes(5, "no_read_is_stale_while_keys_are_watched");
+    let mut cluster = Cluster::start(&options());
+    let mut wire = cluster.wire(1);
+    let is_done = |wire: &mut Wire, words: &str| wire.say(words) == "+OK\\r\\n";
+    for words in ["SET k v", "CLIENT STALE-READS ON", "WATCH k missing"] {
+        let mut tries = 0..100;
+        while !is_done(&mut wire, words) {
+            assert!(tries.next().is_some(), "{words}");
+        }
+    }
+    [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
+    for words in ["GET k", "GET missing"] {
+        assert!(wire.say(words).starts_with("-CLUSTERDOWN "), "{words}");
+    }
+    assert!(is_done(&mut wire, "UNWATCH"));
+    assert_eq!(wire.say("GET k"), "$1\\r\\nv\\r\\n");
+    [2, 3].iter().for_each(|replica| cluster.restart(*replica));
     cluster.finish();
 }
 

@@ -176,7 +176,8 @@ impl Connection {
             }
             let has_more = burst == MAX_BURST || self.output.len() >= end;
             if self.output.len() >= MAX_OUTPUT {
-                // Other connections have their turn between two parts of long replies.
+                // Other connections have their turn between two parts of long replies, and may make room for what has not begun here.
+                self.lacks_room = !self.has_room_for_replies();
                 tokio::task::yield_now().await;
             }
             if std::future::poll_fn(|context| self.poll_events(context, has_more)).await.is_err() {

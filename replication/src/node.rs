@@ -265,6 +265,7 @@ impl Node {
                 self.heard_of(peer, envelope.configuration);
                 self.order_received(peer, envelope);
             }
+            PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
             // Who is no member is on its way in or out; what it wants comes again if it is still there.
             _ if !self.configuration().has_member(peer) => {}
             PeerMessage::Propose(headers) => self.proposed(headers),

@@ -68,6 +68,35 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     cluster.stop(&others);
 }
 
+/// It is needed for a majority, and has never heard of the only one that has the state.
+#[test]
+fn a_replica_that_was_away_gets_the_state_from_one_added_meanwhile() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_gets_the_state_from_one_added_meanwhile");
+    let mut cluster = Cluster::start(3);
+    assert_eq!(cluster.server(3).wire().say("SET before before"), "+OK\\r\\n");
+    let waiting = cluster.launch_before(4);
+    cluster.command(1, &["add", "4"]);
+    cluster.take_in(4, waiting);
+    cluster.kill9(3);
+    let waiting = cluster.launch_before(5);
+    cluster.command(1, &["add", "5"]);
+    cluster.take_in(5, waiting);
+    for gone in [1, 2] {
+        cluster.command(4, &["remove", &gone.to_string()]);
+        cluster.kill9(gone);
+    }
+    assert_eq!(cluster.server(4).wire().say("SET meanwhile meanwhile"), "+OK\\r\\n");
+    cluster.kill9(4);
+    cluster.restart(3);
+    cluster.until("two are a majority", |cluster| cluster.server(3).wire().say("SET after after") == "+OK\\r\\n");
+    cluster.restart(4);
+    cluster.until("all serve", |cluster| (3..=5).all(|replica| cluster.state(5, replica) == "serving"));
+    let keys = ["before", "meanwhile", "after"].map(String::from);
+    (3..=5).for_each(|replica| cluster.assert_there(replica, &keys));
+    cluster.assert_states_equal(&[3, 4, 5]);
+    cluster.stop(&[3, 4, 5]);
+}
+
 #[test]
 fn a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not() {
     let _watchdog = Watchdog::minutes(5, "a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not");

@@ -71,6 +71,11 @@ impl Members {
         self.put_off.is_some()
     }
 
+    /// Whether a peer takes part in a later configuration. It may have been added since, and be the only one that has the state.
+    pub(super) fn is_ahead(&self, peer: ReplicaId) -> bool {
+        self.ahead.contains_key(&peer)
+    }
+
     pub(super) fn earlier_payload(&self, id: &BatchId) -> Option<LogPosition> {
         self.earlier_payloads.get(id).copied()
     }

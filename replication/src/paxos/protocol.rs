@@ -139,7 +139,8 @@ impl Protocol {
         let checkpoint = state.checkpoint;
         let (incarnation, is_lost) = match start {
             Start::Known { incarnation } => (incarnation, false),
-            Start::Lost { incarnation } => (incarnation, state.promise == Ballot::NONE),
+            // Who has entries of members before had its vote there, and has promised nothing to these yet.
+            Start::Lost { incarnation } => (incarnation, state.promise == Ballot::NONE && earlier.is_empty()),
         };
         let log =
             LogHandle::new(LogState::new(state, options.rules), Arc::clone(&configuration), options.max_sync_bytes);

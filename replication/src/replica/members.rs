@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! the node goes over -> new members are talked to at once, those who went for a moment longer: they must hear of it
-//! nobody leads       -> others are asked which members there are; a replica without a vote goes over by that alone
+//! nobody leads       -> others are asked which members there are; a replica without a vote goes over by that alone,
+//!                       and one that has a vote talks to them, too: it needs a checkpoint of theirs
 //! ```
 
 use super::cluster::Runner;
@@ -25,7 +26,9 @@ const ASK_STEP: Duration = Duration::from_secs(1);
 pub(super) struct Roster {
     announcement: Announcement,
     label: Label,
-    /// Until when those who went are talked to.
+    /// The latest members that others have told of, of which this replica is one.
+    told: Option<Configuration>,
+    /// Until when those who went are talked to; whom to talk to is looked at then.
     farewell: Option<Instant>,
     asked: Instant,
 }
@@ -33,7 +36,7 @@ pub(super) struct Roster {
 impl Roster {
     pub(super) fn new(company: Company) -> Roster {
         let Company { announcement, label, .. } = company;
-        Roster { announcement, label, farewell: None, asked: Instant::now() }
+        Roster { announcement, label, told: None, farewell: None, asked: Instant::now() }
     }
 }
 
@@ -52,12 +55,21 @@ impl Replica {
 impl Runner {
     /// How this replica reaches the members: where it was told, and by the hint of whoever added them elsewhere.
     fn addresses(&self) -> BTreeMap<ReplicaId, String> {
-        let configuration = self.node.configuration();
+        self.addresses_of(self.node.configuration())
+    }
+
+    fn addresses_of(&self, configuration: &Configuration) -> BTreeMap<ReplicaId, String> {
         let address = |member: ReplicaId| {
             let told = self.told_address(member).map(String::as_str);
             told.or_else(|| configuration.address(member)).unwrap_or_default().to_owned()
         };
         configuration.members().iter().map(|member| (*member, address(*member))).collect()
+    }
+
+    /// The same of members that this replica has yet to go over to: those that it knows may all be gone.
+    fn later_addresses(&self, roster: &Roster) -> BTreeMap<ReplicaId, String> {
+        let later = roster.told.as_ref().filter(|told| told.id() > self.node.configuration().id());
+        later.map(|later| self.addresses_of(later)).unwrap_or_default()
     }
 
     /// Where the settings have a replica.
@@ -104,7 +116,8 @@ impl Runner {
         let Some(mut roster) = self.roster.take() else { return };
         if roster.farewell.take_if(|until| now >= *until).is_some() {
             let awaited = self.node.awaited();
-            let mut addresses = self.addresses();
+            let mut addresses = self.later_addresses(&roster);
+            addresses.extend(self.addresses());
             addresses.retain(|peer, _| !self.node.is_removed() || awaited.contains(peer));
             self.transport.set_peers(addresses);
             // After a start it knows only later whether it can be of help.
@@ -135,6 +148,11 @@ impl Runner {
             let engine = &self.shared.engine;
             label::write(engine.environment(), engine.directory().root(), &roster.label.encode())?;
             self.node.join(configuration);
+        } else if configuration.has_member(roster.label.own)
+            && configuration.id() > roster.told.as_ref().unwrap_or(self.node.configuration()).id()
+        {
+            roster.told = Some(configuration);
+            roster.farewell.get_or_insert_with(Instant::now);
         }
         Ok(())
     }

@@ -399,9 +399,9 @@ fn an_empty_disk_is_handed_the_state_also_when_members_have_changed() {
     }
 }
 
-/// It has no vote again, as the last that it wrote has no promise, and so goes over by what it is told.
+/// The last that it wrote has no promise, and no checkpoint says that it ever had one.
 #[test]
-fn who_was_added_starts_with_the_members_that_it_has_joined_though_its_checkpoint_has_older_ones() {
+fn who_was_added_keeps_its_vote_where_it_is_killed_right_behind_the_next_change() {
     let mut cluster = Cluster::of(3, RecoveryMode::Classic);
     cluster.put(1, "k");
     assert_eq!(cluster.change(1, add(4)), Ok(()));
@@ -417,25 +417,18 @@ fn who_was_added_starts_with_the_members_that_it_has_joined_though_its_checkpoin
     }
     assert_eq!(cluster.node(4).configuration().id(), 3);
     cluster.cut_off(4);
-    let write_a_frame = |cluster: &mut Cluster, sequence| {
-        let batch = BatchId { proxy: 1, incarnation: 9, sequence };
-        cluster.node(4).payload_arrived(batch, "p".into()).unwrap();
-        assert!(cluster.node(4).store_payload(batch).unwrap());
-        cluster.cycle(id(4));
-        cluster.kill(4);
-        cluster.start(4);
-    };
-    write_a_frame(&mut cluster, 1);
-    assert!(cluster.node(4).protocol.is_silent());
-    cluster.run(200);
-    assert_eq!(cluster.change(leader, remove(5)), Ok(()));
-    cluster.run(200);
-    cluster.heal();
-    cluster.until("it has joined", |cluster| cluster.node(4).configuration().id() == 4);
-    assert!(cluster.node(4).lacks_start());
-    write_a_frame(&mut cluster, 2);
-    cluster.node(leader).cut_alone();
-    cluster.run(1);
+    let batch = BatchId { proxy: 1, incarnation: 9, sequence: 1 };
+    cluster.node(4).payload_arrived(batch, "p".into()).unwrap();
+    assert!(cluster.node(4).store_payload(batch).unwrap());
+    cluster.cycle(id(4));
+    cluster.kill(4);
+    cluster.run(20);
     cluster.speed_up();
+    // Of five, one was never there and one is gone.
+    cluster.heal();
+    cluster.kill(leader);
+    cluster.until("three serve", |cluster| (1..=4).all(|number| number == leader || cluster.serves(number)));
+    cluster.put(4, "after");
+    cluster.heal();
     cluster.check_equal(&[1, 2, 3, 4]);
 }

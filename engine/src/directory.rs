@@ -369,7 +369,7 @@ impl Directory {
     }
 
     /// File that names the backup which lends segments.
-    pub fn lender(&self) -> PathBuf {
+    pub(crate) fn lender(&self) -> PathBuf {
         self.root.join(LENDER)
     }
 

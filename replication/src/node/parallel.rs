@@ -93,7 +93,7 @@ impl Node {
         }
         let count = self.engine.installed_count();
         // Nobody installs in the background what a backup lends.
-        if count != self.execution.installed.0 && self.engine.lent_count() == 0 {
+        if count != self.execution.installed.0 && !self.needs_backup() {
             self.execution.installed = (count, self.now);
         }
         let patience = INSTALL_TICKS + self.execution.reading_ticks.unwrap_or(0);
@@ -113,7 +113,7 @@ impl Node {
     /// Whether execution in order waits for the segments to be installed in the background. One batch installs dozens of them: a payload that
     /// somebody waits for would wait for that, and everybody where they come from the disk.
     pub(super) fn waits_for_segments(&self) -> bool {
-        let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.engine.lent_count() > 0;
+        let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.needs_backup();
         let are_slow = || self.is_behind() && self.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
         !self.execution.are_installed
             && (self.execution.reading_ticks.is_some() || self.execution.early.expects_payload() || are_slow())

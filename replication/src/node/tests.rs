@@ -26,6 +26,7 @@ mod questions;
 mod reads;
 mod removals;
 mod replay;
+mod restored;
 mod slicing;
 mod unread;
 mod wide;

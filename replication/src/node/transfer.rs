@@ -132,6 +132,11 @@ fn not_taken(fault: Fault) -> Result<(), Fault> {
 }
 
 impl Node {
+    /// Whether segments are still in the backup that this replica is restored from: no state is given or taken so long.
+    pub(super) fn needs_backup(&self) -> bool {
+        self.engine.lent_count() > 0
+    }
+
     /// What was under way with a peer is over.
     pub(super) fn transfer_session_ended(&mut self, peer: ReplicaId) {
         self.transfers.donations.remove(&peer);
@@ -144,7 +149,8 @@ impl Node {
 
     pub(super) fn begin_donation(&mut self, peer: ReplicaId) -> Result<(), Fault> {
         // R3: who has not got everything gives nothing.
-        if self.transfers.donations.contains_key(&peer) || self.transfers.is_receiving() || self.handoffs.is_open() {
+        let has_all = !self.transfers.is_receiving() && !self.handoffs.is_open() && !self.needs_backup();
+        if self.transfers.donations.contains_key(&peer) || !has_all {
             return Ok(());
         }
         // Its checkpoint is from before what it was handed over, which its log does not have.
@@ -170,8 +176,8 @@ impl Node {
             }
             Err(fault) => return Err(fault),
         };
-        // Of a configuration that is over it would help nobody.
-        if checkpoint.manifest().instance < self.configuration().start() {
+        // Of a configuration that is over it would help nobody, nor as it was restored, with nothing of the order.
+        if checkpoint.manifest().instance < self.configuration().start() || checkpoint.manifest().ordering.is_empty() {
             return Ok(());
         }
         let manifest = Bytes::from(checkpoint.manifest().encode());
@@ -317,7 +323,7 @@ impl Node {
         // Nor has who still holds its sessions back, which would stay so.
         let has_asked = !self.protocol.is_silent() && !self.handoffs.is_asking_first();
         let is_news = manifest.instance > self.executed() && facts.configuration.id() >= self.configuration().id();
-        has_asked && is_news && !self.transfers.is_busy()
+        has_asked && is_news && !self.transfers.is_busy() && !self.needs_backup()
     }
 
     fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {

@@ -11,18 +11,13 @@ use std::path::Path;
 /// The state in a directory that was restored, and that nobody has used since.
 ///
 /// # Errors
-/// Somebody has, or it is not all there; faults of the disk.
+/// Somebody has, or it is half restored; faults of the disk.
 pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Restored, Fault> {
     let directory = Directory::at(root);
     if directory.read_format(environment)?.stage != Stage::Complete {
         return Err(directory.half_restored());
     }
     let shown = root.display();
-    if environment.disk.metadata(&directory.lender()).is_ok() {
-        return Err(Fault::Refused(format!(
-            "{shown} needs its backup still: a cluster begins with what is restored without --on-demand"
-        )));
-    }
     let manifest = newest_checkpoint(environment, &directory)?;
     let is_used = || Ok(!DependencyLog::read(environment, root)?.batches.is_empty());
     if manifest.instance == Instance::ZERO || !manifest.ordering.is_empty() || is_used()? {

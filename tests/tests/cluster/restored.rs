@@ -6,8 +6,8 @@ use skink_tests::server::run;
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::path::Path;
 
-fn restore(backup: &Path, data: &Path) {
-    let restored = run(["restore".as_ref(), backup.as_os_str(), "--data".as_ref(), data.as_os_str()]);
+fn restore(backup: &Path, data: &Path, options: &[&str]) {
+    let restored = run([&["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()], options].concat());
     assert_eq!(restored.code, Some(0), "{}", restored.text);
 }
 
@@ -25,7 +25,7 @@ fn fill(wire: &mut Wire, name: &str, backup: &Path) {
 fn begin(backup: &Path, names: &[&str]) -> Cluster {
     let cluster = Cluster::start_on(SMALL, |folder, replica| {
         let data = folder.join(format!("restored-{replica}"));
-        restore(backup, &data);
+        restore(backup, &data, &[]);
         data
     });
     for replica in REPLICAS {
@@ -63,13 +63,49 @@ fn from_one_server_to_a_cluster_and_to_another_one() {
 }
 
 #[test]
+fn a_cluster_that_is_restored_on_demand_serves_and_copies_meanwhile() {
+    let _watchdog = Watchdog::minutes(5, "a_cluster_that_is_restored_on_demand_serves_and_copies_meanwhile");
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup");
+    fill(&mut Server::start(&["--segments", "256", "--max-value-mb", "1"]).wire(), "old", &backup);
+    let mut cluster = Cluster::start_on(SMALL, |folder, replica| {
+        let data = folder.join(format!("restored-{replica}"));
+        restore(&backup, &data, &["--on-demand"]);
+        data
+    });
+    let mut count = 7;
+    let mut go_on = |cluster: &Cluster| {
+        for replica in REPLICAS {
+            count += 1;
+            assert_eq!(cluster.wire(replica).say("INCR old:7"), format!(":{count}\\r\\n"), "at {replica}");
+        }
+    };
+    // Killed and stopped in the middle of it, or after it.
+    go_on(&cluster);
+    cluster.kill9_all();
+    cluster.restart_all();
+    go_on(&cluster);
+    cluster.server_mut(2).stop();
+    cluster.restart(2);
+    for replica in REPLICAS {
+        cluster.wait_for_info(replica, "segments_in_backup", |left| left == "0");
+    }
+    std::fs::remove_dir_all(&backup).unwrap();
+    cluster.kill9_all();
+    cluster.restart_all();
+    go_on(&cluster);
+    assert_eq!(cluster.wire(3).say("DBSIZE"), ":500\\r\\n");
+    cluster.finish();
+}
+
+#[test]
 fn what_is_not_one_state_is_no_cluster() {
     let _watchdog = Watchdog::minutes(5, "what_is_not_one_state_is_no_cluster");
     let folder = tempfile::tempdir().unwrap();
     let (backup, data) = (folder.path().join("backup"), folder.path().join("data"));
     let server = Server::start(SMALL);
     fill(&mut server.wire(), "alone", &backup);
-    restore(&backup, &data);
+    restore(&backup, &data, &[]);
     let together = ["--replica", "1", "--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"];
     // Whoever has used it alone has another state.
     let mut used = Server::on(&data, &[]);

@@ -64,6 +64,7 @@ impl Node {
             && matches!(self.handoffs.receiving, Receiving::Nothing)
             && !self.protocol.is_silent()
             && !self.transfers.is_receiving()
+            && !self.needs_backup()
             && !self.execution.is_within_a_batch()
             // Nothing is compacted in a hand-off, which may be all that can make room.
             && !self.execution.is_full()

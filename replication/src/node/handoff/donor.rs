@@ -156,7 +156,7 @@ impl Node {
     /// Whether the state is all here (R3).
     fn may_give(&self) -> bool {
         let has_all = !self.handoffs.is_open() && !self.transfers.is_receiving() && !self.lacks_start();
-        has_all && !self.protocol.is_silent() && !self.handoffs.donor.is_damaged
+        has_all && !self.needs_backup() && !self.protocol.is_silent() && !self.handoffs.donor.is_damaged
     }
 
     /// A cut keeps old files: where the disk is full, not for a replica that takes nothing, as its own disk may be full for days.

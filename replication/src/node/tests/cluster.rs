@@ -1,20 +1,21 @@
 //! The cluster: nodes, the sessions between them, and who is cut off or off.
 
 mod clients;
+mod machines;
 
+use crate::node::message::PeerMessage;
 use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, Passes};
 use crate::paxos::{self, Configuration, Leadership, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::engine::{CheckpointInfo, Cut, Engine, EngineOptions, Identity};
+use skink_engine::engine::{CheckpointInfo, Cut, EngineOptions, Identity};
 use skink_engine::env::Environment;
-use skink_engine::env::sim::{SimClock, SimDisk, environment};
+use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,6 +66,8 @@ pub(super) struct Cluster {
     slow: Option<Vec<(ReplicaId, Cut)>>,
     /// Replicas that cut, and how many go first.
     pub(super) turns: Vec<(u8, u32)>,
+    /// Which messages get lost.
+    pub(super) loses: Option<fn(&PeerMessage) -> bool>,
 }
 
 pub(super) fn id(number: u8) -> ReplicaId {
@@ -107,6 +110,11 @@ impl Cluster {
 
     /// One whose replicas come back in this way.
     pub(super) fn of(members: u8, recovery: RecoveryMode) -> Cluster {
+        Cluster::on(members, recovery, |_| Instance::ZERO)
+    }
+
+    /// One that begins with what is put on each disk, behind the instance that this is of.
+    pub(super) fn on(members: u8, recovery: RecoveryMode, prepare: impl Fn(&Environment) -> Instance) -> Cluster {
         let members: Vec<ReplicaId> = (1..=members).map(id).collect();
         let mut cluster = Cluster {
             machines: BTreeMap::new(),
@@ -123,59 +131,15 @@ impl Cluster {
             recovery,
             slow: None,
             turns: Vec::new(),
+            loses: None,
         };
-        let configuration = Configuration::new(1, members.clone(), Instance::ZERO).unwrap();
-        for own in members {
-            let membership = Membership { own, incarnation: 1, is_founder: true, configuration: configuration.clone() };
-            cluster.new_machine(membership);
+        for own in members.iter().copied() {
+            cluster.new_machine(own, |environment| {
+                let configuration = Configuration::new(1, members.clone(), prepare(environment)).unwrap();
+                Membership { own, incarnation: 1, is_founder: true, configuration }
+            });
         }
         cluster
-    }
-
-    fn new_machine(&mut self, membership: Membership) {
-        let own = membership.own;
-        let (environment, disk, clock) = environment(u64::from(own.get()), 16 << 20);
-        self.machines.insert(own, Machine { environment, disk, clock, membership, node: None });
-        self.start(own.get());
-    }
-
-    /// A machine with an empty disk, of a replica that is a member here.
-    pub(super) fn start_empty(&mut self, number: u8, knows: u8) {
-        self.stop(number);
-        self.cut_off.remove(&id(number));
-        self.refused.remove(&id(number));
-        self.last_incarnation += 1;
-        let (own, incarnation) = (id(number), self.last_incarnation);
-        let configuration = self.node(knows).configuration().clone();
-        assert!(configuration.has_member(own));
-        self.new_machine(Membership { own, incarnation, is_founder: false, configuration });
-    }
-
-    pub(super) fn start(&mut self, number: u8) {
-        let options = NodeOptions { recovery: self.recovery, ..options() };
-        let machine = self.machines.get_mut(&id(number)).unwrap();
-        let (engine, opened) =
-            Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), ENGINE, Some(4)).unwrap();
-        machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());
-    }
-
-    fn stop(&mut self, number: u8) {
-        if let Some(machine) = self.machines.get_mut(&id(number)) {
-            machine.node = None;
-        }
-        self.fix_sessions();
-    }
-
-    /// Ends a process as `kill -9` does.
-    pub(super) fn kill(&mut self, number: u8) {
-        self.machines[&id(number)].disk.kill();
-        self.stop(number);
-    }
-
-    /// What was not durable is gone, at least in part.
-    pub(super) fn power_cut(&mut self, number: u8) {
-        self.machines[&id(number)].disk.power_cut();
-        self.stop(number);
     }
 
     pub(super) fn cut_off(&mut self, number: u8) {
@@ -368,8 +332,9 @@ impl Cluster {
                 Output::Send { peer, session, head, body, .. } => {
                     let pair = (own.min(peer), own.max(peer));
                     assert_eq!(head[0], spoken_in(session).get(), "as the session's version has it");
-                    if self.sessions.get(&pair) == Some(&session) {
-                        let body = Bytes::from([&head[..], &body[..]].concat());
+                    let body = Bytes::from([&head[..], &body[..]].concat());
+                    let message = || PeerMessage::decode(&body, spoken_in(session)).unwrap();
+                    if self.sessions.get(&pair) == Some(&session) && !self.loses.is_some_and(|it| it(&message())) {
                         self.wires.entry((own, peer)).or_default().push_back((session, body));
                     }
                 }

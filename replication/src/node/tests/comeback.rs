@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::handoff::{busy, missed, report, slow, write};
 use super::hindered::serves;
 use crate::node::Fallback;
+use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
 use skink_engine::position::Instance;
 use std::time::Duration;
@@ -102,6 +103,15 @@ fn it_says_why_nobody_hands_over_a_state() {
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(cluster.node(3).fallback(), Some(Fallback::Refused));
+}
+
+#[test]
+fn where_those_who_are_asked_say_nothing_what_was_missed_is_executed() {
+    let mut cluster = missed(&busy(900));
+    cluster.loses = Some(|message| matches!(message, PeerMessage::Handoff(_)));
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!((cluster.node(3).fallback(), cluster.node(3).handoff()), (Some(Fallback::Silence), None));
+    cluster.has(3, &busy(500));
 }
 
 /// R3. It has the highest number, which wins where two stand at the same time.

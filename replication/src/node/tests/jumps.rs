@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, write};
+use crate::node::Fallback;
 use crate::node::handoff::message::Handoff;
 use crate::node::message::Transfer;
 use crate::recovery::RecoveryMode;
@@ -40,6 +41,10 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
         .unwrap();
         node.jump().unwrap();
         assert_eq!(node.handoffs.is_open(), !has_accepted_more);
+        if has_accepted_more {
+            assert_eq!(node.fallback(), Some(Fallback::Unfit));
+            cluster.check_equal(&[1, 2, 3]);
+        }
     }
 }
 

@@ -1,0 +1,66 @@
+//! Machines, and the processes that start and end on them.
+
+use super::{Cluster, ENGINE, Machine, id, options};
+use crate::node::{Membership, Node, NodeOptions};
+use crate::paxos::ReplicaId;
+use skink_engine::directory::Directory;
+use skink_engine::engine::{Engine, EngineOptions, Identity};
+use skink_engine::env::Environment;
+use skink_engine::env::sim::environment;
+use skink_engine::manifest::Shape;
+use std::path::Path;
+use std::sync::Arc;
+
+impl Cluster {
+    pub(super) fn new_machine(&mut self, own: ReplicaId, prepare: impl FnOnce(&Environment) -> Membership) {
+        let (environment, disk, clock) = environment(u64::from(own.get()), 16 << 20);
+        let membership = prepare(&environment);
+        self.machines.insert(own, Machine { environment, disk, clock, membership, node: None });
+        self.start(own.get());
+    }
+
+    /// A machine with an empty disk, of a replica that is a member here.
+    pub(in crate::node::tests) fn start_empty(&mut self, number: u8, knows: u8) {
+        self.stop(number);
+        self.cut_off.remove(&id(number));
+        self.refused.remove(&id(number));
+        self.last_incarnation += 1;
+        let (own, incarnation) = (id(number), self.last_incarnation);
+        let configuration = self.node(knows).configuration().clone();
+        assert!(configuration.has_member(own));
+        self.new_machine(own, |_| Membership { own, incarnation, is_founder: false, configuration });
+    }
+
+    pub(in crate::node::tests) fn start(&mut self, number: u8) {
+        let options = NodeOptions { recovery: self.recovery, ..options() };
+        // That of a restored cluster is its own.
+        let format = |machine: &Machine| Directory::at(Path::new("/data")).read_format(&machine.environment).ok();
+        let shape = self.machines.values().find_map(format).map(|format| format.shape);
+        let identity = shape.map(|Shape { cluster, seed, .. }| Identity { cluster, seed }).or(ENGINE.identity);
+        let of_engine = EngineOptions { identity, ..ENGINE };
+        let machine = self.machines.get_mut(&id(number)).unwrap();
+        let (engine, opened) =
+            Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), of_engine, Some(4)).unwrap();
+        machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());
+    }
+
+    pub(super) fn stop(&mut self, number: u8) {
+        if let Some(machine) = self.machines.get_mut(&id(number)) {
+            machine.node = None;
+        }
+        self.slow.iter_mut().for_each(|slow| slow.retain(|(own, _)| *own != id(number)));
+        self.fix_sessions();
+    }
+
+    /// Ends a process as `kill -9` does.
+    pub(in crate::node::tests) fn kill(&mut self, number: u8) {
+        self.machines[&id(number)].disk.kill();
+        self.stop(number);
+    }
+
+    /// What was not durable is gone, at least in part.
+    pub(in crate::node::tests) fn power_cut(&mut self, number: u8) {
+        self.machines[&id(number)].disk.power_cut();
+        self.stop(number);
+    }
+}

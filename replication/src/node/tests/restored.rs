@@ -1,0 +1,110 @@
+//! A cluster whose segments are still in the backup that it is restored from.
+
+use super::cluster::{Cluster, id};
+use super::handoff::{busy, write};
+use crate::node::message::PeerMessage;
+use crate::recovery::RecoveryMode;
+use skink_engine::engine::{Engine, RestoreOptions};
+use skink_engine::env::{Environment, Open};
+use std::path::Path;
+
+/// Of what replicas have after these keys were written, on demand. Nothing is copied before a checkpoint is made, and none is yet.
+fn restored(keys: &[String], recovery: RecoveryMode) -> Cluster {
+    let backup = Path::new("/backup");
+    let mut before = Cluster::new(3);
+    before.put(1, "quiet");
+    write(&mut before, keys);
+    before.check_equal(&[1, 2, 3]);
+    before.node(1).engine.backup(backup).unwrap();
+    let from = &before.machines[&id(1)].environment.disk;
+    let restore = |environment: &Environment| {
+        environment.disk.create_folder(backup).unwrap();
+        for path in from.list(backup).unwrap().into_iter().map(|name| backup.join(name)) {
+            let file = environment.disk.open(&path, Open::CreateNew).unwrap();
+            file.write_all_at(&from.read(&path, u64::MAX).unwrap(), 0).unwrap();
+            file.sync_data().unwrap();
+        }
+        [backup, Path::new("/")].into_iter().for_each(|folder| environment.disk.sync_folder(folder).unwrap());
+        let options = RestoreOptions { log_file_len: Some(1 << 20), is_on_demand: true };
+        Engine::restore(environment, backup, Path::new("/data"), options).unwrap().instance
+    };
+    let mut cluster = Cluster::on(3, recovery, restore);
+    cluster.slow_down();
+    cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
+    cluster
+}
+
+fn old_keys() -> Vec<String> {
+    (0..50).map(|number| format!("old/{number}")).collect()
+}
+
+fn are_lent(cluster: &mut Cluster) -> [bool; 3] {
+    [1, 2, 3].map(|number| cluster.node(number).engine.lent_count() > 0)
+}
+
+fn check_end(cluster: &mut Cluster) {
+    cluster.speed_up();
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(are_lent(cluster), [false; 3]);
+    (1..=3).for_each(|number| cluster.has(number, &[old_keys(), busy(500)].concat()));
+}
+
+#[test]
+fn it_serves_and_bears_power_cuts_before_anything_is_copied() {
+    for recovery in RecoveryMode::ALL {
+        let mut cluster = restored(&old_keys(), recovery);
+        cluster.is_there(2, &old_keys());
+        cluster.power_cut(3);
+        write(&mut cluster, &busy(900));
+        cluster.run(30);
+        cluster.heal();
+        cluster.is_there(3, &busy(500));
+        assert_eq!(cluster.node(3).handoff(), None);
+        (1..=3).for_each(|number| cluster.power_cut(number));
+        cluster.heal();
+        cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
+        cluster.is_there(1, &[old_keys(), busy(500)].concat());
+        assert_eq!(are_lent(&mut cluster), [true; 3]);
+        check_end(&mut cluster);
+    }
+}
+
+/// R3.
+#[test]
+fn nothing_is_given_of_what_is_still_in_a_backup() {
+    for recovery in RecoveryMode::ALL {
+        let mut cluster = restored(&old_keys(), recovery);
+        write(&mut cluster, &busy(900));
+        cluster.run(30);
+        cluster.start_empty(3, 1);
+        cluster.loses = Some(|message| {
+            assert!(!matches!(message, PeerMessage::Transfer(_)), "{message:?}");
+            false
+        });
+        cluster.run(300);
+        assert_eq!(cluster.node(3).handoff(), None);
+        cluster.loses = None;
+        check_end(&mut cluster);
+    }
+}
+
+#[test]
+fn who_is_left_behind_takes_another_state_when_it_has_all_of_its_own() {
+    for recovery in RecoveryMode::ALL {
+        let mut cluster = restored(&old_keys(), recovery);
+        cluster.kill(3);
+        cluster.speed_up();
+        for _ in 0..8 {
+            write(&mut cluster, &busy(900));
+            cluster.check_equal(&[1, 2]);
+        }
+        cluster.slow_down();
+        cluster.heal();
+        cluster.run(300);
+        assert_eq!(are_lent(&mut cluster), [false, false, true]);
+        assert_eq!((cluster.node(3).handoff(), cluster.node(3).transfer()), (None, None));
+        check_end(&mut cluster);
+        let node = cluster.node(3);
+        assert!(node.handoff().is_some() || node.transfer().is_some(), "the logs did not reach back");
+    }
+}

@@ -283,7 +283,8 @@ impl Node {
         if let Some(jump) = jump {
             node.resume_handoff(manifest.instance, jump.instance);
         }
-        if is_restored {
+        // With members that have changed since, the cut would say that the log before them is over: their stop sign makes one.
+        if is_restored && node.executed() >= node.configuration().start() {
             node.cut_alone();
         }
         Ok(node)

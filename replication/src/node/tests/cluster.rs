@@ -395,6 +395,16 @@ impl Cluster {
         }
     }
 
+    /// Of those that are under way, each replica's first is done.
+    pub(super) fn finish_first_checkpoints(&mut self) {
+        let (slow, mut seen) = (self.slow.take().unwrap(), BTreeSet::new());
+        let (first, rest): (Vec<_>, Vec<_>) = slow.into_iter().partition(|(own, _)| seen.insert(*own));
+        self.slow = Some(rest);
+        for (own, cut) in first {
+            self.save(own, &cut);
+        }
+    }
+
     pub(super) fn run(&mut self, ticks: usize) {
         (0..ticks).for_each(|_| self.tick());
     }

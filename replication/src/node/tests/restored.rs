@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
+use super::members::remove;
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
 use skink_engine::engine::{Engine, RestoreOptions};
@@ -67,6 +68,26 @@ fn it_serves_and_bears_power_cuts_before_anything_is_copied() {
         assert_eq!(are_lent(&mut cluster), [true; 3]);
         check_end(&mut cluster);
     }
+}
+
+/// The state of the backup is from before the last members that the log has.
+#[test]
+fn members_may_change_before_anything_is_copied() {
+    let mut cluster = restored(&old_keys(), RecoveryMode::Handoff);
+    write(&mut cluster, &busy(900));
+    assert_eq!(cluster.change(1, remove(3)), Ok(()));
+    cluster.run(30);
+    cluster.put(1, "after");
+    cluster.kill(3);
+    for _ in 0..2 {
+        (1..=2).for_each(|number| cluster.power_cut(number));
+        (1..=2).for_each(|number| cluster.start(number));
+        cluster.until("both serve", |cluster| cluster.serves(1) && cluster.serves(2));
+        cluster.finish_first_checkpoints();
+    }
+    cluster.speed_up();
+    cluster.check_equal(&[1, 2]);
+    cluster.has(1, &[old_keys(), busy(500), vec!["after".into()]].concat());
 }
 
 /// R3.

@@ -27,7 +27,9 @@ impl Connection {
         if let Some(absent) = self.absent_of(&command) {
             return self.read_while_absent(command, shape, absent);
         }
-        let (replica, is_stale) = (&self.context.server.replica, self.session.reads_stale());
+        // `EXEC` has forgotten by now that keys were watched.
+        let is_guarded = matches!(&command, Command::Transaction(it) if !it.preconditions.is_empty());
+        let (replica, is_stale) = (&self.context.server.replica, self.session.reads_stale() && !is_guarded);
         if command.is_over_ranges() || command == Command::Count {
             if !self.waiting.is_empty() {
                 self.held = Some(Request::Execute { command, shape });

@@ -130,7 +130,8 @@ fn no_read_is_stale_while_keys_are_watched() {
     for words in ["GET k", "GET missing"] {
         assert!(wire.say(words).starts_with("-CLUSTERDOWN "), "{words}");
     }
-    assert!(is_done(&mut wire, "UNWATCH"));
+    let replies = ["MULTI", "GET k", "EXEC"].map(|words| wire.say(words));
+    assert!(replies[2].starts_with("-CLUSTERDOWN "), "{replies:?}");
     assert_eq!(wire.say("GET k"), "$1\\r\\nv\\r\\n");
     [2, 3].iter().for_each(|replica| cluster.restart(*replica));
     cluster.finish();

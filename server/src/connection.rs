@@ -175,12 +175,13 @@ impl Connection {
                 return if self.is_refused { self.socket.linger().await } else { self.socket.close().await };
             }
             let has_more = burst == MAX_BURST || self.output.len() >= end;
+            let was_hindered = !self.can_begin();
             if self.output.len() >= MAX_OUTPUT {
                 // Other connections have their turn between two parts of long replies, and may make room for what has not begun here.
                 self.lacks_room = !self.has_room_for_replies();
                 tokio::task::yield_now().await;
             }
-            if std::future::poll_fn(|context| self.poll_events(context, has_more)).await.is_err() {
+            if std::future::poll_fn(|context| self.poll_events(context, has_more, was_hindered)).await.is_err() {
                 return;
             }
         }
@@ -311,7 +312,7 @@ impl Connection {
     }
 
     /// Ready when something happened: bytes moved, a reply came, an operation ended.
-    fn poll_events(&mut self, context: &mut Context<'_>, has_more: bool) -> Poll<Result<(), End>> {
+    fn poll_events(&mut self, context: &mut Context<'_>, has_more: bool, was_hindered: bool) -> Poll<Result<(), End>> {
         if self.is_late(context) {
             return Poll::Ready(Err(End::Closed));
         }
@@ -359,7 +360,8 @@ impl Connection {
             }
             return Poll::Pending;
         }
-        self.poll_read(context)
+        // Whole requests may wait in the input, which the end of the stream would cut off.
+        if was_hindered { Poll::Ready(Ok(())) } else { self.poll_read(context) }
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {

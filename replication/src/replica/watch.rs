@@ -3,10 +3,30 @@
 use crate::node::{Node, SMALL_BACKLOG};
 use crate::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
 use skink_engine::position::Instance;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Between two looks at how fast it goes.
 const STEP: Duration = Duration::from_millis(250);
+/// Looks that the time left goes by: a replay's pace differs by a factor of three from one to the next.
+const LOOKS: usize = 16;
+
+/// How the backlog went of late: when, and how many batches waited. What is decided meanwhile is in it, so that it falls by what is gained.
+#[derive(Default)]
+struct Backlog(VecDeque<(Duration, u64)>);
+
+impl Backlog {
+    /// Notes how it stands; the time until little is left, unless it has hardly fallen.
+    fn time_left(&mut self, now: Duration, batches: u64) -> Option<Duration> {
+        if self.0.len() == LOOKS {
+            self.0.pop_front();
+        }
+        self.0.push_back((now, batches));
+        let (since, most) = self.0.iter().copied().max_by_key(|(_, batches)| *batches)?;
+        let gained = most - batches;
+        left_of(now - since, (gained, most.saturating_sub(SMALL_BACKLOG))).filter(|_| gained > most / 1000)
+    }
+}
 
 /// Watches a replica from the start of its process until it is up to date, and again whenever it is far behind.
 pub(super) struct Watch {
@@ -17,6 +37,7 @@ pub(super) struct Watch {
     from: Instance,
     /// When it was last looked how fast it goes; how many batches were executed then, and how many bytes had come.
     looked: (Instant, u64, u64),
+    backlog: Backlog,
     /// When the hand-off of this cut began.
     handing: Option<(Instance, Instant)>,
     /// The first answer, as far as it was told of.
@@ -28,7 +49,16 @@ impl Watch {
         let from = node.settled();
         let report = RecoveryReport { mode, installation: node.installation(), ..RecoveryReport::default() };
         let looked = (Instant::now(), from.get(), 0);
-        Watch { began, report, target: None, from, looked, handing: None, told_answer: None }
+        Watch {
+            began,
+            report,
+            target: None,
+            from,
+            looked,
+            backlog: Backlog::default(),
+            handing: None,
+            told_answer: None,
+        }
     }
 
     /// A request was answered.
@@ -87,9 +117,13 @@ impl Watch {
                 self.report.handoff_rate = per_second(bytes.saturating_sub(bytes_before));
                 let download =
                     transfer.filter(|it| it.installation.is_none()).and_then(|it| left_of(it.download, it.bytes));
-                self.report.time_left = download
-                    .or_else(|| self.handoff_left(now))
-                    .or_else(|| self.time_left(node.lag().saturating_sub(node.executed_backwards())));
+                self.report.time_left = if gets_state {
+                    // The leap that it makes then says nothing of how the rest goes.
+                    self.backlog = Backlog::default();
+                    download.or_else(|| self.handoff_left(now))
+                } else {
+                    self.backlog.time_left(now - self.began, node.lag().saturating_sub(node.executed_backwards()))
+                };
             }
             if left == 0 {
                 self.report.last_old.get_or_insert(self.report.since_start);
@@ -118,11 +152,6 @@ impl Watch {
         };
         left_of(now - began, handoff.segments)
     }
-
-    fn time_left(&self, lag: u64) -> Option<Duration> {
-        let rate = self.report.batches_per_second;
-        (rate > 0).then(|| Duration::from_secs_f64(lag as f64 / rate as f64))
-    }
 }
 
 /// The time that is left of something of which so many parts of all are done after a time.
@@ -132,7 +161,7 @@ fn left_of(elapsed: Duration, (done, all): (u64, u64)) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::left_of;
+    use super::{Backlog, LOOKS, SMALL_BACKLOG, left_of};
     use std::time::Duration;
 
     #[test]
@@ -141,5 +170,26 @@ mod tests {
         assert_eq!(left_of(after, (0, 256)), None);
         assert_eq!(left_of(after, (64, 256)), Some(Duration::from_secs(9)));
         assert_eq!(left_of(after, (256, 256)), Some(Duration::ZERO));
+    }
+
+    /// What is said after each second, in seconds, of so many batches more than a small backlog.
+    fn told(batches: impl IntoIterator<Item = u64>) -> Vec<Option<u64>> {
+        let mut backlog = Backlog::default();
+        let mut look = |(second, batches)| backlog.time_left(Duration::from_secs(second), SMALL_BACKLOG + batches);
+        (0..).zip(batches).map(|it| look(it).map(|left| left.as_secs_f64().round() as u64)).collect()
+    }
+
+    #[test]
+    fn the_time_left_goes_by_what_is_gained_on_the_others() {
+        assert_eq!(told([9000, 10_000, 9000, 8000, 0]), [None, None, Some(9), Some(8), Some(0)]);
+        // One slow second is no reason to promise an hour.
+        assert_eq!(told([10_000, 8000, 6000, 5998])[3], Some(4));
+        assert_eq!(told([50_000, 49_997, 50_100, 60_000]), [None; 4]);
+    }
+
+    #[test]
+    fn who_gains_no_more_promises_nothing() {
+        let told = told(std::iter::once(20_000).chain([10_000; LOOKS]));
+        assert_eq!((told[1], told[LOOKS]), (Some(1), None));
     }
 }

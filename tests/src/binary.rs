@@ -33,8 +33,9 @@ fn build() -> PathBuf {
             cargo.env_remove(name);
         }
     }
+    // With the features that the whole workspace asks of others' crates, most of them are built already. `testing` is not among them.
     let output = cargo
-        .args(["build", "--package", "skink-shell", "--bin", "skink", "--message-format", "json", "--profile", profile])
+        .args(["build", "--workspace", "--bin", "skink", "--message-format", "json", "--profile", profile])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())

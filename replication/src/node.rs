@@ -148,6 +148,8 @@ pub struct Node {
     payloads: Payloads,
     old_questions: questions::OldQuestions,
     batches: OwnBatches,
+    /// It came with an empty disk, which had no room to count this start: that is tried again in each tick.
+    is_count_put_off: bool,
     inbox: Inbox,
     reads: WaitingReads,
     execution: Execution,
@@ -192,6 +194,7 @@ impl Node {
         // First, as it is tried again whether there is room.
         self.expire();
         self.watch_room();
+        self.count_start_again()?;
         self.leave_if_damaged()?;
         self.protocol.set_candidacy(self.candidacy());
         self.protocol.handle(Event::Tick);

@@ -29,6 +29,11 @@ const FRAMES_DUE: u64 = 1;
 const FRAMES_FULL: u64 = 4;
 const FRAMES_UNSAVED: u64 = 6;
 
+/// Intervals between two checkpoints while a member catches up: a checkpoint lets go of the log that it needs. In the first one it is
+/// given to gently (`docs/decisions/0043-a-gentle-replay.md`).
+const INTERVALS_PUT_OFF: u64 = 2;
+const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "no client waits for a checkpoint that is put off");
+
 /// Bytes of headers that a follower can be sent who lacks all of the kept log: they come as one message, and are one frame in a file of its
 /// log (rule 1).
 pub(crate) fn max_sync_len(log_file_len: u64) -> u64 {
@@ -132,22 +137,30 @@ impl Node {
 
     pub(super) fn tick_checkpoints(&mut self) {
         self.refuse_unreached();
+        if self.is_interval_over(1) {
+            self.courtesy.hurry();
+        }
         let state = &self.checkpoints;
-        let log_bytes = self.log.end().since(state.log_position);
-        let is_old = self.now.saturating_sub(state.taken) >= self.options.ticks(self.options.checkpoint_interval);
-        let is_long =
-            log_bytes >= self.options.checkpoint_log_bytes || self.frames_reach(FRAMES_DUE, self.log.frame_bytes());
         let has_news = self.executed() > if self.protocol.is_alone() { state.last } else { state.last_of_all };
         if self.has_long_log() && self.may_cut_alone() {
             // Nothing gets a place before there is another cut, and so no marker.
             return self.cut_alone();
         }
         let state = &self.checkpoints;
-        let is_due = has_news && (is_old || is_long) && !self.is_full();
+        let intervals = if self.statuses.is_any_catching_up(self.configuration()) { INTERVALS_PUT_OFF } else { 1 };
+        let is_due = has_news && self.is_interval_over(intervals) && !self.is_full();
         if self.leads() && is_due && state.wanted.is_empty() && state.markers.is_empty() {
             self.checkpoints.wanted.push(Box::new(|_| ()));
         }
         self.propose_marker();
+    }
+
+    /// Whether so many times the time, the log or the headers have come since the last cut that call for a checkpoint.
+    fn is_interval_over(&self, times: u64) -> bool {
+        let (state, options) = (&self.checkpoints, &self.options);
+        self.now.saturating_sub(state.taken) / times >= options.ticks(options.checkpoint_interval)
+            || self.log.end().since(state.log_position) / times >= options.checkpoint_log_bytes
+            || self.frames_reach(times * FRAMES_DUE, self.log.frame_bytes())
     }
 
     fn frames_reach(&self, eighths: u64, bytes: u64) -> bool {

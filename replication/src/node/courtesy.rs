@@ -1,35 +1,44 @@
 //! How much a replica gives to those that come back, of its state, its log or a checkpoint: less where
 //! its own clients wait longer for it than they did before (R4).
+//!
+//! A replay is given to more gently than the rest (`docs/decisions/0043-a-gentle-replay.md`): it goes on for long, and each of its bytes is read from a
+//! disk and written to another one.
 
 use std::time::Duration;
 
 /// Of how many parts a share is.
-const WHOLE: u32 = 16;
+const WHOLE: u32 = 256;
 /// The least that is given: a replica that never gets up to date helps nobody either.
 const LEAST: u32 = WHOLE / 4;
+/// The same to a replay that has time. It begins with that.
+const LEAST_GENTLE: u32 = WHOLE / 8;
 /// Ticks without anything given after which what clients see is usual again.
 const AFTERMATH: u32 = 20;
 /// What is longer than so many whole ticks give counts as those.
 const MAX_DEBT: i64 = 4;
-/// What is no matter to anybody.
+/// What is no matter to anybody; and the same where it goes on for long.
 const NOTHING: Duration = Duration::from_millis(1);
+const NOTHING_FOR_LONG: Duration = Duration::from_micros(300);
 
 /// What own clients are used to, and what that leaves for others.
 #[derive(Debug)]
 pub(super) struct Courtesy {
     usual: Option<Duration>,
     share: u32,
+    /// The share while only a replay is given to.
+    gentle: u32,
     /// Bytes of a tick with the whole share.
     per_tick: usize,
     /// Bytes that may be given before the next tick; below zero, what was given beyond that.
     room: i64,
-    /// Ticks for which it still counts as giving.
+    /// Ticks for which it still counts as giving; and as being in a hurry with it.
     giving: u32,
+    hurrying: u32,
 }
 
 impl Default for Courtesy {
     fn default() -> Courtesy {
-        Courtesy { usual: None, share: WHOLE, per_tick: 0, room: 0, giving: 0 }
+        Courtesy { usual: None, share: WHOLE, gentle: LEAST_GENTLE, per_tick: 0, room: 0, giving: 0, hurrying: 0 }
     }
 }
 
@@ -37,8 +46,11 @@ impl Courtesy {
     /// A tick is over, in which own batches took so long on average, if there were any. The next one has so many bytes at most.
     pub(super) fn tick(&mut self, recent: Option<Duration>, per_tick: usize) {
         self.giving = self.giving.saturating_sub(1);
+        self.hurrying = self.hurrying.saturating_sub(1);
         self.find_share(recent, self.giving > 0);
-        let bytes = self.of(per_tick) as i64;
+        let is_gentle = recent.is_some() && self.giving > 0 && self.hurrying == 0;
+        let share = if is_gentle { self.share.min(self.gentle) } else { self.share };
+        let bytes = (per_tick * share as usize).div_ceil(WHOLE as usize) as i64;
         (self.per_tick, self.room) = (per_tick, (self.room + bytes).min(bytes));
     }
 
@@ -47,16 +59,30 @@ impl Courtesy {
         self.room > 0
     }
 
-    /// So many bytes were given.
+    /// So many bytes of a state were given.
     pub(super) fn give(&mut self, bytes: usize) {
-        self.room = (self.room - bytes as i64).max(-MAX_DEBT * self.per_tick as i64);
-        self.giving = AFTERMATH;
+        self.count(bytes);
+        self.hurry();
     }
 
-    /// So many were, of the log or a checkpoint. They count half: who gets them is in a race with the next checkpoint here, and
-    /// begins again if it loses.
-    pub(super) fn give_from_file(&mut self, bytes: usize) {
+    /// So many were, of a checkpoint. They count half: who gets them is in a race with the next checkpoint here, and begins again if it loses.
+    pub(super) fn give_of_checkpoint(&mut self, bytes: usize) {
         self.give(bytes.div_ceil(2));
+    }
+
+    /// So many were, of the log. They count half, too.
+    pub(super) fn give_of_log(&mut self, bytes: usize) {
+        self.count(bytes.div_ceil(2));
+    }
+
+    /// There is no time to be gentle in the next ticks.
+    pub(super) fn hurry(&mut self) {
+        self.hurrying = AFTERMATH;
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.room = (self.room - bytes as i64).max(-MAX_DEBT * self.per_tick as i64);
+        self.giving = AFTERMATH;
     }
 
     fn find_share(&mut self, recent: Option<Duration>, is_giving: bool) {
@@ -67,17 +93,18 @@ impl Courtesy {
         let usual = self.usual.unwrap_or(recent);
         if !is_giving {
             self.usual = Some((usual * 63 + recent) / 64);
-            self.share = WHOLE;
-        } else if recent > usual * 2 + NOTHING {
-            self.share = (self.share / 2).max(LEAST);
-        } else {
-            self.share = (self.share + 1).min(WHOLE);
+            (self.share, self.gentle) = (WHOLE, LEAST_GENTLE);
+            return;
         }
-    }
-
-    /// What may be given of so many bytes.
-    fn of(&self, bytes: usize) -> usize {
-        (bytes * self.share as usize).div_ceil(WHOLE as usize)
+        self.share = match recent > usual * 2 + NOTHING {
+            true => (self.share / 2).max(LEAST),
+            false => (self.share + WHOLE / 16).min(WHOLE),
+        };
+        // Clients feel a step some ticks later: larger ones would go from too little to too much and back.
+        self.gentle = match recent > usual * 13 / 10 + NOTHING_FOR_LONG {
+            true => (self.gentle * 9 / 10).max(LEAST_GENTLE),
+            false => (self.gentle + 1).min(WHOLE),
+        };
     }
 }
 
@@ -86,22 +113,55 @@ mod tests {
     use super::Courtesy;
     use std::time::Duration;
 
+    /// The room after so many ticks of 1,600 bytes in which clients wait so long, if there are any, and this is given.
+    fn room(courtesy: &mut Courtesy, ticks: usize, ms: Option<u64>, give: fn(&mut Courtesy, usize)) -> i64 {
+        for _ in 0..ticks {
+            give(courtesy, 0);
+            courtesy.tick(ms.map(Duration::from_millis), 1600);
+        }
+        courtesy.room
+    }
+
+    /// Its clients wait for 4 ms.
+    fn used() -> Courtesy {
+        let mut courtesy = Courtesy::default();
+        assert_eq!(room(&mut courtesy, 300, Some(4), |_, _| ()), 1600);
+        courtesy
+    }
+
     #[test]
     fn less_is_given_while_own_clients_wait_for_it() {
-        let mut courtesy = Courtesy::default();
-        let mut ticks = |count: usize, ms: u64, is_giving| {
-            (0..count).for_each(|_| courtesy.find_share(Some(Duration::from_millis(ms)), is_giving));
-            courtesy.of(1600)
-        };
-        assert_eq!(ticks(300, 4, false), 1600);
-        assert_eq!(ticks(50, 8, true), 1600, "twice the usual is no reason yet");
-        assert_eq!(ticks(1, 10, true), 800);
-        assert_eq!(ticks(50, 100, true), 400, "never less than a quarter");
-        assert_eq!(ticks(50, 5, true), 1600);
-        // What is usual while it gives is not what is usual.
-        assert_eq!(ticks(500, 100, true), 400);
-        assert_eq!(courtesy.of(1), 1, "something always is");
-        courtesy.find_share(None, true);
-        assert_eq!(courtesy.of(1600), 1600, "without clients there is nobody to wait");
+        for give in [Courtesy::give, Courtesy::give_of_checkpoint] {
+            let courtesy = &mut used();
+            assert_eq!(room(courtesy, 50, Some(8), give), 1600, "twice the usual is no reason yet");
+            assert_eq!(room(courtesy, 1, Some(10), give), 800);
+            assert_eq!(room(courtesy, 50, Some(100), give), 400, "never less than a quarter");
+            assert_eq!(room(courtesy, 50, Some(5), give), 1600);
+            assert_eq!(room(courtesy, 500, Some(100), give), 400, "what is usual while it gives is not what is usual");
+            courtesy.tick(Some(Duration::from_millis(100)), 1);
+            assert_eq!(courtesy.room, 1, "something always is");
+            assert_eq!(room(courtesy, 1, None, give), 1600, "without clients there is nobody to wait");
+        }
+    }
+
+    #[test]
+    fn a_replay_gets_little_at_first_and_more_for_as_long_as_clients_hardly_feel_it() {
+        let (courtesy, give) = (&mut used(), Courtesy::give_of_log);
+        assert_eq!(room(courtesy, 8, Some(5), give), 250);
+        assert_eq!(room(courtesy, 300, Some(5), give), 1600);
+        assert_eq!(room(courtesy, 50, Some(6), give), 200, "half as long again is too much");
+        assert_eq!(room(courtesy, 1, None, give), 1600, "without clients there is nobody to wait");
+        assert_eq!(room(courtesy, 300, Some(4), give), 1600);
+        assert_eq!(room(courtesy, 30, Some(4), |_, _| ()), 1600);
+        assert_eq!(room(courtesy, 8, Some(4), give), 250, "the next one begins anew");
+    }
+
+    #[test]
+    fn a_replay_in_a_hurry_gets_as_much_as_a_checkpoint() {
+        let courtesy = &mut used();
+        assert_eq!(room(courtesy, 50, Some(6), Courtesy::give_of_log), 200);
+        courtesy.hurry();
+        assert_eq!(room(courtesy, 2, Some(6), Courtesy::give_of_log), 1600);
+        assert_eq!(room(courtesy, 50, Some(6), Courtesy::give_of_log), 200);
     }
 }

@@ -215,7 +215,7 @@ impl Node {
     }
 
     fn send_old_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
-        self.courtesy.give_from_file(bytes.len());
+        self.courtesy.give_of_log(bytes.len());
         self.send_payload(peer, id, bytes);
     }
 

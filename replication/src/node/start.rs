@@ -263,6 +263,7 @@ impl Node {
             payloads: Payloads::default(),
             old_questions: OldQuestions::default(),
             batches,
+            is_count_put_off: false,
             inbox: Inbox::default(),
             reads: WaitingReads::default(),
             transfers: Transfers::default(),

@@ -2,7 +2,7 @@
 
 use super::message::{PeerMessage, PeerMessageError};
 use super::{Channel, Node};
-use crate::paxos::{Leadership, ReplicaId};
+use crate::paxos::{Configuration, Leadership, ReplicaId};
 use crate::status::{ClusterStatus, Condition, ReplicaStatus, Role};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
@@ -92,6 +92,11 @@ impl PeerStatuses {
     /// Whether a peer serves: it said so a moment ago.
     pub(super) fn serves_now(&self, peer: ReplicaId) -> bool {
         self.says(peer).is_some_and(|condition| condition == Condition::Serving)
+    }
+
+    /// Whether one of these members said a moment ago that it catches up.
+    pub(super) fn is_any_catching_up(&self, configuration: &Configuration) -> bool {
+        configuration.members().iter().any(|member| self.says(*member) == Some(Condition::CatchingUp))
     }
 
     /// What a peer said a moment ago. One that hangs says nothing long before its session ends.

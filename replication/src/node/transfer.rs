@@ -246,7 +246,7 @@ impl Node {
                 (donation.file, donation.offset) = (donation.file + 1, 0);
             }
             sent += len;
-            self.courtesy.give_from_file(len);
+            self.courtesy.give_of_checkpoint(len);
             let part = Transfer::Part { instance, segment: segment.0, offset, bytes };
             self.send(peer, Channel::Payload, &PeerMessage::Transfer(part));
         }
@@ -444,15 +444,36 @@ impl Node {
     /// Everything that this replica proposed in lives before is in the state, or never will be: its batches can have ids
     /// that are not taken.
     pub(super) fn count_start(&mut self) -> Result<(), Fault> {
-        if self.batches.incarnation().is_none() && !self.protocol.is_silent() {
-            // The last processes on the old disk may have no batch in the state, and their first ones may still be on their way. The new disk's
-            // number is a time, and above all that was ever counted.
-            let delivered = self.execution.delivered.iter().filter_map(Delivered::batch).map(|id| id.incarnation);
-            let used = delivered.chain([self.execution.progress.ids.last_incarnation(), self.incarnation]).max();
-            let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog())?;
-            self.batches.set_incarnation(catalog.next_incarnation(used.unwrap_or_default())?);
-            tracing::info!("this replica takes requests again");
+        if !self.is_count_put_off
+            && let Some(full) = self.try_to_count_start()?
+        {
+            tracing::warn!(%full, "this replica takes no requests before there is room");
+            self.is_count_put_off = true;
         }
         Ok(())
+    }
+
+    /// A tick: the disk may have room for that now.
+    pub(super) fn count_start_again(&mut self) -> Result<(), Fault> {
+        self.is_count_put_off = self.is_count_put_off && self.try_to_count_start()?.is_some();
+        Ok(())
+    }
+
+    /// Answers with the fault of a full disk, where that was in the way.
+    fn try_to_count_start(&mut self) -> Result<Option<Fault>, Fault> {
+        if self.batches.incarnation().is_some() || self.protocol.is_silent() {
+            return Ok(None);
+        }
+        // The last processes on the old disk may have no batch in the state, and their first ones may still be on their way. The new disk's
+        // number is a time, and above all that was ever counted.
+        let delivered = self.execution.delivered.iter().filter_map(Delivered::batch).map(|id| id.incarnation);
+        let used = delivered.chain([self.execution.progress.ids.last_incarnation(), self.incarnation]).max();
+        let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog());
+        match catalog.and_then(|catalog| catalog.next_incarnation(used.unwrap_or_default())) {
+            Err(fault) if fault.is_transient() => return Ok(Some(fault)),
+            counted => self.batches.set_incarnation(counted?),
+        }
+        tracing::info!("this replica takes requests again");
+        Ok(None)
     }
 }

@@ -3,6 +3,7 @@
 use super::cluster::{Answer, Cluster, id};
 use super::members::{add, cluster, remove};
 use crate::paxos::MembershipChange;
+use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
 
 /// The leader, and the one whose execution waits for room.
@@ -71,4 +72,20 @@ fn of_two_additions_of_one_replica_only_that_with_its_address_is_made() {
     }
     let error = cluster.change(late, other).unwrap_err();
     assert!(error.contains("127.0.0.1:4"), "{error}");
+}
+
+/// It counts its start in the catalog, which is a new file each time.
+#[test]
+fn who_comes_with_an_empty_disk_that_gets_full_takes_requests_when_there_is_room() {
+    for mode in [RecoveryMode::Handoff, RecoveryMode::Classic] {
+        let mut cluster = Cluster::of(3, mode);
+        cluster.put(1, "before");
+        cluster.start_empty(3, 1);
+        cluster.leave_free(3, 0);
+        cluster.run(100);
+        assert!(cluster.node(3).refusal().is_some());
+        cluster.leave_free(3, 1 << 30);
+        cluster.check_equal(&[1, 2, 3]);
+        cluster.put(3, "after");
+    }
 }

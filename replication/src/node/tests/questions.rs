@@ -6,6 +6,7 @@ use crate::header::{BatchId, Content, Digests, Header};
 use crate::node::message::PeerMessage;
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
+use crate::status::Condition;
 use crate::wire::WireVersion;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -14,6 +15,7 @@ use skink_engine::env::Open;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::path::Path;
+use std::time::Duration;
 
 /// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
 fn questions(is_line_busy: bool) -> usize {
@@ -227,4 +229,39 @@ fn the_segments_of_a_checkpoint_that_has_come_are_left_to_the_background() {
     cluster.node(3).engine.install_all().unwrap();
     cluster.run(2);
     assert_eq!(cluster.node(3).lag(), 0);
+}
+
+/// Replica 3 replays, and does not get on. So many intervals have passed without a checkpoint.
+fn with_a_replay(intervals: f64) -> Cluster {
+    let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    for number in [1, 2] {
+        let options = &mut cluster.node(number).options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+    }
+    write(&mut cluster, &busy(1500));
+    allow(&mut cluster, 1);
+    cluster.heal();
+    cluster.run(30);
+    let leader = cluster.leader().unwrap();
+    let node = cluster.node(leader);
+    assert_eq!(node.statuses.says(id(3)), Some(Condition::CatchingUp));
+    node.options.checkpoint_interval = node.options.tick.mul_f64(node.now as f64 / intervals);
+    cluster.turns.clear();
+    cluster
+}
+
+#[test]
+fn a_checkpoint_waits_for_a_replay_but_not_for_a_second_interval() {
+    let mut cluster = with_a_replay(2.0);
+    cluster.run(5);
+    assert_ne!(cluster.turns, []);
+
+    let mut cluster = with_a_replay(1.1);
+    cluster.run(5);
+    assert_eq!(cluster.turns, []);
+    cluster.kill(3);
+    cluster.run(5);
+    assert_ne!(cluster.turns, [], "nobody is waited for who is gone");
 }

@@ -96,6 +96,28 @@ fn a_client_that_has_finished_sending_gets_its_answers() {
     }
 }
 
+/// Together they ask for more than a thread keeps of replies, so that their last requests wait for room, which each makes for the others.
+#[test]
+fn clients_that_have_finished_sending_get_all_of_their_long_replies() {
+    let _watchdog = Watchdog::minutes(5, "clients_that_have_finished_sending_get_all_of_their_long_replies");
+    const REQUESTS: usize = 40;
+    let (server, value) = (Server::start(&["--io-threads", "1"]), vec![b'v'; 1 << 20]);
+    assert_eq!(server.wire().call(&[b"SET", b"k", &value]), b"+OK\r\n");
+    for _ in 0..3 {
+        let mut wires: Vec<_> = (0..16).map(|_| server.wire()).collect();
+        for wire in &mut wires {
+            wire.send(&pipeline(&["GET k"; REQUESTS]));
+            wire.finish();
+        }
+        std::thread::scope(|scope| {
+            for mut wire in wires {
+                let len = value.len();
+                scope.spawn(move || (0..REQUESTS).for_each(|_| assert!(wire.reply().len() > len)));
+            }
+        });
+    }
+}
+
 #[test]
 fn others_see_several_keys_change_at_once() {
     let _watchdog = Watchdog::minutes(5, "others_see_several_keys_change_at_once");

@@ -116,17 +116,7 @@ pub(crate) fn compact(
             let slots: SmallVec<[Needed; LOOKUPS_PER_LOCK]> =
                 chunk.iter().filter_map(|record| old.slot_of(old.hash(record.key))).collect();
             ask_for(&slots);
-            let mut failure = None;
-            chunk.retain(|record| match old.newest(old.hash(record.key), record.key) {
-                Ok(newest) => newest.is_some_and(|newest| newest.offset == record.offset),
-                Err(fault) => {
-                    failure = Some(fault);
-                    false
-                }
-            });
-            if let Some(fault) = failure {
-                return Err(fault);
-            }
+            chunk.retain(|record| old.is_newest(old.hash(record.key), record.offset));
         }
         for record in &chunk {
             new.copy(&file, record)?;

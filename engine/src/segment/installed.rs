@@ -190,6 +190,21 @@ impl Installed {
         Ok(found.zip(record))
     }
 
+    /// Finds the key whose newest record is at an offset, without a look at any record.
+    fn find_offset(&self, hash: KeyHash, offset: u64) -> Option<Found> {
+        let is_it = |other| Ok::<_, Infallible>(other == offset);
+        if let Ok(Some((slot, _))) = self.image.find(hash.digest(), is_it) {
+            return Some(Found::Image(slot));
+        }
+        let Ok(found) = self.delta.find(hash.digest(), is_it);
+        found.map(|(slot, _)| Found::Delta(slot))
+    }
+
+    /// Whether the record at an offset is the newest one of its key, which has this hash.
+    pub(super) fn is_newest(&self, hash: KeyHash, offset: u64) -> bool {
+        self.find_offset(hash, offset).is_some()
+    }
+
     /// A key's newest record, a tombstone perhaps.
     #[inline]
     pub fn newest(&self, hash: KeyHash, key: &[u8]) -> Result<Option<Record<'_>>, Fault> {
@@ -337,11 +352,7 @@ impl Installed {
         if hash.segment(self.place.segments) != self.id {
             return Err(self.damaged(offset, "a record's key belongs to another segment"));
         }
-        let is_it = |other| Ok::<_, Fault>(other == head.previous);
-        let found = match self.image.find(hash.digest(), is_it)? {
-            Some((slot, _)) => Some(Found::Image(slot)),
-            None => self.delta.find(hash.digest(), is_it)?.map(|(slot, _)| Found::Delta(slot)),
-        };
+        let found = self.find_offset(hash, head.previous);
         if found.is_none() && head.previous != 0 {
             return Err(self.damaged(offset, "a record does not point to its key's previous version"));
         }

@@ -218,8 +218,10 @@ impl Runner {
 
     /// Tells the node what happened, what others ask for, and how time passes.
     pub(super) fn take_in(&mut self) -> Result<(), Fault> {
+        // One look at the clock: a pause between two would be hidden by the tick below.
+        let now = Instant::now();
         // Before anything that came meanwhile, as others may have said who leads now.
-        let standstill = self.next_tick.elapsed();
+        let standstill = now.saturating_duration_since(self.next_tick);
         if standstill >= STANDSTILL && self.shared.options.cluster.is_some() {
             let seconds = standstill.as_secs_f64();
             tracing::warn!(seconds, "this replica stood still: its disk did not answer, or the process was stopped");
@@ -238,7 +240,6 @@ impl Runner {
         for job in jobs {
             self.job(job)?;
         }
-        let now = Instant::now();
         if now >= self.next_tick {
             let missed = (now - self.next_tick).as_millis() / TICK.as_millis();
             let ticks = if is_idle { 1 + missed.min(u128::from(IDLE_TICKS) - 1) as u32 } else { 1 };

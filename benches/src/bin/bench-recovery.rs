@@ -17,7 +17,7 @@ use skink_benches::plot::{Bars, Chart, Curve, Scale};
 use skink_benches::report::{Measurement, Report};
 use skink_benches::workload::Pick;
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Commands between two checkpoints in the paper: 20,000 batches of 50.
 const INTERVAL: u64 = 1_000_000;
@@ -61,18 +61,25 @@ struct Arguments {
     /// Nothing of the replica's files is in memory when it starts, as after a reboot of its machine.
     #[arg(long)]
     cold: bool,
+    /// Also measure each case with this binary of Skink, under the same load, to see what a change brings.
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
 }
 
 /// A way of recovery with a dependency.
+#[derive(Clone)]
 struct Case {
     mode: String,
     dependency: String,
+    /// The binary, if it is another one.
+    baseline: Option<PathBuf>,
 }
 
 impl Case {
     fn name(&self) -> String {
         let percent = if self.dependency == "uniform" { "" } else { " %" };
-        format!("{}, {}{percent}", self.mode, self.dependency)
+        let build = if self.baseline.is_some() { ", baseline" } else { "" };
+        format!("{}, {}{percent}{build}", self.mode, self.dependency)
     }
 
     /// As a part of a file's name.
@@ -93,9 +100,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let dependencies = if common.quick { &arguments.dependencies[..1] } else { &arguments.dependencies[..] };
-    let case = |dependency: &String, mode: &String| Case { mode: mode.clone(), dependency: dependency.clone() };
-    let cases: Vec<Case> =
-        dependencies.iter().flat_map(|dependency| arguments.modes.iter().map(|mode| case(dependency, mode))).collect();
+    let case = |dependency: &String, mode: &String| Case {
+        mode: mode.clone(),
+        dependency: dependency.clone(),
+        baseline: None,
+    };
+    let cases = dependencies.iter().flat_map(|dependency| arguments.modes.iter().map(|mode| case(dependency, mode)));
+    let baseline = |case: &Case| Some(Case { baseline: Some(arguments.baseline.clone()?), ..case.clone() });
+    let cases: Vec<Case> = cases.flat_map(|case| [baseline(&case), Some(case)]).flatten().collect();
     let mut report = Report::new("recovery");
     report.note(common.describe(&workload));
     report.note(format!(
@@ -122,13 +134,13 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// A new one with all keys. One that has been in use takes checkpoints for the sake of space, and lets go of the log that is to be replayed.
-fn cluster(arguments: &Arguments) -> Result<Cluster, Box<dyn Error>> {
+fn cluster(arguments: &Arguments, baseline: Option<&Path>) -> Result<Cluster, Box<dyn Error>> {
     let common = &arguments.common;
     let mut more = vec!["--checkpoint-log-mb".to_owned(), arguments.checkpoint_log_mb.to_string()];
     more.extend(["--log-file-mb".to_owned(), arguments.log_file_mb.to_string()]);
     more.extend(arguments.segments.iter().flat_map(|count| ["--segments".to_owned(), count.to_string()]));
     let folder = common.temporary_folder("recovery")?;
-    let cluster = Cluster::start_with(Contender::Skink, &arguments.binary.path()?, folder, &more)?;
+    let cluster = Cluster::start_with(Contender::Skink, baseline.unwrap_or(&arguments.binary.path()?), folder, &more)?;
     cluster.fill(&common.workload())?;
     Ok(cluster)
 }
@@ -142,7 +154,14 @@ fn one_round(arguments: &Arguments, cases: &[Case], round: usize, report: &mut R
         stretch: common.stretch(),
     };
     let interval = if common.quick { 2_000 } else { INTERVAL };
-    let peak = recovery::peak(&mut cluster(arguments)?, updates, Some(interval), &workload)?;
+    let mut first = cluster(arguments, None)?;
+    let peak = recovery::peak(&mut first, updates, Some(interval), &workload)?;
+    report.add(
+        "no recovery",
+        round,
+        recovery::control(&mut first, updates, peak.sustained * arguments.share, &workload)?,
+    );
+    drop(first);
     for case in cases.iter().cycle().skip(round).take(cases.len()) {
         eprintln!("round {round}: {}", case.name());
         let absence = Absence {
@@ -153,8 +172,9 @@ fn one_round(arguments: &Arguments, cases: &[Case], round: usize, report: &mut R
             loses_disk: arguments.empty_disk,
             is_cold: arguments.cold,
         };
-        let recovery = recovery::measure(&mut cluster(arguments)?, absence, &workload, (round as u64 + 1) << 40)?;
-        if let Some(out) = common.out.as_deref().filter(|_| round == 0) {
+        let mut cluster = cluster(arguments, case.baseline.as_deref())?;
+        let recovery = recovery::measure(&mut cluster, absence, &workload, (round as u64 + 1) << 40)?;
+        if let Some(out) = common.out.as_deref().filter(|_| round == 0 && case.baseline.is_none()) {
             draw(&recovery, case, out)?;
         }
         let peaks = [("peak of the load", peak.sustained), ("its best stretch", peak.best)];
@@ -167,8 +187,7 @@ fn one_round(arguments: &Arguments, cases: &[Case], round: usize, report: &mut R
 /// Adds the paper's speed-up and gamma (section VI.D): against classic with the same dependency in the same round.
 fn compare(report: &mut Report, cases: &[Case]) {
     for case in cases {
-        let (name, classic) =
-            (case.name(), Case { mode: "classic".to_owned(), dependency: case.dependency.clone() }.name());
+        let (name, classic) = (case.name(), Case { mode: "classic".to_owned(), ..case.clone() }.name());
         let [first, whole, saved] =
             [FIRST_NEW, UP_TO_DATE, SAVED].map(|metric| report.ratios_to(metric, &name, &classic));
         for (round, (first, whole)) in first.into_iter().zip(whole).enumerate() {

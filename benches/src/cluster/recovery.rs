@@ -35,6 +35,8 @@ use std::time::{Duration, Instant};
 const PIPELINE: usize = 50;
 /// Bound of everything that is waited for.
 const LIMIT: Duration = Duration::from_secs(180);
+/// Stretches of the [`control`].
+const CONTROL_STRETCHES: u32 = 8;
 /// A key that is written while the replica is away, and one that no old command touches.
 const MISSED_KEY: &[u8] = b"missed";
 const FRESH_KEY: &[u8] = b"fresh";
@@ -119,6 +121,22 @@ pub fn peak(
     let starts = (0..).map(|number| number * updates.stretch).take_while(|start| *start < outcome.elapsed);
     let rates = starts.map(|start| outcome.timeline.throughput(start..start + updates.stretch));
     Ok(Peak { sustained: outcome.throughput(), best: rates.fold(outcome.throughput(), f64::max) })
+}
+
+/// The p99 of a load of so many commands a second while all replicas are well, for about as long as a replay takes. The one stretch before a kill seldom
+/// meets what stalls a machine every so often, and a replay always does.
+pub fn control(
+    cluster: &mut Cluster,
+    updates: Updates,
+    rate: f64,
+    workload: &Workload,
+) -> Result<Measurement, ClusterError> {
+    let follower = cluster.follower()?;
+    cluster.checkpoint()?;
+    let window = updates.stretch..(1 + CONTROL_STRETCHES) * updates.stretch;
+    let load = updates.load(cluster, follower, 1 << 39).rate(rate).duration(window.end);
+    let p99 = cluster.run(&load, workload)?.quantile(window, 0.99);
+    Ok(Measurement::lower(format!("p99 of the load in {CONTROL_STRETCHES} stretches"), "ms", p99.as_secs_f64() * 1e3))
 }
 
 fn await_answers(control: &Control, count: u64) {

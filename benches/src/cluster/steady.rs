@@ -11,6 +11,10 @@ use std::time::Duration;
 /// End of the name of the processor time's figure.
 pub const PROCESSOR_FIGURE: &str = "processor time a request, all replicas";
 
+const SECOND: Duration = Duration::from_secs(1);
+/// A stretch that is long enough to have a worst second.
+const LASTING: Duration = Duration::from_secs(5);
+
 /// A kind of load.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scenario {
@@ -69,12 +73,19 @@ pub fn measure(
     let label = &scenario.label;
     let ms = |quantile: f64| outcome.latencies.quantile(quantile).as_secs_f64() * 1e3;
     let processor_us = processor.as_secs_f64() * 1e6 / outcome.requests.max(1) as f64;
-    Ok(vec![
+    let mut measurements = vec![
         Measurement::higher(format!("{label}: throughput"), "k/s", outcome.throughput() / 1e3),
         Measurement::lower(format!("{label}: p50"), "ms", ms(0.5)),
         Measurement::lower(format!("{label}: p99"), "ms", ms(0.99)),
         Measurement::lower(format!("{label}: {PROCESSOR_FIGURE}"), "us", processor_us),
-    ])
+    ];
+    // Clients that wait ask for nothing, so that quantiles hardly tell of a stall.
+    if stretch >= LASTING {
+        let starts = (0..=(stretch - SECOND).as_millis() as u64).step_by(100).map(Duration::from_millis);
+        let worst = starts.map(|start| outcome.timeline.throughput(start..start + SECOND)).fold(f64::MAX, f64::min);
+        measurements.push(Measurement::higher(format!("{label}: throughput in the worst second"), "k/s", worst / 1e3));
+    }
+    Ok(measurements)
 }
 
 fn total_processor_time(cluster: &Cluster) -> Result<Duration, ClusterError> {

@@ -9,6 +9,7 @@
 //! are far behind take another one's checkpoint: [`Engine::newest_checkpoint`] there, [`Engine::begin_incoming`] and
 //! [`Engine::install`] here.
 
+mod backlog;
 mod backup;
 mod checkpoint;
 mod create;
@@ -43,13 +44,13 @@ pub use donor::PinnedCheckpoint;
 pub use handover::{Found, Version};
 pub use incoming::{CheckedIncoming, Incoming};
 pub(crate) use lender::lender_of;
-pub use maintenance::SpaceReport;
+pub use maintenance::{DiskIs, SpaceReport};
 pub(crate) use names::check as check_names;
 pub(crate) use open::place;
 pub use open::{EngineOptions, Identity, Opened};
 pub use range::PinnedCut;
 pub use restore::{RestoreError, RestoreInfo, RestoreOptions};
-pub use write_behind::WriteBehind;
+pub use write_behind::{Behind, WriteBehind};
 
 use crate::directory::{Directory, Format};
 use crate::env::Environment;
@@ -106,6 +107,7 @@ pub struct Engine {
     is_catching_up: AtomicBool,
     /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
     ahead: AtomicU64,
+    unwritten: Mutex<write_behind::Unwritten>,
     /// Whether nobody waits for the log any more.
     hurries: AtomicBool,
     /// Whether a state is being handed over: see [`Engine::set_adopting`].

@@ -64,7 +64,10 @@ pub(crate) fn each_at_once<T: Sync>(
 /// Something to do with the disk.
 pub(crate) type Job<'j> = &'j (dyn Fn() -> Result<(), Fault> + Sync);
 
-/// The same of several things, none of which needs another.
+/// Nothing to do.
+pub(crate) const NO_JOB: Job<'static> = &|| Ok(());
+
+/// [`each_at_once`] of several things, none of which needs another.
 pub(crate) fn all_at_once(disk: &dyn Disk, jobs: &[Job<'_>]) -> Result<(), Fault> {
     each_at_once(disk, jobs, |job| job())
 }
@@ -135,12 +138,18 @@ pub fn write_atomically(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<()
 /// # Errors
 /// Faults of the disk.
 pub fn remove_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
+    remove_folder_with(disk, folder, NO_JOB)
+}
+
+/// The same, with something else to do after each file.
+pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_>) -> Result<(), Fault> {
     let names = match disk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         result => result.map_err(Fault::io("listing", folder))?,
     };
     for name in names {
         remove_gently(disk, &folder.join(name))?;
+        between()?;
     }
     disk.remove_folder(folder).map_err(Fault::io("removing", folder))
 }

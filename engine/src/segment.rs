@@ -140,6 +140,7 @@ pub(crate) struct Segment {
     digest: AtomicU64,
     /// Bytes of the present generation below never change: a cut names them (S1).
     frozen: AtomicU64,
+    unwritten: AtomicU64,
     /// How often range reads have passed a tombstone of the present generation.
     tombstones_passed: AtomicU64,
     is_installed: AtomicBool,
@@ -159,6 +160,7 @@ impl Segment {
             expiring_records: AtomicU64::default(),
             digest: AtomicU64::default(),
             frozen: AtomicU64::new(cut.length),
+            unwritten: AtomicU64::default(),
             tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
             installation_us: AtomicU64::default(),
@@ -202,6 +204,11 @@ impl Segment {
         let cut = self.cut();
         self.frozen.store(cut.length, Ordering::Release);
         cut
+    }
+
+    /// Bytes at the end of its file that were not given to the disk yet.
+    pub fn unwritten(&self) -> u64 {
+        self.unwritten.load(Ordering::Relaxed)
     }
 
     /// A range read passes a tombstone of one of its generations.
@@ -315,6 +322,7 @@ impl Held<'_> {
         let old = std::mem::replace(&mut self.state.phase, Phase::Waiting(cut));
         self.segment.is_installed.store(false, Ordering::Release);
         self.segment.tombstones_passed.store(0, Ordering::Relaxed);
+        self.segment.unwritten.store(0, Ordering::Relaxed);
         self.segment.publish(&cut);
         // A checkpoint names all of it.
         self.segment.frozen.store(cut.length, Ordering::Release);
@@ -417,7 +425,9 @@ impl Drop for Guard<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.is_changed {
-            self.segment.publish(&self.installed().cut());
+            let installed = self.installed();
+            self.segment.publish(&installed.cut());
+            self.segment.unwritten.store(installed.length() - installed.given(), Ordering::Relaxed);
         }
     }
 }

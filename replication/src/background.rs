@@ -3,7 +3,7 @@
 use crate::recovery::RecoveryState;
 use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
-use skink_engine::engine::{CheckpointInfo, Cut, Incoming, WriteBehind};
+use skink_engine::engine::{Behind, CheckpointInfo, Cut, Incoming, WriteBehind};
 use skink_engine::error::Fault;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -322,21 +322,26 @@ impl Worker {
         }
     }
 
+    fn is_up_to_date(&self) -> bool {
+        self.shared.recovery.lock().as_ref().is_some_and(|it| it.state == RecoveryState::UpToDate)
+    }
+
     /// Writes some of the segments back, and does a piece of maintenance; whether there was one.
     fn tend(&mut self) -> Result<bool, Fault> {
         let engine = &self.shared.engine;
-        let rest = self.write_behind.go_on(engine)?;
-        self.pause = rest.map_or(STEP, |rest| rest.min(STEP));
-        let worked = if rest.is_some() { engine.maintain_sparingly() } else { engine.maintain(&|_| ()) };
-        Ok(allow_full(worked)?.unwrap_or(false))
+        if !self.is_up_to_date() {
+            engine.expect_lasting_load();
+        }
+        let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
+        self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
+        Ok(allow_full(engine.maintain_with(disk_is, &|_| ()))?.unwrap_or(false))
     }
 
     /// Removes some of what the process before left; whether there is more to do at once. To free a file keeps the disk from the logs' writes for a
     /// millisecond or more, so that is left until the replica is up to date.
     fn remove_leftover(&mut self) -> Result<bool, Fault> {
         let Some(due) = self.leftovers_due else { return Ok(false) };
-        let is_up_to_date = self.shared.recovery.lock().as_ref().is_some_and(|it| it.state == RecoveryState::UpToDate);
-        if !is_up_to_date && Instant::now() < due {
+        if !self.is_up_to_date() && Instant::now() < due {
             return Ok(false);
         }
         let has_more = self.shared.engine.remove_leftover()?;

@@ -117,6 +117,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("segments_installed", engine.installed_count().to_string()),
                 ("segments_in_backup", engine.lent_count().to_string()),
                 ("live_bytes", engine.live_bytes().to_string()),
+                ("unwritten_bytes", engine.unwritten_bytes().to_string()),
             ],
         ),
         ("Cluster", vec![("cluster_enabled", "0".to_string())]),

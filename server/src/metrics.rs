@@ -159,6 +159,11 @@ fn state(page: &mut Page, server: &ServerContext) {
     let engine = server.replica.engine();
     page.gauge("skink_keys", "Keys, with those that have expired and were not removed yet.", engine.key_count());
     page.gauge("skink_live_bytes", "Bytes of records of keys that exist.", engine.live_bytes());
+    page.gauge(
+        "skink_unwritten_bytes",
+        "Bytes of segments that are not written back yet; the log has them.",
+        engine.unwritten_bytes(),
+    );
     page.gauge("skink_segments", "Segments.", engine.segment_count());
     page.gauge("skink_segments_installed", "Segments that were read since the start.", engine.installed_count());
     page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", engine.lent_count());

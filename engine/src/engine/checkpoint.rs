@@ -5,11 +5,12 @@ use super::pace::{Pace, WRITEBACK_STEP};
 use super::{Background, Engine, PendingCut};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
-use crate::files::{self, SyncGroup};
+use crate::files::{self, Job, SyncGroup};
 use crate::key::{Generation, SegmentId};
 use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Place, SegmentCut};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -139,7 +140,8 @@ impl Engine {
         // A cut that was taken since is still to come.
         self.pending_cuts.lock().retain(|pending| pending.instance > cut.instance);
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
-        self.drop_old_checkpoints(&mut background, cut.replaced)?;
+        let pace = Mutex::new(pace);
+        self.drop_old_checkpoints(&mut background, cut.replaced, &|| self.keep_up(&mut pace.lock()).map(drop))?;
         Ok(CheckpointInfo {
             instance: cut.instance,
             new_bytes,
@@ -170,9 +172,14 @@ impl Engine {
 
     /// Lets go of what the checkpoints before the newest ones needed. The newest one counts by now: what a full disk keeps from
     /// going is left to the next one.
-    pub(super) fn drop_old_checkpoints(&self, background: &mut Background, replaced: u64) -> Result<(), Fault> {
+    pub(super) fn drop_old_checkpoints(
+        &self,
+        background: &mut Background,
+        replaced: u64,
+        between: Job<'_>,
+    ) -> Result<(), Fault> {
         let keep = if self.is_short_of_space(background) { 1 } else { KEPT };
-        match self.drop_old(background, keep, replaced) {
+        match self.drop_old(background, keep, replaced, between) {
             Err(fault) if fault.is_transient() => {
                 tracing::warn!(%fault, "not all that is older than the checkpoint could be removed");
                 Ok(())

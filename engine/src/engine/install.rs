@@ -77,7 +77,7 @@ impl Engine {
             segments: Arc::new(manifest.segments.clone()),
         });
         self.last_checkpoint.store(manifest.instance.get(), Ordering::Release);
-        match self.drop_old_checkpoints(&mut background, replaced) {
+        match self.drop_old_checkpoints(&mut background, replaced, crate::files::NO_JOB) {
             // A refusal would say that the state is as it was. The next checkpoint meets the same.
             Err(fault @ Fault::Refused(_)) => tracing::error!(%fault, "what was here before is not removed"),
             result => result?,

@@ -10,7 +10,7 @@
 use super::{Background, Engine};
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
-use crate::files;
+use crate::files::{self, Job, NO_JOB};
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use parking_lot::{Mutex, MutexGuard};
@@ -57,16 +57,23 @@ impl CheckpointFolder {
 
 impl Engine {
     /// Lets go of what no kept checkpoint needs: older checkpoints, segment files among the first `replaced` that were
-    /// replaced, log files.
-    pub(super) fn drop_old(&self, background: &mut Background, keep: usize, replaced: u64) -> Result<(), Fault> {
+    /// replaced, log files. Beside a busy log that takes seconds: `between` is called after each segment file.
+    pub(super) fn drop_old(
+        &self,
+        background: &mut Background,
+        keep: usize,
+        replaced: u64,
+        between: Job<'_>,
+    ) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
-        self.drop_folders(background, keep)?;
+        self.drop_folders(background, keep, between)?;
         self.remove_flushed()?;
         // Nothing refers any more to files of generations that were replaced before the cut: the kept checkpoints have
         // names of their own. Not under the lock, a flush wants it.
         let garbage = self.garbage.lock().take(replaced);
         for path in garbage {
             files::remove_gently(disk, &path)?;
+            between()?;
         }
         if let Some(oldest) = background.checkpoints.iter().map(|checkpoint| checkpoint.log_position).min() {
             self.log_files.drop_below(oldest)?;
@@ -81,7 +88,7 @@ impl Engine {
         let is_unread = |folder: &Arc<CheckpointFolder>| Arc::strong_count(folder) == 1;
         let has_older = background.checkpoints.len() > 1 || background.given_up.iter().any(is_unread);
         if has_older {
-            self.drop_folders(&mut background, 1)?;
+            self.drop_folders(&mut background, 1, NO_JOB)?;
         }
         Ok(has_older)
     }
@@ -94,26 +101,26 @@ impl Engine {
         cuts.filter(|(old, new)| old.generation != new.generation).map(|(old, _)| old.length).sum()
     }
 
-    fn drop_folders(&self, background: &mut Background, keep: usize) -> Result<(), Fault> {
+    fn drop_folders(&self, background: &mut Background, keep: usize, between: Job<'_>) -> Result<(), Fault> {
         while background.checkpoints.len() > keep {
             let old = background.checkpoints.remove(0);
             self.give_up(background, old.folder)?;
         }
-        self.drop_unread(background)
+        self.drop_unread(background, between)
     }
 
     /// Removes checkpoints that were given up and are read no more.
     pub(super) fn drop_unread_folders(&self) -> Result<(), Fault> {
-        self.drop_unread(&mut self.background.lock())
+        self.drop_unread(&mut self.background.lock(), NO_JOB)
     }
 
-    fn drop_unread(&self, background: &mut Background) -> Result<(), Fault> {
+    fn drop_unread(&self, background: &mut Background, between: Job<'_>) -> Result<(), Fault> {
         // Only under the lock do folders find new readers.
         for folder in std::mem::take(&mut background.given_up) {
             if Arc::strong_count(&folder) > 1 {
                 background.given_up.push(folder);
             } else {
-                files::remove_folder(self.environment.disk.as_ref(), &folder.path())?;
+                files::remove_folder_with(self.environment.disk.as_ref(), &folder.path(), between)?;
             }
         }
         Ok(())

@@ -25,9 +25,13 @@ const SPACE_FLOOR: u64 = 128 << 20;
 
 /// Whether the disk has time for what compaction writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum DiskIs {
+pub enum DiskIs {
+    /// It has.
     Free,
+    /// It has yet to take what was written: no file is compacted before half of it is dead.
     Busy,
+    /// It does not keep up with that: none before three quarters are.
+    Behind,
 }
 
 /// What the state takes on the disk, log aside.
@@ -49,21 +53,17 @@ impl Engine {
         self.maintain_with(DiskIs::Free, pause)
     }
 
-    /// The same, while the disk has yet to take what was written: compaction makes that more, so no file is compacted before half of it is dead.
-    ///
-    /// # Errors
-    /// Those of [`Engine::maintain`].
-    pub fn maintain_sparingly(&self) -> Result<bool, Fault> {
-        self.maintain_with(DiskIs::Busy, &|_| ())
-    }
-
     /// From now on old commands write each key once at most, and no checkpoint can be taken; or no longer. Meanwhile only what is nearly all dead is
     /// compacted: a copy frees nothing, and much of it would be dead by the end.
     pub fn set_catching_up(&self, is_catching_up: bool) {
         self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
     }
 
-    fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+    /// [`Engine::maintain`], with regard to what else the disk has to write.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.drop_retired();
         // The checkpoint that there is needs the file that a segment has now.
         if self.bring_lent()? {
@@ -82,7 +82,8 @@ impl Engine {
             let Some(guard) = segment.lock_installed() else { continue };
             let installed = guard.installed();
             let may_compact = !self.is_adopting.load(Ordering::Acquire);
-            let is_put_off = self.pins.is_any_lasting() || !is_full && self.is_catching_up.load(Ordering::Relaxed);
+            let has_no_time = disk_is == DiskIs::Behind || self.is_catching_up.load(Ordering::Relaxed);
+            let is_put_off = self.pins.is_any_lasting() || !is_full && has_no_time;
             let eighths = match is_put_off {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_PUT_OFF,

@@ -4,6 +4,7 @@ use super::create::{create, log_files};
 use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED};
 use super::lender::lent_len;
 use super::pins::Pins;
+use super::write_behind::{ALLOWANCE, Unwritten};
 use super::{Background, Engine, leftovers, lender, names};
 use crate::command::DEFAULT_MAX_VALUE_LEN;
 use crate::directory::{Directory, Format, Stage};
@@ -187,6 +188,7 @@ impl Engine {
             room_wanted: AtomicU64::new(0),
             is_catching_up: AtomicBool::new(false),
             ahead: AtomicU64::new(0),
+            unwritten: Mutex::new(Unwritten::new(format.shape.segments, ALLOWANCE)),
             hurries: AtomicBool::new(false),
             is_adopting: AtomicBool::new(false),
             untraced: AtomicU64::new(manifest.instance.get()),

@@ -1,14 +1,18 @@
 //! How writing segments back shares the disk with the log, whose writes clients wait for (`docs/decisions/0009-checkpoints-leave-the-disk.md`).
 
-use super::Engine;
+use super::backlog::Urgency;
+use super::{DiskIs, Engine};
 use crate::env::Clock;
 use crate::error::Fault;
 use crate::log::LogFiles;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bytes of a segment file that are written back at a time.
 pub(super) const WRITEBACK_STEP: u64 = 256 << 10;
+/// The same where they are overdue. Each step waits behind a write of the log, which may be as long.
+pub(super) const OVERDUE_STEP: u64 = 2 << 20;
 
 /// Time that the log is owed, for its turn on the disk to be worth taking.
 const TURN: Duration = Duration::from_millis(4);
@@ -22,27 +26,59 @@ const BUSY_WRITE: u64 = 256 << 10;
 /// Compaction makes a checkpoint longer by one part in so many, about.
 const LATE_PART: u32 = 4;
 
+/// What the log does, as far as was looked.
+#[derive(Default)]
+pub(super) struct LogWatch {
+    /// How often it had been written, and since when it is not more.
+    writes: (u64, Duration),
+}
+
+impl LogWatch {
+    fn is_written(&mut self, log_files: &LogFiles, now: Duration) -> bool {
+        let (writes, is_writing) = log_files.writes();
+        if is_writing || writes != self.writes.0 {
+            self.writes = (writes, now);
+        }
+        now.saturating_sub(self.writes.1) < QUIET
+    }
+
+    /// Whether its writes are so long that the disk's speed bounds what clients get, and not its latency.
+    pub(super) fn is_busy(&mut self, log_files: &LogFiles, now: Duration) -> bool {
+        self.is_written(log_files, now) && log_files.usual_write_len() >= BUSY_WRITE
+    }
+}
+
 /// How writing back shares the disk with the log: one that is handed hundreds of megabytes makes the log's next writes
 /// wait behind them (8 to 18 ms each, measured).
 pub(super) struct Pace {
     clock: Arc<dyn Clock>,
     log_files: Arc<LogFiles>,
-    /// How often the log had been written when that was last looked at, and since when it is not more.
-    log_writes: (u64, Duration),
+    log: LogWatch,
     /// Time left to the log after writing back, in units of what that took.
     share: u32,
     owed: Duration,
     /// When it began, and how much longer than the log's turns compaction took since.
     begun: Duration,
     late: Duration,
+    /// Time since then that went into what was overdue.
+    overdue: Duration,
 }
 
 impl Pace {
     pub(super) fn new(engine: &Engine, share: u32) -> Pace {
         let (clock, log_files) = (Arc::clone(&engine.environment.clock), Arc::clone(&engine.log_files));
         let begun = clock.elapsed();
-        let log_writes = (log_files.writes().0, begun);
-        Pace { clock, log_files, log_writes, share, owed: Duration::ZERO, begun, late: Duration::ZERO }
+        let log = LogWatch { writes: (log_files.writes().0, begun) };
+        Pace {
+            clock,
+            log_files,
+            log,
+            share,
+            owed: Duration::ZERO,
+            begun,
+            late: Duration::ZERO,
+            overdue: Duration::ZERO,
+        }
     }
 
     /// Where files that were replaced wait for the checkpoint, it takes half of the disk in place of a third.
@@ -53,24 +89,23 @@ impl Pace {
     pub(super) fn write<T>(&mut self, write: impl FnOnce() -> T) -> T {
         let started = self.clock.elapsed();
         let result = write();
-        if self.is_log_written() {
+        if self.log.is_written(&self.log_files, self.clock.elapsed()) {
             self.owed += self.clock.elapsed().saturating_sub(started) * self.share;
         }
         result
     }
 
-    fn is_log_written(&mut self) -> bool {
-        let now = self.clock.elapsed();
-        let (writes, is_writing) = self.log_files.writes();
-        if is_writing || writes != self.log_writes.0 {
-            self.log_writes = (writes, now);
+    /// Writes a step of what is overdue, unless that has had two thirds of the time; whether it did. An overload has no end, and a checkpoint must.
+    fn write_overdue(&mut self, step: impl FnOnce() -> Result<bool, Fault>) -> Result<bool, Fault> {
+        let started = self.clock.elapsed();
+        if 3 * self.overdue > 2 * started.saturating_sub(self.begun) {
+            return Ok(false);
         }
-        now.saturating_sub(self.log_writes.1) < QUIET
-    }
-
-    /// Whether the log's writes are so long that the disk's speed bounds what clients get, and not its latency.
-    pub(super) fn is_log_busy(&mut self) -> bool {
-        self.is_log_written() && self.log_files.usual_write_len() >= BUSY_WRITE
+        let result = step();
+        let took = self.clock.elapsed().saturating_sub(started);
+        self.overdue += took;
+        self.owed = self.owed.saturating_sub(took);
+        result
     }
 
     /// How long the disk is to be left to the log now, if that is worth a turn.
@@ -87,17 +122,29 @@ impl Pace {
 }
 
 impl Engine {
+    /// A checkpoint has the thread that writes behind: it sees to what is overdue, unless a stop or a full disk waits for it.
+    pub(super) fn keep_up(&self, pace: &mut Pace) -> Result<DiskIs, Fault> {
+        while self.urgency() == Urgency::Overdue {
+            let is_awaited = self.hurries.load(Ordering::Relaxed) || self.is_disk_full();
+            if is_awaited || !pace.write_overdue(|| self.write_step(OVERDUE_STEP))? {
+                return Ok(DiskIs::Behind);
+            }
+        }
+        Ok(DiskIs::Busy)
+    }
+
     /// Gives the log its turn on the disk. The processor is free meanwhile: compaction uses it, or checkpoints one after
     /// the other would leave it no time; but a large segment takes far longer than such a turn, and a checkpoint that waited
-    /// for all that is to be compacted would leave the order without one for minutes.
+    /// for all that is to be compacted would leave the order without one for minutes. What is overdue comes before both.
     pub(super) fn leave_the_disk(&self, pace: &mut Pace) -> Result<(), Fault> {
         if pace.owed < TURN {
             return Ok(());
         }
+        let disk_is = self.keep_up(pace)?;
         let started = pace.clock.elapsed();
         let is_in_time = pace.late <= started.saturating_sub(pace.begun) / LATE_PART;
         let has_worked = is_in_time
-            && match self.maintain_sparingly() {
+            && match self.maintain_with(disk_is, &|_| ()) {
                 Err(fault) if fault.is_transient() => false,
                 result => result?,
             };
@@ -119,6 +166,22 @@ mod tests {
     use crate::log::FrameKind;
     use std::path::Path;
     use std::time::Duration;
+
+    #[test]
+    fn what_is_overdue_makes_a_checkpoint_three_times_as_long_at_most() {
+        let (environment, _, clock) = environment(1, 4 << 20);
+        let engine = Engine::open(environment, Path::new("/data"), crate::engine::tests::options()).unwrap().0;
+        let mut pace = Pace::beside_the_log(&engine, false);
+        let step = || {
+            clock.advance(4);
+            Ok(true)
+        };
+        let steps = [10, 0, 1, 1].map(|ms| {
+            pace.write(|| clock.advance(ms));
+            (0..100).take_while(|_| pace.write_overdue(step).unwrap()).count()
+        });
+        assert_eq!((steps, pace.owed), ([6, 0, 0, 1], Duration::ZERO));
+    }
 
     #[test]
     fn the_disk_is_left_to_the_log_only_while_that_is_written() {

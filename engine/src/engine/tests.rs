@@ -23,7 +23,7 @@ use bytes::Bytes;
 use std::cell::Cell;
 use std::sync::Arc;
 
-fn options() -> EngineOptions {
+pub(super) fn options() -> EngineOptions {
     EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 100_000, ..EngineOptions::default() }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{context, get, options, put};
 use crate::command::{Command, Range as KeyRange, RangeQuery};
-use crate::engine::{Engine, EngineOptions};
+use crate::engine::{DiskIs, Engine, EngineOptions};
 use crate::env::sim::environment;
 use std::cell::Cell;
 use std::ops::Range;
@@ -60,13 +60,23 @@ fn segments_that_are_rewritten_evenly_are_compacted_one_after_the_other() {
 
 #[test]
 fn while_the_disk_is_busy_only_what_is_half_dead_is_compacted() {
-    let sparingly = |engine: &Engine| engine.maintain_sparingly().unwrap();
+    let sparingly = |engine: &Engine| engine.maintain_with(DiskIs::Busy, &|_| ()).unwrap();
     let rewritten = Rewritten::new(4, 2000);
     rewritten.write(2000..3600);
     assert_eq!(rewritten.compacted(sparingly), 0);
     assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 1, "it was the turn of one");
     rewritten.write(3600..4200);
     assert_eq!(rewritten.compacted(sparingly), 3);
+}
+
+#[test]
+fn while_the_disk_is_behind_only_what_is_nearly_all_dead_is_compacted() {
+    let maintain = |engine: &Engine| engine.maintain_with(DiskIs::Behind, &|_| ()).unwrap();
+    let rewritten = Rewritten::new(4, 2000);
+    rewritten.write(2000..7000);
+    assert_eq!(rewritten.compacted(maintain), 0);
+    rewritten.write(7000..9000);
+    assert_eq!(rewritten.compacted(maintain), 4);
 }
 
 #[test]

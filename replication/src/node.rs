@@ -16,6 +16,7 @@ mod early;
 mod execution;
 mod handoff;
 mod inbox;
+mod latency;
 mod learner;
 mod log;
 mod members;
@@ -160,6 +161,7 @@ pub struct Node {
     statuses: PeerStatuses,
     clocks: clocks::Clocks,
     courtesy: courtesy::Courtesy,
+    order_latency: latency::OrderLatency,
     /// How long it took to install all segments, where that came first.
     installation: Option<Duration>,
     members: Members,
@@ -208,7 +210,9 @@ impl Node {
         }
         self.tick_status();
         self.tick_checkpoints();
-        self.courtesy.tick(self.batches.tick_latency(), self.options.handoff.per_tick);
+        // A whole checkpoint is in a race with the next one: only own clients slow it down.
+        let of_order = self.order_latency.tick().filter(|_| self.donations().is_empty());
+        self.courtesy.tick([self.batches.tick_latency(), of_order], self.options.handoff.per_tick);
         self.tick_transfers();
         self.tick_handoffs();
         self.tick_members();

@@ -8,6 +8,7 @@
 //! A batch stays here until it was executed, also when its client was told that it took too long: a gap in the
 //! sequence would hold up all later ones (O3).
 
+use super::latency::Latency;
 use crate::batch::{LocalBatch, LocalCommand};
 use crate::header::{BatchId, Header};
 use crate::replica::BatchReply;
@@ -83,16 +84,13 @@ pub(super) struct OwnBatches {
     sequences: HashMap<u32, u64>,
     outstanding: BTreeMap<BatchId, Outstanding>,
     clock: Arc<dyn Clock>,
-    /// How long those took that were executed since the last tick, and how many there were.
-    taken: (Duration, u32),
-    /// How long they take, on average of some ticks.
-    latency: Option<Duration>,
+    latency: Latency,
 }
 
 impl OwnBatches {
     pub(super) fn new(incarnation: Option<u64>, clock: Arc<dyn Clock>) -> OwnBatches {
         let (sequences, outstanding) = (HashMap::new(), BTreeMap::new());
-        OwnBatches { incarnation, sequences, outstanding, clock, taken: (Duration::ZERO, 0), latency: None }
+        OwnBatches { incarnation, sequences, outstanding, clock, latency: Latency::default() }
     }
 
     pub(super) fn incarnation(&self) -> Option<u64> {
@@ -151,22 +149,14 @@ impl OwnBatches {
     /// It is executed now.
     pub(super) fn take(&mut self, id: &BatchId) -> Option<Outstanding> {
         let outstanding = self.outstanding.remove(id)?;
-        self.taken.0 += self.clock.elapsed().saturating_sub(outstanding.came);
-        self.taken.1 += 1;
+        self.latency.note(self.clock.elapsed().saturating_sub(outstanding.came));
         Some(outstanding)
     }
 
     /// A tick is over: how long batches take from when they come until they are executed, on average of the last ones; `None`
     /// where there are none.
     pub(super) fn tick_latency(&mut self) -> Option<Duration> {
-        let (sum, count) = std::mem::take(&mut self.taken);
-        if count > 0 {
-            let latest = sum / count;
-            self.latency = Some(self.latency.map_or(latest, |latency| (latency * 3 + latest) / 4));
-        } else if self.outstanding.is_empty() {
-            self.latency = None;
-        }
-        self.latency
+        self.latency.tick(!self.outstanding.is_empty())
     }
 
     pub(super) fn len(&self) -> usize {

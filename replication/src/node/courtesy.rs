@@ -1,5 +1,5 @@
 //! How much a replica gives to those that come back, of its state, its log or a checkpoint: less where
-//! its own clients wait longer for it than they did before (R4).
+//! clients wait longer for it than they did before (R4): its own, or, where it has none that write, those of the others.
 //!
 //! A replay is given to more gently than the rest (`docs/decisions/0043-a-gentle-replay.md`): it goes on for long, and each of its bytes is read from a
 //! disk and written to another one.
@@ -20,10 +20,13 @@ const MAX_DEBT: i64 = 4;
 const NOTHING: Duration = Duration::from_millis(1);
 const NOTHING_FOR_LONG: Duration = Duration::from_micros(300);
 
-/// What own clients are used to, and what that leaves for others.
+/// How long own batches take, and entries of the order, on average; where there are any. The first one that is known counts.
+type Waits = [Option<Duration>; 2];
+
+/// What clients are used to, and what that leaves for others.
 #[derive(Debug)]
 pub(super) struct Courtesy {
-    usual: Option<Duration>,
+    usual: Waits,
     share: u32,
     /// The share while only a replay is given to.
     gentle: u32,
@@ -38,17 +41,17 @@ pub(super) struct Courtesy {
 
 impl Default for Courtesy {
     fn default() -> Courtesy {
-        Courtesy { usual: None, share: WHOLE, gentle: LEAST_GENTLE, per_tick: 0, room: 0, giving: 0, hurrying: 0 }
+        Courtesy { usual: [None; 2], share: WHOLE, gentle: LEAST_GENTLE, per_tick: 0, room: 0, giving: 0, hurrying: 0 }
     }
 }
 
 impl Courtesy {
-    /// A tick is over, in which own batches took so long on average, if there were any. The next one has so many bytes at most.
-    pub(super) fn tick(&mut self, recent: Option<Duration>, per_tick: usize) {
+    /// A tick is over, with these waits. The next one has so many bytes at most.
+    pub(super) fn tick(&mut self, recent: Waits, per_tick: usize) {
         self.giving = self.giving.saturating_sub(1);
         self.hurrying = self.hurrying.saturating_sub(1);
         self.find_share(recent, self.giving > 0);
-        let is_gentle = recent.is_some() && self.giving > 0 && self.hurrying == 0;
+        let is_gentle = recent != [None; 2] && self.giving > 0 && self.hurrying == 0;
         let share = if is_gentle { self.share.min(self.gentle) } else { self.share };
         let bytes = (per_tick * share as usize).div_ceil(WHOLE as usize) as i64;
         (self.per_tick, self.room) = (per_tick, (self.room + bytes).min(bytes));
@@ -85,23 +88,25 @@ impl Courtesy {
         self.giving = AFTERMATH;
     }
 
-    fn find_share(&mut self, recent: Option<Duration>, is_giving: bool) {
-        let Some(recent) = recent else {
+    fn find_share(&mut self, recent: Waits, is_giving: bool) {
+        let known = |(recent, usual): (Option<Duration>, Option<Duration>)| recent.zip(usual.or(recent));
+        let Some((wait, usual)) = recent.into_iter().zip(self.usual).find_map(known) else {
             self.share = WHOLE;
             return;
         };
-        let usual = self.usual.unwrap_or(recent);
         if !is_giving {
-            self.usual = Some((usual * 63 + recent) / 64);
+            for (recent, usual) in recent.into_iter().zip(&mut self.usual) {
+                *usual = known((recent, *usual)).map(|(recent, usual)| (usual * 63 + recent) / 64).or(*usual);
+            }
             (self.share, self.gentle) = (WHOLE, LEAST_GENTLE);
             return;
         }
-        self.share = match recent > usual * 2 + NOTHING {
+        self.share = match wait > usual * 2 + NOTHING {
             true => (self.share / 2).max(LEAST),
             false => (self.share + WHOLE / 16).min(WHOLE),
         };
         // Clients feel a step some ticks later: larger ones would go from too little to too much and back.
-        self.gentle = match recent > usual * 13 / 10 + NOTHING_FOR_LONG {
+        self.gentle = match wait > usual * 13 / 10 + NOTHING_FOR_LONG {
             true => (self.gentle * 9 / 10).max(LEAST_GENTLE),
             false => (self.gentle + 1).min(WHOLE),
         };
@@ -117,7 +122,7 @@ mod tests {
     fn room(courtesy: &mut Courtesy, ticks: usize, ms: Option<u64>, give: fn(&mut Courtesy, usize)) -> i64 {
         for _ in 0..ticks {
             give(courtesy, 0);
-            courtesy.tick(ms.map(Duration::from_millis), 1600);
+            courtesy.tick([ms.map(Duration::from_millis), None], 1600);
         }
         courtesy.room
     }
@@ -138,10 +143,22 @@ mod tests {
             assert_eq!(room(courtesy, 50, Some(100), give), 400, "never less than a quarter");
             assert_eq!(room(courtesy, 50, Some(5), give), 1600);
             assert_eq!(room(courtesy, 500, Some(100), give), 400, "what is usual while it gives is not what is usual");
-            courtesy.tick(Some(Duration::from_millis(100)), 1);
+            courtesy.tick([Some(Duration::from_millis(100)), None], 1);
             assert_eq!(courtesy.room, 1, "something always is");
             assert_eq!(room(courtesy, 1, None, give), 1600, "without clients there is nobody to wait");
         }
+    }
+
+    #[test]
+    fn the_orders_latency_counts_without_own_clients_and_against_what_is_usual_for_it() {
+        let (mut courtesy, ms) = (used(), |ms| Some(Duration::from_millis(ms)));
+        (0..300).for_each(|_| courtesy.tick([None, ms(1)], 1600));
+        let rooms = [[None, ms(1)], [ms(4), ms(1)], [None, ms(4)]].map(|waits| {
+            courtesy.give(0);
+            courtesy.tick(waits, 1600);
+            courtesy.room
+        });
+        assert_eq!(rooms, [1600, 1600, 800]);
     }
 
     #[test]

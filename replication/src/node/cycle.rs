@@ -33,6 +33,7 @@ impl Node {
         }
         self.propose_waiting()?;
         self.perform_all()?;
+        self.order_latency.accepted(self.protocol.accepted(), self.engine.environment().clock.as_ref());
         self.give_before_write()
     }
 
@@ -112,6 +113,7 @@ impl Node {
         self.come_in()?;
         self.install_arrived()?;
         self.perform_all()?;
+        self.order_latency.decided(self.protocol.decided(), self.engine.environment().clock.as_ref());
         self.finish_handoff()?;
         self.execute_ready()?;
         self.protocol.executed(self.executed());

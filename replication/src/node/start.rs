@@ -7,6 +7,7 @@ use super::digests::{self, StateDigests};
 use super::execution::Execution;
 use super::handoff::{Handoffs, Jump};
 use super::inbox::Inbox;
+use super::latency::OrderLatency;
 use super::log::NodeLog;
 use super::members::Members;
 use super::payloads::Payloads;
@@ -271,6 +272,7 @@ impl Node {
             statuses: PeerStatuses::default(),
             clocks: Clocks::default(),
             courtesy: Courtesy::default(),
+            order_latency: OrderLatency::default(),
             installation,
             encoder: BatchEncoder::default(),
             sessions: BTreeMap::new(),

@@ -88,6 +88,45 @@ fn a_replay_gets_what_a_tick_has_room_for_and_a_client_what_it_waits_for() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
+/// Old batches that a replay gets in 20 ticks, while a client writes at the leader, which gives them, at the other one, or nowhere.
+fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
+    let mut cluster = Cluster::of(3, RecoveryMode::Classic);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    for number in 1..=2 {
+        let options = &mut cluster.node(number).options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+    }
+    write(&mut cluster, &busy(1000));
+    cluster.run(500);
+    allow(&mut cluster, 200);
+    cluster.heal();
+    let missed = cluster.node(3).executed().get();
+    cluster.until("it replays", |cluster| cluster.node(3).executed().get() > missed + 50);
+    let (leader, before) = (cluster.leader().unwrap(), cluster.node(3).executed().get());
+    if is_checkpoint_due {
+        let node = cluster.node(leader);
+        node.options.checkpoint_interval = node.options.tick * node.now as u32;
+    }
+    for _ in 0..20 {
+        let _ = is_client_at_leader.map(|is| cluster.write(if is { leader } else { 3 - leader }, "new"));
+        cluster.tick();
+    }
+    cluster.node(3).executed().get() - before
+}
+
+#[test]
+fn a_replay_is_gentle_wherever_clients_write_until_a_checkpoint_is_due() {
+    let without_clients = replayed(None, false);
+    for is_at_leader in [true, false] {
+        let [gentle, hurried] = [false, true].map(|is_due| replayed(Some(is_at_leader), is_due));
+        assert!(
+            gentle > 0 && 2 * gentle < without_clients.min(hurried),
+            "at the leader: {is_at_leader}; {gentle} beside {without_clients} and {hurried}"
+        );
+    }
+}
+
 #[test]
 fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
     let mut cluster = far_behind();

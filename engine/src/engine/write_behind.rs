@@ -80,6 +80,8 @@ impl WriteBehind {
         }
         for _ in 0..MAX_STEPS {
             if !self.pace.write(|| engine.write_step(WRITEBACK_STEP))? {
+                // The log has the disk anyway. Hours of looking in vain would add up to one long rest.
+                self.pace.take_turn();
                 return Ok(Behind { again_in: None, disk_is: DiskIs::Free });
             }
             if let Some(turn) = self.pace.take_turn() {

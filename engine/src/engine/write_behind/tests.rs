@@ -104,6 +104,16 @@ fn nothing_is_written_in_the_logs_turn() {
 }
 
 #[test]
+fn no_rest_is_saved_up_while_there_is_nothing_to_write() {
+    let mut filled = Filled::new();
+    assert_eq!(filled.go_on(), DONE);
+    filled.behind.pace.write(|| filled.clock.advance(10));
+    assert_eq!(filled.go_on(), DONE);
+    filled.append();
+    assert_eq!(filled.go_on(), DONE);
+}
+
+#[test]
 fn the_backlog_is_bounded_though_it_is_always_the_logs_turn() {
     for is_burst in [false, true] {
         let mut filled = Filled::new();

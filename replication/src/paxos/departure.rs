@@ -2,7 +2,8 @@
 //!
 //! Strict: when the log is durable up to the cycle in which it was said. Eager, the default: an AcceptDecide may
 //! leave before the leader's own write is durable, so that the followers' writes go on at the same time. What it says
-//! to be decided must be durable here even so: a follower executes it, and the leader's vote was counted.
+//! to be decided must be durable here even so: a follower executes it, and the leader's vote was counted. So may a Decide: under
+//! load there is one before most AcceptDecides (`docs/decisions/0046-eager-decisions.md`).
 
 use super::durability::{CycleNumber, Facts};
 use super::message::Message;
@@ -10,7 +11,7 @@ use super::rules::{Rule, Rules};
 use super::sessions::Session;
 use skink_engine::position::Instance;
 
-/// When an AcceptDecide may leave.
+/// When an AcceptDecide or a Decide may leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Gate {
     /// As everything else: when what it says is durable.
@@ -71,7 +72,9 @@ impl Session {
 
 fn is_eager(message: &Message, durable: &Durable<'_>, rules: Rules) -> bool {
     match message {
-        Message::AcceptDecide { decided, .. } => *decided <= durable.end || !rules.hold(Rule::EagerBound),
+        Message::AcceptDecide { decided, .. } | Message::Decide { decided, .. } => {
+            *decided <= durable.end || !rules.hold(Rule::EagerBound)
+        }
         _ => false,
     }
 }

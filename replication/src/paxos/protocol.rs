@@ -37,7 +37,7 @@ use std::sync::Arc;
 pub struct Options {
     /// Times.
     pub ticks: Ticks,
-    /// When an AcceptDecide may leave.
+    /// When an AcceptDecide or a Decide may leave.
     pub gate: Gate,
     /// Entries below the own checkpoint that are kept for replicas that are a little behind.
     pub kept_entries: usize,

@@ -58,7 +58,7 @@ rules! {
     PinWhilePreparing,
     /// 7: a message leaves when the log is durable up to its cycle.
     DurableBeforeSend,
-    /// 7: an AcceptDecide leaves early only with a durable decided index.
+    /// 7: an AcceptDecide or a Decide leaves early only with a durable decided index.
     EagerBound,
     /// 7: what is delivered is durable.
     DeliverDurable,

@@ -236,6 +236,38 @@ fn eagerly_an_accept_leaves_at_once_but_nothing_is_decided_by_an_undurable_vote(
     assert!(matches!(&cluster.wire(0, 1)[..], [Message::AcceptDecide { decided, .. }] if *decided == at(1)));
 }
 
+/// A leader that hears a vote for its first entry and then proposes a second one in the same cycle, as it does all the time under load.
+fn vote_then_proposal(is_first_durable: bool) -> Cluster {
+    let mut cluster = cluster(Options::default());
+    (0..2).for_each(|index| cluster.store(index, 1));
+    cluster.store(0, 2);
+    cluster.propose(0, 1);
+    if is_first_durable {
+        cluster.sync(0);
+    }
+    cluster.pass(0, 1);
+    cluster.sync(1);
+    let envelope = cluster.drop_wire(1, 0).remove(0);
+    cluster.protocol(0).handle(Event::Received { peer: replica(1), envelope });
+    cluster.propose(0, 2);
+    assert_eq!(cluster.protocol(0).decided(), at(1));
+    cluster
+}
+
+#[test]
+fn a_decision_does_not_wait_for_the_write_of_later_entries_nor_holds_them_up() {
+    let sent = vote_then_proposal(true).wire(0, 1);
+    assert!(matches!(sent[..], [Message::Decide { .. }, Message::AcceptDecide { .. }]), "{sent:?}");
+}
+
+#[test]
+fn a_decision_waits_for_the_leaders_own_vote() {
+    let mut cluster = vote_then_proposal(false);
+    assert_eq!(cluster.wire(0, 1), []);
+    cluster.sync(0);
+    assert!(matches!(cluster.wire(0, 1)[..], [Message::Decide { .. }, Message::AcceptDecide { .. }]));
+}
+
 #[test]
 fn a_session_has_one_promise_of_a_ballot() {
     let promises = |rules| {

@@ -32,6 +32,7 @@ mod questions;
 mod reads;
 mod start;
 mod status;
+mod sync_parts;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -45,6 +46,7 @@ pub use members::ChangeReply;
 pub use output::{Channel, Output, Passes, Question, ReadKey, TellReads, Touches, View};
 pub use start::{Membership, OrderingFacts};
 pub(crate) use status::SMALL_BACKLOG;
+pub use sync_parts::{SyncPart, SyncParts};
 pub use transfer::TransferReport;
 
 use crate::batch::{BatchEncoder, LocalBatch};
@@ -112,6 +114,8 @@ pub struct NodeOptions {
     pub early_bytes: usize,
     /// Bytes from which on a log write is worth to go on while batches are executed.
     pub long_write: usize,
+    /// Bytes of entries that a part of a long sync has, about.
+    pub sync_part_len: u64,
     /// Times that old batches touch each of their keys, on average, from which on it is worth to look for dead commands among them: that
     /// reads all of them once more.
     pub slice_repeats: usize,
@@ -167,6 +171,8 @@ pub struct Node {
     members: Members,
     encoder: BatchEncoder,
     sessions: BTreeMap<ReplicaId, PeerSession>,
+    /// What has come of long syncs in these.
+    gathered_syncs: BTreeMap<ReplicaId, sync_parts::Gathered>,
     /// Ticks since the start.
     now: u64,
     /// The last instance that was in the log at the start.
@@ -223,6 +229,7 @@ impl Node {
     /// A session with a peer is open at both ends.
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
         self.sessions.insert(peer, PeerSession { since: self.now, number: session, incarnation, version });
+        self.gathered_syncs.remove(&peer);
         self.transfer_session_ended(peer);
         self.handoff_session_ended(peer);
         self.meet(peer, session, incarnation);
@@ -243,6 +250,7 @@ impl Node {
     pub fn disconnected(&mut self, peer: ReplicaId, session: SessionNumber) {
         if self.is_in(peer, session) {
             self.sessions.remove(&peer);
+            self.gathered_syncs.remove(&peer);
             self.transfer_session_ended(peer);
             self.handoff_session_ended(peer);
             self.statuses.lost(peer);
@@ -272,6 +280,7 @@ impl Node {
                 self.heard_of(peer, envelope.configuration);
                 self.order_received(peer, envelope);
             }
+            PeerMessage::SyncPart(part) => self.sync_part_arrived(peer, session, part, body.len()),
             PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
             // Who is no member is on its way in or out; what it wants comes again if it is still there.
             _ if !self.configuration().has_member(peer) => {}
@@ -349,11 +358,7 @@ impl Node {
                 let is_deferred = self.would_delay_first_answer(&frame);
                 self.log.append_frame(cycle, frame, is_deferred)?;
             }
-            // What is of a session that is over goes with it.
-            Effect::Send { peer, envelope } if self.is_in(peer, envelope.session) => {
-                self.send(peer, Channel::Control, &PeerMessage::Order(envelope));
-            }
-            Effect::Send { .. } => {}
+            Effect::Send { peer, envelope } => self.send_order(peer, envelope),
             Effect::SendHeartbeat { peer, heartbeat } => {
                 self.outputs.push(Output::Heartbeat { peer, heartbeat });
             }

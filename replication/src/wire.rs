@@ -7,6 +7,7 @@
 //! | version | came with | what is new |
 //! | --- | --- | --- |
 //! | 1 | 0.1.0 | all of it |
+//! | 2 | unreleased | a long sync comes in parts |
 
 use std::fmt;
 
@@ -16,11 +17,13 @@ pub struct WireVersion(u8);
 
 impl WireVersion {
     /// The newest one that is spoken.
-    pub const NEWEST: WireVersion = WireVersion(1);
+    pub const NEWEST: WireVersion = WireVersion(2);
     /// The oldest one that is spoken: the newest of the release before, if there is one.
     pub const OLDEST: WireVersion = WireVersion(1);
+    /// The first one in which a long sync comes in parts.
+    pub(crate) const SYNC_PARTS: WireVersion = WireVersion(2);
 
-    /// Any other one, which only tests speak: what it has is what the newest one has.
+    /// Any one, for tests. What is beyond the newest one has what that has.
     #[cfg(any(test, feature = "testing"))]
     pub const fn new(number: u8) -> WireVersion {
         WireVersion(number)

@@ -1,4 +1,4 @@
-//! Replicas that are brought to another release one after the other, while the others serve. A release that there isn't speaks
+//! Replicas that are brought to another release one after the other, while the others serve. A release that there isn't yet speaks
 //! what the present one does under other numbers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 

@@ -178,7 +178,8 @@ impl Node {
         }
         // Who asks first is answered by a search, which takes less than the table.
         let is_table_next = self.is_behind() && self.execution.plan.entered().is_none();
-        let waits = self.log.defers();
+        // Nor is anybody answered before the sync is here, which a step of the table would keep waiting.
+        let waits = self.log.defers() || self.is_just_started() && !self.protocol.accepts();
         // The replay goes on as soon as it is done.
         self.is_stirred |= !waits && self.waits_for_table();
         let execution = &mut self.execution;

@@ -111,11 +111,12 @@ impl Execution {
 
     pub(super) fn deliver(&mut self, delivered: Vec<Delivered>) {
         self.delivered_bytes += delivered.iter().map(Delivered::payload_len).sum::<u64>();
-        // All that was missed comes at once: it is not copied.
-        match delivered.len() > self.delivered.capacity() && self.delivered.is_empty() {
-            true => self.delivered = delivered.into(),
-            false => self.delivered.extend(delivered),
+        if delivered.len() <= self.delivered.capacity() {
+            return self.delivered.extend(delivered);
         }
+        // All that was missed comes at once: what the own log had is moved, as that is less.
+        let before = std::mem::replace(&mut self.delivered, delivered.into());
+        before.into_iter().rev().for_each(|earlier| self.delivered.push_front(earlier));
     }
 
     /// So many commands of a batch were executed just now.

@@ -12,6 +12,7 @@
 //! Peers are authenticated, and still may send anything: what can't be decoded is an error, and nothing is allocated
 //! on the word of a length.
 
+use super::SyncPart;
 use super::handoff::message::Handoff;
 use crate::encoding::extend;
 use crate::header::{BatchId, Header};
@@ -25,7 +26,7 @@ use skink_engine::position::Instance;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Bytes of a message of the order from which on its headers keep their digests in it: all that a replica has missed comes in one, and new
+/// Bytes of a message of the order from which on its headers keep their digests in it: all that a replica has missed may come in one, and new
 /// memory for it would take longer than to fetch it.
 const SHARED_LEN: usize = 64 << 10;
 
@@ -34,6 +35,8 @@ const SHARED_LEN: usize = 64 << 10;
 pub enum PeerMessage {
     /// Of the order.
     Order(Envelope),
+    /// A part of a long one; from version 2 on.
+    SyncPart(SyncPart),
     /// Batches of the sender's clients, for the leader to give places to. Their payloads come by themselves.
     Propose(Vec<Arc<Header>>),
     /// A payload.
@@ -131,6 +134,7 @@ mod kind {
     pub const HANDOFF: u8 = 12;
     pub const ASK_OLD: u8 = 13;
     pub const TRANSFER_DECLINED: u8 = 14;
+    pub const SYNC_PART: u8 = 15;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -147,6 +151,7 @@ impl PeerMessage {
         let none = Bytes::new();
         match self {
             PeerMessage::Order(envelope) => (head(kind::ORDER), envelope.encode(version).into()),
+            PeerMessage::SyncPart(part) => (extend(head(kind::SYNC_PART), part), none),
             PeerMessage::Propose(headers) => {
                 let mut bytes = extend(head(kind::PROPOSE), &(headers.len() as u64));
                 for header in headers {
@@ -197,6 +202,9 @@ impl PeerMessage {
                 let decode = || Envelope::decode(&rest, version);
                 let envelope = if rest.len() >= SHARED_LEN { command::share(&rest, decode) } else { decode() };
                 PeerMessage::Order(envelope.map_err(|error| PeerMessageError(error.to_string()))?)
+            }
+            kind::SYNC_PART if version >= WireVersion::SYNC_PARTS => {
+                PeerMessage::SyncPart(command::share(&rest, || whole(&rest))?)
             }
             kind::PROPOSE => PeerMessage::Propose(headers(&rest)?),
             kind::PAYLOAD => {

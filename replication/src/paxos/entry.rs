@@ -29,7 +29,7 @@ impl Entry {
     pub(super) const MAX_FIXED_LEN: u64 = 64;
 
     /// Bytes that it takes in a message or a frame, at most.
-    pub(super) fn max_encoded_len(&self) -> u64 {
+    pub(crate) fn max_encoded_len(&self) -> u64 {
         Entry::MAX_FIXED_LEN + 4 * self.key_count() as u64
     }
 

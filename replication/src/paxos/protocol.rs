@@ -269,6 +269,11 @@ impl Protocol {
         headers.collect()
     }
 
+    /// Whether its log is in line with a leader's, or it is that leader.
+    pub fn accepts(&self) -> bool {
+        self.role.accepts
+    }
+
     /// Who leads.
     pub fn leadership(&self) -> Leadership {
         match self.role {

@@ -46,6 +46,8 @@ const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stal
 const DONATION_BACKLOG: usize = 1 << 20;
 /// Bytes of a log write that takes the disk much longer than it takes to wake a thread.
 const LONG_WRITE: usize = 128 << 10;
+/// Bytes of a part of a sync: they stay in a processor's cache, and the allocator asks the system for no new pages.
+const SYNC_PART_LEN: u64 = 64 << 10;
 /// Cycles between two looks at how all stand.
 const STATUS_STEP: Duration = Duration::from_millis(50);
 /// Time for what clients have asked to be answered when the replica stops.
@@ -74,6 +76,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         early_lag: DEFAULT_EARLY_LAG,
         early_bytes: DEFAULT_EARLY_BYTES,
         long_write: LONG_WRITE,
+        sync_part_len: SYNC_PART_LEN,
         slice_repeats: 4,
         handoff: HandoffOptions::default(),
     }
@@ -333,6 +336,12 @@ impl Runner {
             match output {
                 Output::Send { peer, session, channel, head, body } => {
                     self.send_one(peer, session, channel, &head, &body);
+                }
+                Output::SendParts { peer, session, parts } => {
+                    for (head, body) in parts {
+                        self.send_one(peer, session, NodeChannel::Control, &head, &body);
+                        self.transport.flush();
+                    }
                 }
                 Output::Heartbeat { peer, heartbeat } => {
                     if let Some((session, version)) = self.sessions.get(&peer) {

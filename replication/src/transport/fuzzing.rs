@@ -50,28 +50,27 @@ pub fn frames(data: &[u8]) {
     assert!(bytes.starts_with(&again), "there is one encoding of a body");
 }
 
+/// What both ends of the good handshake speak: its bytes are in a golden file.
+const SPOKEN: WireVersions = WireVersions::new(1, 1);
+
 /// The messages of a good handshake, in their order; the first and the third one come from the end that dialed.
 pub fn conversation() -> [Vec<u8>; 4] {
     let hello = Hello { purpose: Purpose::Control, from: replica(2), to: replica(1), nonce: [0xd1; 32] };
     let agreement = Some(agreement().claim());
     let claim = Claim { incarnation: 300, session: SessionNumber::new(1 << 50), agreement };
-    let (mut dialer, hello) = Dialer::new(&hello, claim, WireVersions::OWN);
+    let (mut dialer, hello) = Dialer::new(&hello, claim, SPOKEN);
     let mut acceptor = Acceptor::Waiting;
-    let Ok(AcceptorStep::Say(challenge)) =
-        acceptor.receive(&hello, WireVersions::OWN, secret().as_ref(), || [0xac; 32])
-    else {
+    let Ok(AcceptorStep::Say(challenge)) = acceptor.receive(&hello, SPOKEN, secret().as_ref(), || [0xac; 32]) else {
         unreachable!("a good hello")
     };
     let Ok(DialerStep::Say(claim)) = dialer.receive(&challenge, secret().as_ref()) else {
         unreachable!("a good challenge")
     };
-    let Ok(AcceptorStep::Decide(applicant)) =
-        acceptor.receive(&claim, WireVersions::OWN, secret().as_ref(), || [0; 32])
-    else {
+    let Ok(AcceptorStep::Decide(applicant)) = acceptor.receive(&claim, SPOKEN, secret().as_ref(), || [0; 32]) else {
         unreachable!("a good claim")
     };
     let welcome = applicant.welcome(terms(), secret().as_ref());
-    assert_eq!(dialer.receive(&welcome, secret().as_ref()), Ok(DialerStep::Done(terms(), WireVersion::NEWEST)));
+    assert_eq!(dialer.receive(&welcome, secret().as_ref()), Ok(DialerStep::Done(terms(), WireVersion::new(1))));
     [hello, challenge, claim, welcome]
 }
 
@@ -84,11 +83,8 @@ pub fn refusal(text: &str) -> Vec<u8> {
 /// [`conversation`].
 pub fn is_taken(hello: &[u8], claim: &[u8]) -> bool {
     let mut acceptor = Acceptor::Waiting;
-    acceptor.receive(hello, WireVersions::OWN, secret().as_ref(), || [0xac; 32]).is_ok()
-        && matches!(
-            acceptor.receive(claim, WireVersions::OWN, secret().as_ref(), || [0; 32]),
-            Ok(AcceptorStep::Decide(_))
-        )
+    acceptor.receive(hello, SPOKEN, secret().as_ref(), || [0xac; 32]).is_ok()
+        && matches!(acceptor.receive(claim, SPOKEN, secret().as_ref(), || [0; 32]), Ok(AcceptorStep::Decide(_)))
 }
 
 fn secret() -> Option<Secret> {

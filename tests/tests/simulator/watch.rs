@@ -12,6 +12,7 @@ use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, Revision};
+use skink_replication::node::SyncPart;
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::wire::WireVersion;
@@ -75,7 +76,9 @@ impl World {
         if let PeerMessage::Payload { id, bytes } = &message {
             self.payloads.entry(*id).or_insert_with(|| bytes.clone());
         }
-        let PeerMessage::Order(envelope) = message else { return Ok(()) };
+        let (PeerMessage::Order(envelope) | PeerMessage::SyncPart(SyncPart { envelope, .. })) = message else {
+            return Ok(());
+        };
         self.unrest += u64::from(matches!(envelope.message, Message::Prepare { .. }));
         o2::check_sent(&envelope, &self.machines[at].log)?;
         if matches!(envelope.message, Message::Seed { .. }) {

@@ -4,6 +4,7 @@ use super::{PeerMessage, StateDigest, Transfer};
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
 use crate::node::handoff::message::samples as handoffs;
+use crate::node::sync_parts::{SyncPart, tests::sync};
 use crate::paxos::{Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber};
 use crate::status::{Condition, ReplicaStatus, Role};
 use crate::wire::WireVersion;
@@ -92,6 +93,17 @@ fn every_message_is_written_and_read_as_version_1_has_it() {
 }
 
 #[test]
+fn a_part_of_a_sync_is_written_and_read_as_version_2_has_it_and_is_unknown_before() {
+    let [first, second] = [1, 2].map(WireVersion::new);
+    let part = PeerMessage::SyncPart(SyncPart { before: 300, is_last: true, envelope: sync(1, &[2, 0]) });
+    let bytes = Bytes::from(bytes_of(&part, second));
+    golden::check("peer-messages-2.txt", &[(golden::name(&part), bytes.to_vec())]);
+    assert!((0..bytes.len()).all(|len| PeerMessage::decode(&bytes.slice(..len), second).is_err()));
+    assert!(PeerMessage::decode(&bytes_of(&part, first).into(), first).is_err());
+    assert_eq!(PeerMessage::decode(&bytes, second), Ok(part));
+}
+
+#[test]
 fn every_step_of_a_handoff_is_among_them() {
     // Beyond, a number takes two bytes.
     for step in 0..128 {
@@ -133,8 +145,8 @@ fn a_status_behind_all_instances_is_an_error() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..14) {
-        let bytes: Vec<u8> = [1, kind].into_iter().chain(bytes).collect();
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..16) {
+        let bytes: Vec<u8> = [WireVersion::NEWEST.get(), kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);
         }

@@ -66,6 +66,8 @@ pub(super) struct Cluster {
     slow: Option<Vec<(ReplicaId, Cut)>>,
     /// Replicas that cut, and how many go first.
     pub(super) turns: Vec<(u8, u32)>,
+    /// The version of all new sessions, where they are not to take turns.
+    pub(super) speaks: Option<WireVersion>,
     /// Which messages get lost.
     pub(super) loses: Option<fn(&PeerMessage) -> bool>,
 }
@@ -86,6 +88,7 @@ fn options() -> NodeOptions {
         early_lag: 20,
         early_bytes: 1 << 10,
         long_write: 4 << 10,
+        sync_part_len: 1 << 10,
         slice_repeats: 4,
         handoff: HandoffOptions {
             lag: 100,
@@ -131,6 +134,7 @@ impl Cluster {
             recovery,
             slow: None,
             turns: Vec::new(),
+            speaks: None,
             loses: None,
         };
         for own in members.iter().copied() {
@@ -213,8 +217,9 @@ impl Cluster {
     }
 
     fn connect(&mut self, a: ReplicaId, b: ReplicaId) {
-        self.last_session += 1;
-        let session = SessionNumber::new(self.last_session);
+        let mut next = (self.last_session + 1..).map(SessionNumber::new);
+        let session = next.find(|next| self.speaks.is_none_or(|version| version == spoken_in(*next))).unwrap();
+        self.last_session = session.get();
         let version = spoken_in(session);
         self.sessions.insert((a, b), session);
         for (from, to) in [(a, b), (b, a)] {
@@ -324,19 +329,24 @@ impl Cluster {
         true
     }
 
+    fn send(&mut self, own: ReplicaId, peer: ReplicaId, session: SessionNumber, (head, body): (Vec<u8>, Bytes)) {
+        let pair = (own.min(peer), own.max(peer));
+        assert_eq!(head[0], spoken_in(session).get(), "as the session's version has it");
+        let body = Bytes::from([&head[..], &body[..]].concat());
+        let message = || PeerMessage::decode(&body, spoken_in(session)).unwrap();
+        if self.sessions.get(&pair) == Some(&session) && !self.loses.is_some_and(|it| it(&message())) {
+            self.wires.entry((own, peer)).or_default().push_back((session, body));
+        }
+    }
+
     pub(super) fn take(&mut self, own: ReplicaId) -> bool {
         let outputs = self.node(own.get()).take_outputs();
         let has_moved = !outputs.is_empty();
         for output in outputs {
             match output {
-                Output::Send { peer, session, head, body, .. } => {
-                    let pair = (own.min(peer), own.max(peer));
-                    assert_eq!(head[0], spoken_in(session).get(), "as the session's version has it");
-                    let body = Bytes::from([&head[..], &body[..]].concat());
-                    let message = || PeerMessage::decode(&body, spoken_in(session)).unwrap();
-                    if self.sessions.get(&pair) == Some(&session) && !self.loses.is_some_and(|it| it(&message())) {
-                        self.wires.entry((own, peer)).or_default().push_back((session, body));
-                    }
+                Output::Send { peer, session, head, body, .. } => self.send(own, peer, session, (head, body)),
+                Output::SendParts { peer, session, parts } => {
+                    parts.for_each(|part| self.send(own, peer, session, part))
                 }
                 Output::Heartbeat { peer, heartbeat } => {
                     if let Some(session) = self.sessions.get(&(own.min(peer), own.max(peer))) {

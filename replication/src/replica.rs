@@ -96,6 +96,8 @@ pub struct Statistics {
     pub instance: AtomicU64,
     /// When the last checkpoint was done, in milliseconds since 1970.
     pub last_checkpoint_ms: AtomicU64,
+    /// [`Node::checkpoint_stall`](crate::node::Node::checkpoint_stall), in microseconds.
+    pub checkpoint_stall_us: AtomicU64,
 }
 
 pub(crate) struct Shared {

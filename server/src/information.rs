@@ -100,6 +100,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("early_commands", count(&statistics.early_commands)),
                 ("dead_commands", count(&statistics.dead_commands)),
                 ("checkpoints", count(&statistics.checkpoints)),
+                ("checkpoint_stall_us", count(&statistics.checkpoint_stall_us)),
             ],
         ),
         ("Replication", replication::info(&status)),

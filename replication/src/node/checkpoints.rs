@@ -21,6 +21,7 @@ use bytes::Bytes;
 use skink_engine::engine::{CheckpointInfo, Cut};
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Ordering frames, in eighths of what a sync can hold: so many since the last cut call for a checkpoint; with so many the leader takes
 /// no more; nor with so many since the last cut that is durable. One more eighth is for entries that are kept below that, and one for those
@@ -33,6 +34,9 @@ const FRAMES_UNSAVED: u64 = 6;
 /// given to gently (`docs/decisions/0043-a-gentle-replay.md`).
 const INTERVALS_PUT_OFF: u64 = 2;
 const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "no client waits for a checkpoint that is put off");
+
+/// Entries below a checkpoint that are freed in a tick: some 0.1 ms. Tens of thousands at once would hold up all clients for 10 ms.
+const FREED_IN_A_TICK: usize = 256;
 
 /// Bytes of headers that a follower can be sent who lacks all of the kept log: they come as one message, and are one frame in a file of its
 /// log (rule 1).
@@ -59,6 +63,8 @@ pub(super) struct Checkpoints {
     log_position: LogPosition,
     /// Tick of the last cut.
     taken: u64,
+    /// See [`Node::checkpoint_stall`].
+    stall: Duration,
 }
 
 impl Checkpoints {
@@ -73,6 +79,7 @@ impl Checkpoints {
             last_of_all: last,
             log_position,
             taken: 0,
+            stall: Duration::ZERO,
         }
     }
 
@@ -137,6 +144,10 @@ impl Node {
 
     pub(super) fn tick_checkpoints(&mut self) {
         self.refuse_unreached();
+        let begun = self.elapsed();
+        if self.protocol.free_dropped(FREED_IN_A_TICK) {
+            self.note_stall(begun);
+        }
         if self.is_interval_over(1) {
             self.courtesy.hurry();
         }
@@ -292,6 +303,7 @@ impl Node {
     }
 
     fn cut_here(&mut self, instance: Instance) -> Cut {
+        let begun = self.elapsed();
         let log_position = self.log.start_of(self.protocol.needed_by(instance));
         self.protocol.handle(Event::Cut { log_position });
         let state = &mut self.checkpoints;
@@ -301,7 +313,23 @@ impl Node {
         self.log.forget_frame_bytes();
         let progress = &self.execution.progress;
         let facts = self.ordering_facts().encode();
-        self.engine.cut(instance, progress.time_ms, log_position, progress.ids.to_manifest(), facts)
+        let cut = self.engine.cut(instance, progress.time_ms, log_position, progress.ids.to_manifest(), facts);
+        self.checkpoints.stall = self.elapsed().saturating_sub(begun);
+        cut
+    }
+
+    /// The longest time on end that the last checkpoint has taken of the thread that orders: for its cut, or to let go of the log before it.
+    /// Waits for a disk or a segment that it keeps busy are not in it.
+    pub fn checkpoint_stall(&self) -> Duration {
+        self.checkpoints.stall
+    }
+
+    fn note_stall(&mut self, begun: Duration) {
+        self.checkpoints.stall = self.checkpoints.stall.max(self.elapsed().saturating_sub(begun));
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.engine.environment().clock.elapsed()
     }
 
     /// A cut of what is executed, for a stop in order: the next start has little to execute again. `None` in the middle
@@ -321,8 +349,10 @@ impl Node {
             self.checkpoints.cut_frame_bytes = 0;
         }
         if let Some(info) = info {
+            let begun = self.elapsed();
             self.protocol.handle(Event::CheckpointTaken { instance: info.instance });
             self.log_dropped();
+            self.note_stall(begun);
         }
         if !self.has_saved_all() && !self.handoffs.is_open() {
             self.handoffs.save_later(self.now + self.options.handoff.cut_after);

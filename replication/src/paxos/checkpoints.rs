@@ -106,6 +106,11 @@ impl Protocol {
         log.drop_below(self.checkpoint.saturating_sub(kept));
     }
 
+    /// Frees so many of the entries that the last checkpoint took the place of; whether there were any. The next one frees the rest.
+    pub fn free_dropped(&mut self, count: usize) -> bool {
+        self.log.lock().free_dropped(count)
+    }
+
     /// Rule 3. The manifest is durable; the frame of this cycle says the same, and nothing leaves before it is.
     pub(super) fn checkpoint_installed(&mut self, checkpoint: CheckpointFacts) {
         assert!(!self.is_silent(), "O4: who has lost its disk gets its first promise from a leader, after a barrier");

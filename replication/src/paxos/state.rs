@@ -8,10 +8,13 @@
 //! Changes gather in the open cycle until it is closed with a frame for the log. Lengths count from the
 //! configuration's start; the prefix below `base` is in this replica's own checkpoint (rule 1).
 
+mod durable;
+
+pub use durable::DurableState;
+
 use super::configuration::{Ballot, Configuration, ReplicaId};
 use super::durability::{CycleNumber, Durability, Facts};
 use super::entry::Entry;
-use super::event::Delivered;
 use super::frame::{OrderingFrame, StopSign, Suffix};
 use super::rules::{Rule, Rules};
 use crate::header::BatchId;
@@ -45,44 +48,6 @@ struct Replaced {
     payload: Option<LogPosition>,
 }
 
-/// What was found at a start, or nothing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DurableState {
-    pub(super) configuration: Configuration,
-    pub(super) base: usize,
-    pub(super) decided: usize,
-    pub(super) promise: Ballot,
-    pub(super) accepted_round: Ballot,
-    pub(super) stop_sign: Option<StopSign>,
-    pub(super) incarnations: BTreeMap<ReplicaId, u64>,
-    pub(super) entries: Vec<(Entry, CycleNumber)>,
-    pub(super) payloads: FxHashMap<BatchId, LogPosition>,
-    pub(super) last_cycle: CycleNumber,
-    pub(super) checkpoint: usize,
-    /// What was decided in configurations before, above the checkpoint.
-    pub(super) earlier: Vec<Delivered>,
-}
-
-impl DurableState {
-    /// That of a new configuration's member: nothing was promised or accepted in it.
-    pub fn empty(configuration: Configuration) -> DurableState {
-        DurableState {
-            configuration,
-            base: 0,
-            decided: 0,
-            promise: Ballot::NONE,
-            accepted_round: Ballot::NONE,
-            stop_sign: None,
-            incarnations: BTreeMap::new(),
-            entries: Vec::new(),
-            payloads: FxHashMap::default(),
-            last_cycle: CycleNumber::default(),
-            checkpoint: 0,
-            earlier: Vec::new(),
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct LogState {
     configuration: Configuration,
@@ -91,6 +56,8 @@ pub(super) struct LogState {
     /// The same in frames: not what memory alone has forgotten.
     written_base: usize,
     kept: VecDeque<Kept>,
+    /// What the last checkpoint took the place of, until it is freed.
+    dropped: VecDeque<Kept>,
     decided: usize,
     promise: Ballot,
     accepted_round: Ballot,
@@ -133,6 +100,7 @@ impl LogState {
             base: durable.base,
             written_base: durable.base,
             kept: VecDeque::with_capacity(durable.entries.len()),
+            dropped: VecDeque::new(),
             decided: durable.decided,
             promise: durable.promise,
             accepted_round: durable.accepted_round,
@@ -401,11 +369,19 @@ impl LogState {
     pub(super) fn drop_below(&mut self, len: usize) {
         assert!(len <= self.deliverable().min(self.entries_len()), "only what was executed is dropped");
         if len > self.written_base {
-            self.kept.drain(..len.saturating_sub(self.base));
+            // What stays is moved, as that is less.
+            self.dropped.clear();
+            self.dropped.extend(self.kept.drain(len.saturating_sub(self.base)..));
+            std::mem::swap(&mut self.kept, &mut self.dropped);
             self.base = self.base.max(len);
             self.written_base = len;
             self.open.is_dirty = true;
         }
+    }
+
+    /// Frees so many of the entries that were dropped; whether there were any.
+    pub(super) fn free_dropped(&mut self, count: usize) -> bool {
+        self.dropped.drain(..count.min(self.dropped.len())).len() > 0
     }
 
     /// What is up to this length is executed, and nobody will ask for it. The log's files keep it until a checkpoint has it.

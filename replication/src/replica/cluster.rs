@@ -453,6 +453,7 @@ impl Runner {
         statistics.batches.store(batches, Ordering::Relaxed);
         statistics.cycles.store(writes, Ordering::Relaxed);
         statistics.parallel_batches.store(self.node.parallel_batches(), Ordering::Relaxed);
+        statistics.checkpoint_stall_us.store(self.node.checkpoint_stall().as_micros() as u64, Ordering::Relaxed);
         let early = self.node.early_counts();
         statistics.parked_reads.store(early.parked_reads, Ordering::Relaxed);
         statistics.parked_batches.store(early.parked_batches, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! Checkpoints that take long, and those of several replicas.
 
 use super::cluster::{Cluster, id};
+use super::handoff::{busy, write};
 use crate::batch::Refusal;
 use crate::paxos::Request;
 use parking_lot::Mutex;
@@ -159,4 +160,13 @@ fn no_checkpoint_is_taken_for_the_sake_of_space_while_a_member_is_away() {
     cluster.until("it is back", |cluster| cluster.serves(away));
     cluster.run(20);
     assert!(checkpoint_after_asking(&mut cluster) > before);
+}
+
+#[test]
+fn ticks_free_the_entries_that_a_checkpoint_took_the_place_of() {
+    let mut cluster = Cluster::new(3);
+    write(&mut cluster, &busy(2000));
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.run(20);
+    assert!((1..=3).all(|number| !cluster.node(number).protocol.free_dropped(1)));
 }

@@ -4,6 +4,7 @@ use super::{BatchId, Configuration, DurableState, Entry, LogPosition, LogState, 
 use crate::header::{Content, Digests, Header, KeyDigests};
 use skink_engine::command::Access;
 use skink_engine::position::Instance;
+use std::sync::Arc;
 
 #[test]
 fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
@@ -52,4 +53,28 @@ fn entries_are_no_longer_than_their_keys_say() {
         let len = state.entries_from(from).map(Entry::encoded_len).sum::<usize>() as u64;
         assert!((len..=len + 3 * Entry::MAX_FIXED_LEN).contains(&state.max_encoded_len(from)), "from {from}");
     }
+}
+
+#[test]
+fn entries_below_a_checkpoint_leave_the_log_at_once_and_the_memory_in_steps() {
+    let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
+    let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
+    let header = |sequence| {
+        let id = BatchId { proxy: 1, incarnation: 1, sequence };
+        Arc::new(Header { id, time_ms: 0, content: Content::CheckpointMarker })
+    };
+    let headers: Vec<_> = (1..=10).map(header).collect();
+    let entries = |from: usize| headers[from..].iter().cloned().map(Entry::Header);
+    let held = || headers.iter().filter(|header| Arc::strong_count(header) > 1).count();
+    state.append(entries(0).collect());
+    state.set_decided(10);
+    let cycle = state.close_cycle().unwrap().0;
+    state.advance_durable(cycle);
+    state.drop_below(6);
+    assert!(state.entries_from(0).cloned().eq(entries(6)));
+    assert_eq!((held(), state.free_dropped(4), held()), (10, true, 6));
+    state.drop_below(9);
+    assert_eq!(held(), 4, "nothing piles up");
+    assert_eq!((state.free_dropped(4), state.free_dropped(4), held()), (true, false, 1));
+    assert!(state.entries_from(0).cloned().eq(entries(9)));
 }

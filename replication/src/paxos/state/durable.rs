@@ -1,0 +1,45 @@
+//! The ordering state as a start finds it.
+
+use crate::header::BatchId;
+use crate::paxos::{Ballot, Configuration, CycleNumber, Delivered, Entry, ReplicaId, StopSign};
+use rustc_hash::FxHashMap;
+use skink_engine::position::LogPosition;
+use std::collections::BTreeMap;
+
+/// What was found at a start, or nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DurableState {
+    pub(in crate::paxos) configuration: Configuration,
+    pub(in crate::paxos) base: usize,
+    pub(in crate::paxos) decided: usize,
+    pub(in crate::paxos) promise: Ballot,
+    pub(in crate::paxos) accepted_round: Ballot,
+    pub(in crate::paxos) stop_sign: Option<StopSign>,
+    pub(in crate::paxos) incarnations: BTreeMap<ReplicaId, u64>,
+    pub(in crate::paxos) entries: Vec<(Entry, CycleNumber)>,
+    pub(in crate::paxos) payloads: FxHashMap<BatchId, LogPosition>,
+    pub(in crate::paxos) last_cycle: CycleNumber,
+    pub(in crate::paxos) checkpoint: usize,
+    /// What was decided in configurations before, above the checkpoint.
+    pub(in crate::paxos) earlier: Vec<Delivered>,
+}
+
+impl DurableState {
+    /// That of a new configuration's member: nothing was promised or accepted in it.
+    pub fn empty(configuration: Configuration) -> DurableState {
+        DurableState {
+            configuration,
+            base: 0,
+            decided: 0,
+            promise: Ballot::NONE,
+            accepted_round: Ballot::NONE,
+            stop_sign: None,
+            incarnations: BTreeMap::new(),
+            entries: Vec::new(),
+            payloads: FxHashMap::default(),
+            last_cycle: CycleNumber::default(),
+            checkpoint: 0,
+            earlier: Vec::new(),
+        }
+    }
+}

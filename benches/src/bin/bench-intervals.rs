@@ -75,6 +75,12 @@ fn main() -> Result<(), Box<dyn Error>> {
             round,
             Measurement::lower("checkpoints that were taken", "", intervals::taken(&cluster)?),
         );
+        if interval.is_none() {
+            let (second, version) = (span.min(Duration::from_secs(1)), ((round as u64 + 1) << 40) + (1 << 39));
+            let share = intervals::syncs_alone(&mut cluster, beside, second, &workload, version)?;
+            let metric = "throughput while segment files are only synced every second, of that while they are not";
+            report.add(&name(seconds), round, Measurement::higher(metric, "x", share));
+        }
         cluster.stop()?;
         Ok::<_, Box<dyn Error>>(())
     })?;

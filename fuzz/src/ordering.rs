@@ -7,22 +7,26 @@ use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Heartbeat, OrderingFrame};
 use skink_replication::wire::WireVersion;
 
+/// Beyond that of any format, so that a new one is not left out.
+const LAST_VERSION: u8 = 8;
+
 /// The same bytes as each of them. What is one comes back when it is written again.
 pub fn ordering(data: &[u8]) {
-    let version = WireVersion::NEWEST;
     let of_version = |version: u8| [&[version], data].concat();
-    if let Ok(message) = PeerMessage::decode(&of_version(version.get()).into(), version) {
-        let (head, body) = message.encode(version);
-        assert_eq!(PeerMessage::decode(&Bytes::from([&head[..], &body].concat()), version), Ok(message));
+    for version in [WireVersion::OLDEST, WireVersion::NEWEST] {
+        if let Ok(message) = PeerMessage::decode(&of_version(version.get()).into(), version) {
+            let (head, body) = message.encode(version);
+            assert_eq!(PeerMessage::decode(&Bytes::from([&head[..], &body].concat()), version), Ok(message));
+        }
+        if let Ok(heartbeat) = Heartbeat::decode(&of_version(version.get()), version) {
+            assert_eq!(Heartbeat::decode(&heartbeat.encode(version), version).ok(), Some(heartbeat));
+        }
     }
-    if let Ok(heartbeat) = Heartbeat::decode(&of_version(version.get()), version) {
-        assert_eq!(Heartbeat::decode(&heartbeat.encode(version), version).ok(), Some(heartbeat));
-    }
-    if let Ok(frame) = OrderingFrame::decode(&of_version(1)) {
-        assert_eq!(OrderingFrame::decode(&frame.encode()).ok(), Some(frame));
-    }
-    for version in 1..=2 {
+    for version in 1..=LAST_VERSION {
         let bytes = of_version(version);
+        if let Ok(frame) = OrderingFrame::decode(&bytes) {
+            assert_eq!(OrderingFrame::decode(&frame.encode()).ok(), Some(frame));
+        }
         if let Ok(Some(facts)) = OrderingFacts::decode(&bytes) {
             assert_eq!(OrderingFacts::decode(&facts.encode()), Ok(Some(facts)));
         }
@@ -39,6 +43,7 @@ pub fn ordering(data: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
         include_str!("../../replication/tests/golden/peer-messages.txt"),
+        include_str!("../../replication/tests/golden/peer-messages-2.txt"),
         include_str!("../../replication/tests/golden/ordering-frames-3.txt"),
     ];
     let lines = golden.iter().flat_map(|text| text.lines());

@@ -20,6 +20,12 @@ pub fn check_sent(envelope: &Envelope, log: &DiskLog) -> Result<(), String> {
                 return Err(format!("O2: {accepted} is accepted in {ballot}, on disk is {}", log.last()));
             }
         }
+        // The leader has counted its own vote.
+        Message::AcceptDecide { decided, .. } | Message::Decide { decided, .. }
+            if log.last().max(log.floor()).max(log.base) < *decided =>
+        {
+            return Err(format!("O2: {decided} is said to be decided, on disk is {}", log.last()));
+        }
         _ => {}
     }
     Ok(())

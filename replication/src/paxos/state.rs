@@ -244,6 +244,8 @@ impl LogState {
         }
         self.cut(self.entries_len());
         let cycle = self.durability.last_closed().next();
+        // However fast entries come, no more are held for being freed late.
+        self.free_dropped(entries.len());
         self.kept.reserve(entries.len());
         for entry in entries {
             if let Some(id) = entry.payload().filter(|id| !self.has_payload(id)) {

@@ -38,7 +38,7 @@ const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "no client w
 /// Entries below a checkpoint that are freed in a tick: some 0.1 ms. Tens of thousands at once would hold up all clients for 10 ms.
 const FREED_IN_A_TICK: usize = 256;
 
-/// Bytes of headers that a follower can be sent who lacks all of the kept log: they come as one message, and are one frame in a file of its
+/// Bytes of headers that a follower can be sent who lacks all of the kept log: they may come as one message, and are one frame in a file of its
 /// log (rule 1).
 pub(crate) fn max_sync_len(log_file_len: u64) -> u64 {
     log_file_len.min(MAX_BODY_LEN as u64)

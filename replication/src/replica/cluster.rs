@@ -16,12 +16,12 @@ use crate::background::{BackgroundJob, Handle};
 use crate::batch::Refusal;
 use crate::log_preparation::LogPreparation;
 use crate::node::{
-    Channel as NodeChannel, DEFAULT_BURST, DEFAULT_EARLY_BYTES, DEFAULT_EARLY_LAG, HandoffOptions, Node, NodeOptions,
-    Output, Passes, max_sync_len,
+    DEFAULT_BURST, DEFAULT_EARLY_BYTES, DEFAULT_EARLY_LAG, HandoffOptions, Node, NodeOptions, Output, Passes,
+    max_sync_len,
 };
 use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
 use crate::status::Told;
-use crate::transport::{Channel, Sent, Transport, TransportEvent};
+use crate::transport::{Channel, Transport, TransportEvent};
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::error::Fault;
@@ -337,12 +337,7 @@ impl Runner {
                 Output::Send { peer, session, channel, head, body } => {
                     self.send_one(peer, session, channel, &head, &body);
                 }
-                Output::SendParts { peer, session, parts } => {
-                    for (head, body) in parts {
-                        self.send_one(peer, session, NodeChannel::Control, &head, &body);
-                        self.transport.flush();
-                    }
-                }
+                Output::SendParts { peer, session, parts } => self.send_parts(peer, session, *parts),
                 Output::Heartbeat { peer, heartbeat } => {
                     if let Some((session, version)) = self.sessions.get(&peer) {
                         let bytes = heartbeat.encode(*version);
@@ -402,25 +397,6 @@ impl Runner {
             }
         }
         self.transport.flush();
-    }
-
-    fn send_one(&mut self, peer: ReplicaId, session: SessionNumber, channel: NodeChannel, head: &[u8], body: &Bytes) {
-        let wire = match channel {
-            NodeChannel::Control => Channel::Control,
-            NodeChannel::Payload => Channel::Payload,
-        };
-        match (self.transport.send(peer, session, wire, head, body), channel) {
-            (Sent::Buffered | Sent::NoSession, _) => {}
-            // A payload that is missing is asked for.
-            (Sent::Full, NodeChannel::Payload) => {}
-            (Sent::Full, NodeChannel::Control) => {
-                tracing::warn!(%peer, "it takes too long to take what is sent to it; the session begins again");
-                self.transport.restart_session(peer, session);
-            }
-            (Sent::TooLong, _) => {
-                tracing::error!(%peer, len = head.len() + body.len(), "a message is too long to be sent")
-            }
-        }
     }
 
     fn donate(&mut self) -> Result<(), Fault> {

@@ -1,10 +1,50 @@
 //! The sessions with others, as the thread of a replica looks after them.
 
 use super::cluster::Runner;
-use crate::paxos::ReplicaId;
-use crate::transport::Channel;
+use crate::node::{Channel as NodeChannel, SyncParts};
+use crate::paxos::{ReplicaId, SessionNumber};
+use crate::transport::{Channel, Sent};
+use bytes::Bytes;
 
 impl Runner {
+    /// Whether the transport has taken it.
+    pub(super) fn send_one(
+        &mut self,
+        peer: ReplicaId,
+        session: SessionNumber,
+        channel: NodeChannel,
+        head: &[u8],
+        body: &Bytes,
+    ) -> bool {
+        let wire = match channel {
+            NodeChannel::Control => Channel::Control,
+            NodeChannel::Payload => Channel::Payload,
+        };
+        match (self.transport.send(peer, session, wire, head, body), channel) {
+            (Sent::Buffered, _) => return true,
+            (Sent::NoSession, _) => {}
+            // A payload that is missing is asked for.
+            (Sent::Full, NodeChannel::Payload) => {}
+            (Sent::Full, NodeChannel::Control) => {
+                tracing::warn!(%peer, "it takes too long to take what is sent to it; the session begins again");
+                self.transport.restart_session(peer, session);
+            }
+            (Sent::TooLong, _) => {
+                tracing::error!(%peer, len = head.len() + body.len(), "a message is too long to be sent")
+            }
+        }
+        false
+    }
+
+    pub(super) fn send_parts(&mut self, peer: ReplicaId, session: SessionNumber, parts: SyncParts) {
+        for (head, body) in parts {
+            if !self.send_one(peer, session, NodeChannel::Control, &head, &body) {
+                return;
+            }
+            self.transport.flush_again(peer, Channel::Control);
+        }
+    }
+
     /// A replica that can write nothing takes part in nothing: the others must see that.
     pub(super) fn leave_others_alone_if_stalled(&mut self) {
         if self.node.is_stalled() {

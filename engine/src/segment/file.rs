@@ -3,7 +3,7 @@
 //! Under the lock everything is read through the [`RecordFile`]. Who needs records for longer asks for a
 //! [`SegmentFile`], which reaches what was written by then; as long as there is one, nothing of that is overwritten.
 
-use super::record::Record;
+use super::record::{RECORD_ALIGN, RECORD_HEAD_LEN, Record};
 use super::{SegmentCut, Totals};
 use crate::env::map::{Appender, Reader};
 use crate::error::Fault;
@@ -11,6 +11,9 @@ use crate::key::KeyHash;
 use crate::page::PAGE_LEN;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+/// Records whose memory is on its way while a key is read.
+const KEYS_AHEAD: usize = 8;
 
 /// A segment's file, to read without the segment's lock.
 #[derive(Clone)]
@@ -32,6 +35,20 @@ impl SegmentFile {
         if let Some(needed) = self.reader.needed(offset, len) {
             needed.ask();
         }
+    }
+
+    /// The keys of the records at these offsets, whose memory is asked for ahead.
+    pub(super) fn keys(
+        &self,
+        offsets: impl Iterator<Item = u64> + Clone,
+    ) -> impl Iterator<Item = Result<&[u8], Fault>> {
+        let mut ahead = offsets.clone().skip(KEYS_AHEAD);
+        offsets.map(move |offset| {
+            if let Some(later) = ahead.next() {
+                self.ask(later, RECORD_HEAD_LEN as u64 + RECORD_ALIGN);
+            }
+            Ok(self.record(offset)?.key)
+        })
     }
 
     /// The version of a record's key in the file's first `length` bytes: back along the chain of versions.

@@ -26,6 +26,8 @@ const MIN_CUT_TAIL: u64 = 256 << 10;
 const CUT_TAIL_OF_A_KEY: u64 = 48;
 /// Keys in a delta from which on no image waits for a checkpoint: they are sorted under the lock.
 const LONG_DELTA: usize = 32 << 10;
+/// Keys of an image that are read in order in the time of one search among them, at least.
+const SEARCH_COST: usize = 10;
 /// What is left to index when the lock is taken for the swap, in bytes: some 50 us.
 const SWAP_TAIL: u64 = 64 << 10;
 /// Rounds of following what was appended meanwhile that usually get there.
@@ -88,6 +90,7 @@ pub(crate) struct NextImage {
 impl NextImage {
     /// The first half of [`refresh_at`], which changes nothing.
     pub(crate) fn of(segment: &Segment, cut: Option<&SegmentCut>) -> Result<Option<NextImage>, Fault> {
+        read_new_keys(segment)?;
         // What the lock is held for: two copies, some 10 bytes a key.
         let Some(mut guard) = segment.lock_installed() else { return Ok(None) };
         let installed = guard.installed_mut();
@@ -106,11 +109,7 @@ impl NextImage {
         if is_past {
             go_back(&file, cut.length, &mut image, &mut added)?;
         }
-        let mut positions = Vec::with_capacity(added.len());
-        for &(_, offset) in &added {
-            let key = file.record(offset)?.key;
-            positions.push(image.partition(|other| Ok::<_, Fault>(file.record(other)?.key < key))?);
-        }
+        let positions = positions_in(&image, &added, &file)?;
         let image = image.extend(&added, &positions, |offset| {
             Ok::<_, Fault>(KeyHash::of(file.record(offset)?.key, place.seed).digest())
         })?;
@@ -149,6 +148,34 @@ impl NextImage {
             (indexed, rounds) = (tail, rounds + 1);
         }
     }
+}
+
+/// Reads the delta's keys without the lock, under which they are going to be sorted: what was written back is no longer in the process' page table.
+fn read_new_keys(segment: &Segment) -> Result<(), Fault> {
+    let Some(guard) = segment.lock_installed() else { return Ok(()) };
+    let Some(file) = guard.installed().share() else { return Ok(()) };
+    let offsets: Vec<u64> = guard.installed().delta.offsets().map(|(_, offset)| offset).collect();
+    drop(guard);
+    file.keys(offsets.iter().copied()).try_for_each(|key| key.map(drop))
+}
+
+/// For each of these keys, which are in order, how many of the image's come before it.
+fn positions_in(image: &Image, added: &[(u32, u64)], file: &SegmentFile) -> Result<Vec<usize>, Fault> {
+    let new = file.keys(added.iter().map(|(_, offset)| *offset));
+    if added.len() * SEARCH_COST < image.len() {
+        return new.map(|key| key.and_then(|key| image.partition(|other| Ok(file.record(other)?.key < key)))).collect();
+    }
+    let mut old = file.keys((0..image.len()).map(|number| image.offset(image.sorted(number))));
+    let (mut next, mut position) = (old.next().transpose()?, 0);
+    let mut positions = Vec::with_capacity(added.len());
+    for key in new {
+        let key = key?;
+        while next.is_some_and(|other| other < key) {
+            (next, position) = (old.next().transpose()?, position + 1);
+        }
+        positions.push(position);
+    }
+    Ok(positions)
 }
 
 /// Makes a copy of an index that of the file's first `length` bytes, which has all keys of its image.

@@ -183,3 +183,22 @@ fn commands_need_not_wait_while_an_image_gets_its_totals_anew() {
     own.checkpoint(&cut, false).unwrap();
     assert_eq!(written.load(Ordering::Relaxed), 1);
 }
+
+#[test]
+fn few_and_many_new_keys_get_their_places_among_those_of_the_image() {
+    let mut one = One::open(&environment(1, 64 << 20).0);
+    let mut expected = Vec::new();
+    // As texts they come before, between and behind those that there are.
+    for keys in [200..500, 0..10, 10..200, 4990..5010, 500..3000, 200..210] {
+        one.write(keys.clone(), 100);
+        one.engine.refresh_images(0).unwrap();
+        expected.extend(keys.map(|key| format!("k{key}").into_bytes()));
+        expected.sort_unstable();
+        expected.dedup();
+        let guard = one.engine.lock_segment(0).unwrap();
+        let installed = guard.installed();
+        assert_eq!(installed.index_len(), (expected.len(), 0));
+        let offsets = installed.range_offsets(&crate::command::Range::all(), usize::MAX).unwrap();
+        assert_eq!(offsets.iter().map(|at| installed.record(*at).unwrap().key).collect::<Vec<_>>(), expected);
+    }
+}

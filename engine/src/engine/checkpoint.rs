@@ -3,6 +3,7 @@
 use super::kept::{CheckpointFolder, KeptCheckpoint};
 use super::pace::{Pace, WRITEBACK_STEP};
 use super::{Background, Engine, PendingCut};
+use crate::env::map::POPULATE_STEP;
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::{self, Job, SyncGroup};
@@ -195,7 +196,7 @@ impl Engine {
         let clock = &self.environment.clock;
         let mut synced = clock.elapsed();
         for (number, segment) in cut.segments.iter().enumerate() {
-            self.image_cut(number, segment)?;
+            pace.compute(|| self.image_cut(number, segment))?;
             let old = before.and_then(|before| before.get(number)).copied().unwrap_or_default();
             if segment.length == 0 || (old.generation, old.length) == (segment.generation, segment.length) {
                 continue;
@@ -243,6 +244,12 @@ impl Engine {
                 if installed.length() <= installed.given() + SYNC_REST {
                     installed.give_to_disk(installed.length());
                     break;
+                }
+                // What was written behind is stepped over, in whole pieces as it was written.
+                let written = installed.given() / POPULATE_STEP * POPULATE_STEP;
+                if at < written {
+                    at = written;
+                    continue;
                 }
                 installed.give_to_disk(at + len);
             }

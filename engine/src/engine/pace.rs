@@ -57,6 +57,8 @@ pub(super) struct Pace {
     /// Time left to the log after writing back, in units of what that took.
     share: u32,
     owed: Duration,
+    /// Time since the last turn that went into work without the disk.
+    computed: Duration,
     /// When it began, and how much longer than the log's turns compaction took since.
     begun: Duration,
     late: Duration,
@@ -75,6 +77,7 @@ impl Pace {
             log,
             share,
             owed: Duration::ZERO,
+            computed: Duration::ZERO,
             begun,
             late: Duration::ZERO,
             overdue: Duration::ZERO,
@@ -92,6 +95,14 @@ impl Pace {
         if self.log.is_written(&self.log_files, self.clock.elapsed()) {
             self.owed += self.clock.elapsed().saturating_sub(started) * self.share;
         }
+        result
+    }
+
+    /// Does something that leaves the disk to the log: the next turn is that much shorter, unless there is work for it.
+    pub(super) fn compute<T>(&mut self, compute: impl FnOnce() -> T) -> T {
+        let started = self.clock.elapsed();
+        let result = compute();
+        self.computed += self.clock.elapsed().saturating_sub(started);
         result
     }
 
@@ -148,7 +159,9 @@ impl Engine {
                 Err(fault) if fault.is_transient() => false,
                 result => result?,
             };
+        let computed = std::mem::take(&mut pace.computed);
         if !has_worked {
+            pace.owed = pace.owed.saturating_sub(computed);
             std::thread::sleep(pace.owed);
         }
         let took = pace.clock.elapsed().saturating_sub(started);
@@ -162,6 +175,7 @@ impl Engine {
 mod tests {
     use super::{Engine, Pace, QUIET};
     use crate::engine::EngineOptions;
+    use crate::engine::tests::put;
     use crate::env::sim::environment;
     use crate::log::FrameKind;
     use std::path::Path;
@@ -181,6 +195,26 @@ mod tests {
             (0..100).take_while(|_| pace.write_overdue(step).unwrap()).count()
         });
         assert_eq!((steps, pace.owed), ([6, 0, 0, 1], Duration::ZERO));
+    }
+
+    #[test]
+    fn work_without_the_disk_shortens_the_next_rest_and_takes_no_turn_from_compaction() {
+        let (environment, _, clock) = environment(1, 16 << 20);
+        let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
+        let engine = Engine::open(environment, Path::new("/data"), options).unwrap().0;
+        let mut pace = Pace::beside_the_log(&engine, false);
+        // The simulated clock stands still in a rest: what is owed afterwards is how long that was.
+        let mut rest_after = |ms| {
+            pace.compute(|| clock.advance(ms));
+            pace.write(|| clock.advance(5));
+            engine.leave_the_disk(&mut pace).unwrap();
+            std::mem::take(&mut pace.owed).as_millis()
+        };
+        assert_eq!([4, 20, 0].map(&mut rest_after), [6, 0, 10]);
+        (1..500).for_each(|number| put(&engine, number, "k", vec![1; 1000 - 8 * (number % 2) as usize]));
+        let generation = engine.segment_cuts()[0].generation;
+        rest_after(20);
+        assert_ne!(engine.segment_cuts()[0].generation, generation);
     }
 
     #[test]

@@ -24,6 +24,8 @@ const RELIEF_STEP: Duration = Duration::from_secs(1);
 const MAX_RELIEF_STEP: Duration = Duration::from_secs(60);
 /// The longest that a checkpoint waits for those of other replicas.
 const MAX_TURNS: Duration = Duration::from_secs(10);
+/// Live bytes for each second that a checkpoint is taken to need, until one was timed.
+const CHECKPOINT_RATE: f64 = 5e8;
 /// Keys that one look for expired ones visits.
 const SWEEP_LOOK: usize = 2000;
 /// Looks at a time, where many keys have expired.
@@ -118,7 +120,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             uninstallable: 0,
             pause: STEP,
             leftovers_due: Some(Instant::now() + LEFTOVER_PATIENCE),
-            checkpoint_time: Duration::ZERO,
+            checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
             Err(Fault::Refused("a broken invariant stopped the background thread; the message is above".into()))
@@ -160,7 +162,7 @@ struct Worker {
     /// Until what the process before left is removed: from when on that waits no longer for the replica to be up to date.
     leftovers_due: Option<Instant>,
     /// How long the last checkpoint took.
-    checkpoint_time: Duration,
+    checkpoint_time: Option<Duration>,
 }
 
 impl Worker {
@@ -256,7 +258,7 @@ impl Worker {
     /// Lets other replicas make the same cut durable first: each is slower meanwhile, and a majority that is not is enough for
     /// the clients. Compaction goes on then.
     fn await_turn(&mut self, turn: u32) -> Result<(), Fault> {
-        let end = Instant::now() + (self.checkpoint_time * turn).min(MAX_TURNS);
+        let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.live_bytes());
         loop {
             let is_hurried = self.shared.must_stop.load(Ordering::Acquire) || self.shared.engine.is_disk_full();
             if is_hurried || Instant::now() >= end {
@@ -299,7 +301,7 @@ impl Worker {
                     ms,
                     "checkpoint"
                 );
-                self.checkpoint_time = info.duration;
+                self.checkpoint_time = Some(info.duration);
                 self.shared.statistics.checkpoints.fetch_add(1, Ordering::Relaxed);
                 let now_ms = engine.environment().clock.now_ms();
                 self.shared.statistics.last_checkpoint_ms.store(now_ms, Ordering::Relaxed);
@@ -449,11 +451,29 @@ impl Worker {
     }
 }
 
+/// How long the checkpoints of so many other replicas are waited for.
+fn time_of_turns(turns: u32, last: Option<Duration>, live_bytes: u64) -> Duration {
+    let each = last.unwrap_or_else(|| Duration::from_secs_f64(live_bytes as f64 / CHECKPOINT_RATE));
+    (each * turns).min(MAX_TURNS)
+}
+
 /// A full disk only puts work off.
 fn allow_full<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(fault) if fault.is_transient() => Ok(None),
         Err(fault) => Err(fault),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, MAX_TURNS, time_of_turns};
+
+    #[test]
+    fn replicas_take_turns_from_their_first_checkpoint_on() {
+        let seconds = |last| [0, 1, 2].map(|turns| time_of_turns(turns, last, 1_000_000_000).as_secs());
+        assert_eq!([seconds(None), seconds(Some(Duration::from_secs(3)))], [[0, 2, 4], [0, 3, 6]]);
+        assert_eq!(time_of_turns(4, None, u64::MAX), MAX_TURNS);
     }
 }

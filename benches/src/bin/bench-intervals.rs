@@ -9,6 +9,7 @@ use skink_benches::cluster::intervals::{self, Beside};
 use skink_benches::plot::{Chart, Curve, Scale};
 use skink_benches::report::{Measurement, Report, interleave};
 use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Measures checkpoints of replicas under load.
@@ -27,24 +28,36 @@ struct Arguments {
     /// Connections of the load.
     #[arg(long, default_value_t = 4)]
     connections: usize,
+    /// Also measure each interval under this share of the load that is borne without checkpoints, such as 0.7.
+    #[arg(long)]
+    share: Option<f64>,
+    /// Segments of the state [default: the server's].
+    #[arg(long)]
+    segments: Option<u16>,
+    /// Also measure table I with this binary of Skink, to see what a change brings.
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
 }
 
 impl Arguments {
     /// A new cluster that takes no checkpoint by itself, unless it needs the space.
-    fn cluster(&self, name: &str) -> Result<Cluster, Box<dyn Error>> {
-        let skink = self.binary.path()?;
+    fn cluster(&self, skink: &Path, name: &str) -> Result<Cluster, Box<dyn Error>> {
         // Nor is one due because an eighth of a log file is full of headers.
-        let more = ["--checkpoint-log-mb", "1000000", "--log-file-mb", "512"].map(str::to_owned);
-        Ok(Cluster::start_with(Contender::Skink, &skink, self.common.temporary_folder(name)?, &more)?)
+        let mut more = ["--checkpoint-log-mb", "1000000", "--log-file-mb", "512"].map(str::to_owned).to_vec();
+        more.extend(self.segments.map(|segments| format!("--segments={segments}")));
+        Ok(Cluster::start_with(Contender::Skink, skink, self.common.temporary_folder(name)?, &more)?)
     }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
-    let common = &arguments.common;
+    let (common, skink) = (&arguments.common, arguments.binary.path()?);
+    if arguments.share.is_some_and(|share| !(share > 0.0 && share <= 1.0 && arguments.intervals.contains(&0.0))) {
+        return Err("--share is above 0 and at most 1, and needs 0 among the --intervals, for the peak".into());
+    }
     let longest = Duration::try_from_secs_f64(arguments.intervals.iter().copied().fold(0.0, f64::max))?;
     let span = if common.quick { common.stretch() } else { longest.max(common.stretch()) };
-    let beside = Beside { span, connections: arguments.connections, stretch: common.stretch() };
+    let beside = Beside { span, connections: arguments.connections, stretch: common.stretch(), rate: None };
     let mut report = Report::new("intervals");
     let workload = common.workload();
     report.note(common.describe(&workload));
@@ -52,38 +65,51 @@ fn main() -> Result<(), Box<dyn Error>> {
         true => (&arguments.sizes[..1], &arguments.intervals[..1]),
         false => (&arguments.sizes[..], &arguments.intervals[..]),
     };
-    interleave(sizes, common.rounds(), |mb, round| {
+    let builds = [("", &skink)].into_iter().chain(arguments.baseline.iter().map(|other| (", baseline", other)));
+    let cases: Vec<_> = sizes.iter().flat_map(|mb| builds.clone().map(move |build| (*mb, build))).collect();
+    interleave(&cases, common.rounds(), |(mb, (label, build)), round| {
         let workload = common.workload_of(mb * 1_000_000 / (common.value_bytes() as u64 + 8));
-        let mut cluster = arguments.cluster("sizes")?;
+        let mut cluster = arguments.cluster(build, "sizes")?;
         cluster.fill(&workload)?;
         for measurement in intervals::one(&mut cluster, beside, &workload, (round as u64 + 1) << 40)? {
-            report.add(&format!("{mb} MB"), round, measurement);
+            report.add(&format!("{mb} MB{label}"), round, measurement);
         }
         cluster.stop()?;
         Ok::<_, Box<dyn Error>>(())
     })?;
     let name = |seconds: &f64| if *seconds > 0.0 { format!("every {seconds} s") } else { "none".to_owned() };
     const METRIC: &str = "throughput with checkpoints";
-    interleave(seconds, common.rounds(), |seconds, round| {
-        let mut cluster = arguments.cluster("intervals")?;
-        cluster.fill(&workload)?;
-        let interval = Some(*seconds).filter(|seconds| *seconds > 0.0).map(Duration::from_secs_f64);
-        let throughput = intervals::every(&mut cluster, beside, interval, &workload, (round as u64 + 1) << 40)?;
-        report.add(&name(seconds), round, Measurement::higher(METRIC, "k/s", throughput / 1e3));
-        report.add(
-            &name(seconds),
-            round,
-            Measurement::lower("checkpoints that were taken", "", intervals::taken(&cluster)?),
-        );
-        if interval.is_none() {
-            let (second, version) = (span.min(Duration::from_secs(1)), ((round as u64 + 1) << 40) + (1 << 39));
-            let share = intervals::syncs_alone(&mut cluster, beside, second, &workload, version)?;
-            let metric = "throughput while segment files are only synced every second, of that while they are not";
-            report.add(&name(seconds), round, Measurement::higher(metric, "x", share));
-        }
-        cluster.stop()?;
-        Ok::<_, Box<dyn Error>>(())
-    })?;
+    let measure = |report: &mut Report, beside: Beside, label: &str| {
+        interleave(seconds, common.rounds(), |seconds, round| {
+            let mut add = |measurement| report.add(&name(seconds), round, measurement);
+            let mut cluster = arguments.cluster(&skink, "intervals")?;
+            cluster.fill(&workload)?;
+            let interval = Some(*seconds).filter(|seconds| *seconds > 0.0).map(Duration::from_secs_f64);
+            let (throughput, gap) =
+                intervals::every(&mut cluster, beside, interval, &workload, (round as u64 + 1) << 40)?;
+            add(Measurement::higher(format!("{METRIC}{label}"), "k/s", throughput / 1e3));
+            add(Measurement::lower(format!("longest time without any answer{label}"), "ms", gap.as_secs_f64() * 1e3));
+            add(Measurement::lower(format!("checkpoints that were taken{label}"), "", intervals::taken(&cluster)?));
+            if interval.is_none() && beside.rate.is_none() {
+                let (second, version) = (span.min(Duration::from_secs(1)), ((round as u64 + 1) << 40) + (1 << 39));
+                let shares = intervals::syncs_alone(&mut cluster, beside, second, &workload, version)?;
+                for (what, share) in ["each segment file", "the file system"].into_iter().zip(shares) {
+                    let metric = format!("throughput while {what} is only synced every second, of that without");
+                    add(Measurement::higher(metric, "x", share));
+                }
+            }
+            cluster.stop()?;
+            Ok::<_, Box<dyn Error>>(())
+        })
+    };
+    measure(&mut report, beside, "")?;
+    if let (Some(share), Some(peak)) = (arguments.share, report.median(METRIC, "none")) {
+        measure(
+            &mut report,
+            Beside { rate: Some(share * peak * 1e3), ..beside },
+            &format!(", at {share} of the peak"),
+        )?;
+    }
     if let Some(out) = &common.out {
         let point = |seconds: &f64| Some((*seconds, report.median(METRIC, &name(seconds))?));
         let with = seconds.iter().filter(|seconds| **seconds > 0.0).filter_map(point).collect();

@@ -2,6 +2,7 @@
 //! them, how long one takes, and how much is executed meanwhile, which is the shortest log that a start can be left with.
 
 use super::{Cluster, ClusterError, resilient};
+use crate::load::Load;
 use crate::report::Measurement;
 use crate::resp::{Client, Reply};
 use crate::workload::Workload;
@@ -19,6 +20,9 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 /// Files that are synced at the same time, as by a checkpoint.
 const SYNCS_AT_ONCE: usize = 16;
+/// Intervals of a turn that don't count, as they have more or less to write for the turn before, and those that do.
+const SETTLING_PERIODS: usize = 2;
+const COUNTED_PERIODS: usize = 3;
 
 /// The load beside which checkpoints are taken.
 #[derive(Debug, Clone, Copy)]
@@ -29,10 +33,23 @@ pub struct Beside {
     pub stretch: Duration,
     /// How long an interval is kept up, at least.
     pub span: Duration,
+    /// Its commands a second; `None` for as many as are answered.
+    pub rate: Option<f64>,
 }
 
-/// One checkpoint of a state in which every key was written since the one before; and another one without clients, as the paper's replicas
-/// execute nothing meanwhile.
+impl Beside {
+    fn load(self, cluster: &Cluster, first_version: u64) -> Load {
+        let load = cluster.updates().connections(self.connections).pipeline(PIPELINE).first_version(first_version);
+        let load = resilient(load.duration(LIMIT + 2 * self.span));
+        match self.rate {
+            Some(rate) => load.rate(rate),
+            None => load,
+        }
+    }
+}
+
+/// The first checkpoint of a state, the next one a stretch later, and one without clients, as the paper's replicas execute nothing meanwhile; each at
+/// the replica that is asked. Later ones also remove files that were replaced, and may meet checkpoints that are under way, there or at the others.
 pub fn one(
     cluster: &mut Cluster,
     beside: Beside,
@@ -40,15 +57,18 @@ pub fn one(
     first_version: u64,
 ) -> Result<Vec<Measurement>, ClusterError> {
     let address = cluster.addresses()[0];
-    let load = cluster.updates().connections(beside.connections).pipeline(PIPELINE).first_version(first_version);
-    let load = resilient(load.duration(LIMIT));
-    let (outcome, (begin, end, during)) = cluster.under_load(&load, workload, |_, control| {
+    let load = beside.load(cluster, first_version);
+    let (outcome, (begin, end, during, next)) = cluster.under_load(&load, workload, |_, control| {
         thread::sleep(beside.stretch);
         let (begin, before) = (Instant::now(), control.answered());
         checkpoint(address)?;
         let (end, during) = (Instant::now(), control.answered() - before);
+        thread::sleep(beside.stretch);
+        let again = Instant::now();
+        checkpoint(address)?;
+        let next = again.elapsed();
         thread::sleep(beside.stretch / 4);
-        Ok((begin, end, during))
+        Ok((begin, end, during, next))
     })?;
     cluster.await_ready()?;
     let since_start = |at: Instant| at.saturating_duration_since(outcome.start);
@@ -64,23 +84,23 @@ pub fn one(
         Measurement::lower("checkpoint without clients: duration", "s", filled.elapsed().as_secs_f64()),
         Measurement::lower("checkpoint: stall of the thread that orders, by INFO", "ms", own_stall_us / 1e3),
         Measurement::lower("checkpoint: duration", "s", (end - begin).as_secs_f64()),
+        Measurement::lower("the next checkpoint: duration", "s", next.as_secs_f64()),
         Measurement::lower("checkpoint: commands meanwhile (the shortest log)", "k", during as f64 / 1e3),
         Measurement::lower("checkpoint: longest time without any answer", "ms", stall.as_secs_f64() * 1e3),
         Measurement::lower("just before it: longest time without any answer", "ms", usual.as_secs_f64() * 1e3),
     ])
 }
 
-/// Throughput with a checkpoint every so often, against none at all.
+/// Throughput with a checkpoint every so often, or none at all, and the longest time without any answer: a load with a rate makes up for that.
 pub fn every(
     cluster: &mut Cluster,
     beside: Beside,
     interval: Option<Duration>,
     workload: &Workload,
     first_version: u64,
-) -> Result<f64, ClusterError> {
+) -> Result<(f64, Duration), ClusterError> {
     let address = cluster.addresses()[0];
-    let load = cluster.updates().connections(beside.connections).pipeline(PIPELINE).first_version(first_version);
-    let load = resilient(load.duration(LIMIT + 2 * beside.span));
+    let load = beside.load(cluster, first_version);
     let (outcome, (begin, end)) = cluster.under_load(&load, workload, |_, _| {
         thread::sleep(beside.stretch / 8);
         let begin = Instant::now();
@@ -96,39 +116,41 @@ pub fn every(
     })?;
     cluster.await_ready()?;
     let since_start = |at: Instant| at.saturating_duration_since(outcome.start);
-    Ok(outcome.timeline.throughput(since_start(begin)..since_start(end)))
+    let window = since_start(begin)..since_start(end);
+    Ok((outcome.timeline.throughput(window.clone()), outcome.timeline.longest_gap(window)))
 }
 
-/// Throughput while this process syncs all segment files every so often, of that while it doesn't: about what the least of a checkpoint costs,
-/// without images, links, a manifest or removals. The two take turns under one load, two intervals each.
+/// Throughput while this process syncs each segment file every so often, and while it syncs their file system, of that while it does neither: about
+/// what a checkpoint costs that makes no images, links or manifest, and removes nothing. They take turns under one load, there and back.
 pub fn syncs_alone(
     cluster: &mut Cluster,
     beside: Beside,
     interval: Duration,
     workload: &Workload,
     first_version: u64,
-) -> Result<f64, ClusterError> {
+) -> Result<[f64; 2], ClusterError> {
     let folders: Vec<PathBuf> = cluster.replicas.iter().map(|replica| replica.folder.join("data/segments")).collect();
-    let load = cluster.updates().connections(beside.connections).pipeline(PIPELINE).first_version(first_version);
-    let load = resilient(load.duration(LIMIT + 2 * beside.span));
-    let (_, [without, with]) = cluster.under_load(&load, workload, |_, control| {
-        thread::sleep(beside.stretch / 8);
-        let (begin, mut totals) = (Instant::now(), [(0, Duration::ZERO); 2]);
-        while begin.elapsed() < beside.span {
-            for syncs in [false, true, true, false] {
+    let each_file = || folders.iter().try_for_each(|folder| sync_files(folder));
+    let file_system = || Ok(rustix::fs::syncfs(File::open(&folders[0])?)?);
+    let ways: [&(dyn Fn() -> io::Result<()> + Sync); 3] = [&|| Ok(()), &each_file, &file_system];
+    let load = beside.load(cluster, first_version);
+    let (_, [without, with @ ..]) = cluster.under_load(&load, workload, |_, control| {
+        let mut totals = [(0, Duration::ZERO); 3];
+        for way in (0..ways.len()).chain((0..ways.len()).rev()) {
+            for period in 0..SETTLING_PERIODS + COUNTED_PERIODS {
                 let (start, before) = (Instant::now(), control.answered());
-                if syncs {
-                    folders.iter().try_for_each(|folder| sync_files(folder))?;
-                }
+                ways[way]()?;
                 thread::sleep(interval.saturating_sub(start.elapsed()));
-                let (answered, time) = &mut totals[usize::from(syncs)];
-                *answered += control.answered() - before;
-                *time += start.elapsed();
+                if period >= SETTLING_PERIODS {
+                    let (answered, time) = &mut totals[way];
+                    *answered += control.answered() - before;
+                    *time += start.elapsed();
+                }
             }
         }
         Ok(totals.map(|(answered, time)| answered as f64 / time.as_secs_f64()))
     })?;
-    Ok(with / without)
+    Ok(with.map(|with| with / without))
 }
 
 fn sync_files(folder: &Path) -> io::Result<()> {

@@ -83,6 +83,7 @@ struct World {
     durable_names: BTreeMap<PathBuf, Node>,
     name_changes: Vec<NameChange>,
     faults: Faults,
+    written_back: u64,
 }
 
 /// A simulated file system.
@@ -124,6 +125,7 @@ impl SimDisk {
             durable_names: BTreeMap::new(),
             name_changes: Vec::new(),
             faults: Faults::default(),
+            written_back: 0,
         };
         SimDisk { world: Arc::new(Mutex::new(world)) }
     }
@@ -131,6 +133,11 @@ impl SimDisk {
     /// Sets the faults to come.
     pub fn set_faults(&self, faults: Faults) {
         self.world.lock().faults = faults;
+    }
+
+    /// Bytes that it was asked to write back so far, ahead of syncs.
+    pub fn written_back(&self) -> u64 {
+        self.world.lock().written_back
     }
 
     /// Whether an injected power cut has happened; [`SimDisk::power_cut`] brings the power back.

@@ -153,6 +153,20 @@ fn a_stop_does_not_wait_for_what_is_overdue() {
 }
 
 #[test]
+fn a_checkpoint_does_not_write_back_again_what_was_written_behind() {
+    let mut filled = Filled::new();
+    (0..5).for_each(|_| filled.append());
+    assert_eq!(filled.go_on(), DONE);
+    filled.append();
+    let (kept, before) = (filled.kept(), filled.disk.written_back());
+    let instance = Instance::new(filled.rounds * KEYS).unwrap();
+    let cut = filled.engine.cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    filled.engine.checkpoint(&cut, false).unwrap();
+    let written = filled.disk.written_back() - before;
+    assert!((kept / 2..2 * kept).contains(&written), "{written} bytes for {kept}");
+}
+
+#[test]
 fn a_checkpoint_writes_what_is_overdue_in_its_rests() {
     let mut filled = Filled::new();
     filled.append();

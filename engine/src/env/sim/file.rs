@@ -80,11 +80,14 @@ impl DiskFile for SimFile {
         })
     }
 
-    fn write_back(&self, _offset: u64, _len: u64) -> io::Result<()> {
+    fn write_back(&self, _offset: u64, len: u64) -> io::Result<()> {
         // It makes nothing durable, and fails where the next sync would.
         self.with(|world| match world.faults.syncs_until_full {
             Some(0) => Err(io::Error::from(io::ErrorKind::StorageFull)),
-            _ => Ok(()),
+            _ => {
+                world.written_back += len;
+                Ok(())
+            }
         })
     }
 

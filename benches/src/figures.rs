@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Unit of `st_blocks` and of the block devices' counters, whatever the real block size.
 const SECTOR_BYTES: u64 = 512;
@@ -31,6 +31,8 @@ pub fn processor_time(pid: u32) -> io::Result<Duration> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MachineTime {
     all: u64,
+    /// They had nothing to do, and nobody waited for the disk.
+    idle: u64,
     /// They had something to do, and the host of this virtual machine did not let them.
     stolen: u64,
 }
@@ -45,7 +47,7 @@ impl MachineTime {
     fn of(stat: &str) -> Option<MachineTime> {
         let ticks = stat.lines().next()?.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().ok());
         let ticks: Vec<u64> = ticks.collect::<Option<_>>()?;
-        Some(MachineTime { all: ticks.iter().sum(), stolen: *ticks.get(7)? })
+        Some(MachineTime { all: ticks.iter().sum(), idle: *ticks.get(3)?, stolen: *ticks.get(7)? })
     }
 
     /// The share of the time since then that the host has taken, as a figure of a scenario: with more than a few percent, the others are the host's.
@@ -53,6 +55,22 @@ impl MachineTime {
         let now = MachineTime::now()?;
         let share = now.stolen.saturating_sub(self.stolen) as f64 / now.all.saturating_sub(self.all).max(1) as f64;
         Some(Measurement::lower(format!("{label}: processor time that the host took"), "%", 100.0 * share))
+    }
+}
+
+/// Pauses before a stretch, for as long as that or a second; then until the machine is three quarters idle, for five stretches at most. What one
+/// contender has left to do in the background is not to be charged to the next.
+pub fn await_quiet(stretch: Duration) {
+    let pause = stretch.min(Duration::from_secs(1));
+    std::thread::sleep(pause / 2);
+    let end = Instant::now() + 5 * stretch;
+    loop {
+        let before = MachineTime::now();
+        std::thread::sleep(pause / 2);
+        let Some((before, now)) = before.zip(MachineTime::now()) else { return };
+        if 4 * now.idle.saturating_sub(before.idle) >= 3 * now.all.saturating_sub(before.all) || Instant::now() >= end {
+            return;
+        }
     }
 }
 
@@ -125,7 +143,10 @@ mod tests {
     #[test]
     fn the_time_of_guests_is_in_that_of_users_already() {
         let time = MachineTime::of("cpu  10 1 20 300 4 0 5 60 7 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n");
-        assert_eq!((time, MachineTime::of("cpu 1 2 3 4")), (Some(MachineTime { all: 400, stolen: 60 }), None));
+        assert_eq!(
+            (time, MachineTime::of("cpu 1 2 3 4")),
+            (Some(MachineTime { all: 400, idle: 300, stolen: 60 }), None)
+        );
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! A follower is killed and comes back: what the others' clients notice.
 //!
 //! ```text
-//!  all up ──► kill -9 ──► one down ──► its process starts ──► catching up
+//!  all up ──► kill -9 ──► one down ──► its process starts ──► catching up ──► afterwards
 //! ```
 //!
-//! Clients use the other replicas from the start, in all three windows, so that nothing but the follower differs
-//! between them. Each window is one stretch; the last begins with the follower's process.
+//! Clients use the other replicas from the start, in all windows, so that nothing but the follower differs
+//! between them. Each window is one stretch; the third begins with the follower's process. In the two stretches after it, replicas make up for what
+//! they have put off.
 
 use super::{Cluster, ClusterError, resilient};
+use crate::figures::await_quiet;
 use crate::report::Measurement;
 use crate::workload::Workload;
 use std::ops::Range;
@@ -32,8 +34,9 @@ pub fn measure(
 ) -> Result<Vec<Measurement>, ClusterError> {
     let follower = cluster.follower()?;
     cluster.tidy()?;
+    await_quiet(stretch);
     let load = cluster.updates().over(cluster.addresses_without(follower)).connections(CLIENTS);
-    let load = load.first_version(first_version).duration(5 * stretch + LIMIT);
+    let load = load.first_version(first_version).duration(7 * stretch + LIMIT);
     let load = resilient(cluster.contender().shape(load));
     let (outcome, windows) = cluster.under_load(&load, workload, |cluster, _| {
         // Connecting, and what the kill itself does, are in no window.
@@ -43,10 +46,10 @@ pub fn measure(
         thread::sleep(stretch / 4);
         let down = window(stretch);
         cluster.restart(follower)?;
-        Ok([up, down, window(stretch)])
+        Ok([up, down, window(stretch), window(2 * stretch)])
     })?;
     cluster.await_ready()?;
-    let [up, down, catching_up] = windows.map(|window| {
+    let [up, down, catching_up, afterwards] = windows.map(|window| {
         let since_start = |at: Instant| at.saturating_duration_since(outcome.start);
         outcome.timeline.throughput(since_start(window.start)..since_start(window.end))
     });
@@ -57,6 +60,7 @@ pub fn measure(
         Measurement::higher("throughput, all up, clients at all but one", "k/s", up / 1e3),
         Measurement::higher(DOWN_METRIC, "x", down / up),
         Measurement::higher(CATCHING_UP_METRIC, "x", catching_up / up),
+        Measurement::higher("throughput in the two stretches after that / all up", "x", afterwards / up),
     ])
 }
 

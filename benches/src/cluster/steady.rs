@@ -1,11 +1,10 @@
 //! All replicas are well: throughput, latency, and the processor time that a request takes on all of them.
 
 use super::{Cluster, ClusterError};
-use crate::figures::processor_time;
+use crate::figures::{await_quiet, processor_time};
 use crate::load::Load;
 use crate::report::Measurement;
 use crate::workload::Workload;
-use std::thread;
 use std::time::Duration;
 
 /// End of the name of the processor time's figure.
@@ -61,7 +60,7 @@ pub fn measure(
         .first_version(first_version)
         .duration(stretch);
     let load = cluster.contender().shape(load);
-    thread::sleep(stretch.min(Duration::from_secs(1)));
+    await_quiet(stretch);
     // With other keys than those that are measured first.
     cluster.run(&load.clone().first_version(first_version + (1 << 39)).duration(stretch / 10), workload)?;
     let before = total_processor_time(cluster)?;

@@ -35,6 +35,9 @@ const FRAMES_UNSAVED: u64 = 6;
 const INTERVALS_PUT_OFF: u64 = 2;
 const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "no client waits for a checkpoint that is put off");
 
+/// Ticks for which a follower that wants space waits for a marker. The leader has the same state, and wants it at about the same time.
+const MARKER_PATIENCE: u64 = 100;
+
 /// Entries below a checkpoint that are freed in a tick: some 0.1 ms. Tens of thousands at once would hold up all clients for 10 ms.
 const FREED_IN_A_TICK: usize = 256;
 
@@ -63,6 +66,8 @@ pub(super) struct Checkpoints {
     log_position: LogPosition,
     /// Tick of the last cut.
     taken: u64,
+    /// The first tick after it in which one was due for the sake of space.
+    space_wanted: Option<u64>,
     /// See [`Node::checkpoint_stall`].
     stall: Duration,
 }
@@ -79,6 +84,7 @@ impl Checkpoints {
             last_of_all: last,
             log_position,
             taken: 0,
+            space_wanted: None,
             stall: Duration::ZERO,
         }
     }
@@ -250,10 +256,12 @@ impl Node {
     }
 
     /// A checkpoint would let go of segment files that compaction has replaced. It would let go of the log, too: while a member may need that,
-    /// they stay, unless the disk is full. They are no more than the kept checkpoints name.
+    /// they stay, unless the disk is full. They are no more than the kept checkpoints name. To be called in each tick, until there is one.
     pub fn free_space(&mut self) {
         let is_served = |member: &ReplicaId| *member == self.own || self.statuses.serves_now(*member);
-        if self.configuration().members().iter().all(is_served) || self.engine.is_disk_full() {
+        let is_due = self.configuration().members().iter().all(is_served) && !self.checkpoints.is_under_way();
+        let has_waited = is_due && self.now >= *self.checkpoints.space_wanted.get_or_insert(self.now) + MARKER_PATIENCE;
+        if has_waited || is_due && self.leads() || self.engine.is_disk_full() {
             self.make_room();
         }
     }
@@ -308,6 +316,7 @@ impl Node {
         self.protocol.handle(Event::Cut { log_position });
         let state = &mut self.checkpoints;
         state.under_way += 1;
+        state.space_wanted = None;
         state.cut_frame_bytes += self.log.frame_bytes();
         (state.last, state.taken, state.log_position) = (instance, self.now, self.log.end());
         self.log.forget_frame_bytes();

@@ -135,7 +135,10 @@ impl World {
                 Input::Disconnected { peer, session } => node.disconnected(peer, session),
                 Input::Received { peer, session, bytes } => node.received(peer, session, &bytes)?,
                 Input::Heartbeat { peer, bytes } => node.heartbeat_received(peer, &bytes, WireVersion::NEWEST),
-                Input::CheckpointDone(info) => node.checkpoint_done(info.as_ref()),
+                Input::CheckpointDone(info) => {
+                    process.wants_space = false;
+                    node.checkpoint_done(info.as_ref());
+                }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
                 Input::Sweep(keys) => node.sweep(keys),
                 Input::Change(change) => {
@@ -163,7 +166,7 @@ impl World {
         }
         if std::mem::take(&mut process.is_tick_due) {
             process.node.tick()?;
-            if std::mem::take(&mut process.wants_space) {
+            if process.wants_space {
                 process.node.free_space();
             }
             if process.node.is_stalled() {

@@ -140,6 +140,29 @@ fn who_is_asked_for_a_later_checkpoint_than_it_has_takes_one() {
     assert_eq!(cluster.node(1).engine.last_checkpoint(), at_least);
 }
 
+#[test]
+fn a_follower_that_wants_space_waits_a_while_for_the_leaders_marker() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    let leader = cluster.leader().unwrap();
+    let follower = leader % 3 + 1;
+    let cuts_within = |cluster: &mut Cluster, ticks| {
+        cluster.put(leader, "more");
+        let before = cluster.node(follower).engine.last_checkpoint();
+        (0..ticks).any(|_| {
+            cluster.node(follower).free_space();
+            cluster.run(1);
+            cluster.node(follower).engine.last_checkpoint() > before
+        })
+    };
+    cluster.run(20);
+    assert!(!cuts_within(&mut cluster, 70));
+    cluster.node(leader).free_space();
+    cluster.run(20);
+    assert!(!cuts_within(&mut cluster, 70), "the marker has ended that wait");
+    assert!(cuts_within(&mut cluster, 70), "no marker comes");
+}
+
 /// A checkpoint lets go of the log, which is all that a replay has.
 #[test]
 fn no_checkpoint_is_taken_for_the_sake_of_space_while_a_member_is_away() {

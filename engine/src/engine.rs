@@ -99,7 +99,7 @@ pub struct Engine {
     pending_cuts: Mutex<Vec<PendingCut>>,
     /// Whether a donor's checkpoint is being received.
     is_receiving: Arc<AtomicBool>,
-    /// Whether one was offered since the start.
+    /// Whether one was offered since there last were no leftovers.
     expects_checkpoint: AtomicBool,
     /// Bytes that must be free for the last one, which had no room; 0 once all was done for that.
     room_wanted: AtomicU64,
@@ -130,9 +130,11 @@ struct Background {
     checkpoints: Vec<KeptCheckpoint>,
     /// Folders of those that the start could not read, until it is known to do without them.
     unreadable: Vec<PathBuf>,
-    /// Folders of those that are kept no more, while they are read.
+    /// Folders of those that are kept no more, while they are read, or until there is time to remove them.
     given_up: Vec<Arc<CheckpointFolder>>,
-    /// How many there have been.
+    /// The files that are left in one of those, which is being removed step by step.
+    to_remove: Vec<PathBuf>,
+    /// The highest number in their names.
     given_up_count: u64,
     /// Where the search for maintenance work goes on.
     next_segment: usize,

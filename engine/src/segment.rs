@@ -38,7 +38,7 @@ pub(crate) use file::SegmentFile;
 #[cfg(feature = "testing")]
 pub(crate) use image::Image;
 pub(crate) use install::Place;
-pub(crate) use installed::Installed;
+pub(crate) use installed::{Installed, PREFETCH_MAX};
 pub(crate) use lent::Lent;
 pub(crate) use record::{Content, Kind, Record, record_len};
 pub(crate) use refresh::{NextImage, refresh_at};

@@ -119,7 +119,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             has_more_work: false,
             uninstallable: 0,
             pause: STEP,
-            leftovers_due: Some(Instant::now() + LEFTOVER_PATIENCE),
+            leftovers_due: Instant::now() + LEFTOVER_PATIENCE,
             checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
@@ -159,8 +159,8 @@ struct Worker {
     /// Else, after so long.
     pause: Duration,
     write_behind: WriteBehind,
-    /// Until what the process before left is removed: from when on that waits no longer for the replica to be up to date.
-    leftovers_due: Option<Instant>,
+    /// From when on the removal of leftovers waits no longer for the replica to be up to date.
+    leftovers_due: Instant,
     /// How long the last checkpoint took.
     checkpoint_time: Option<Duration>,
 }
@@ -168,15 +168,13 @@ struct Worker {
 impl Worker {
     fn run(mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
+        self.remove_leftovers_for_room()?;
         if engine.lent_count() == 0 {
             self.let_others_go_first();
         }
         self.has_more_work = !self.install_waiting();
         loop {
-            if self.leftovers_due.is_some() && !engine.can_keep_leftovers() {
-                while engine.remove_leftover()? {}
-                self.leftovers_due = None;
-            }
+            self.remove_leftovers_for_room()?;
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
@@ -331,24 +329,24 @@ impl Worker {
     /// Writes some of the segments back, and does a piece of maintenance; whether there was one.
     fn tend(&mut self) -> Result<bool, Fault> {
         let engine = &self.shared.engine;
-        if !self.is_up_to_date() {
+        let is_up_to_date = self.is_up_to_date();
+        if !is_up_to_date {
             engine.expect_lasting_load();
+        }
+        if is_up_to_date || Instant::now() >= self.leftovers_due {
+            self.write_behind.take_on_leftovers();
         }
         let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
         self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
         Ok(allow_full(engine.maintain_with(disk_is, &|_| ()))?.unwrap_or(false))
     }
 
-    /// Removes some of what the process before left; whether there is more to do at once. To free a file keeps the disk from the logs' writes for a
-    /// millisecond or more, so that is left until the replica is up to date.
-    fn remove_leftover(&mut self) -> Result<bool, Fault> {
-        let Some(due) = self.leftovers_due else { return Ok(false) };
-        if !self.is_up_to_date() && Instant::now() < due {
-            return Ok(false);
+    fn remove_leftovers_for_room(&self) -> Result<(), Fault> {
+        let engine = &self.shared.engine;
+        if engine.has_leftovers() && !engine.can_keep_leftovers() {
+            while allow_full(engine.remove_leftover())? == Some(true) {}
         }
-        let has_more = self.shared.engine.remove_leftover()?;
-        self.leftovers_due = has_more.then_some(due);
-        Ok(has_more)
+        Ok(())
     }
 
     fn look_for_work(&mut self) -> Result<(), Fault> {
@@ -360,7 +358,7 @@ impl Worker {
         }
         // One piece of work, then jobs come first again.
         let had_work = self.has_more_work;
-        self.has_more_work = self.remove_leftover()? | self.tend()?;
+        self.has_more_work = self.tend()?;
         let is_full = engine.is_disk_full();
         let now = Instant::now();
         let may_ask = match self.has_more_work {

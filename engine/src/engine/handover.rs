@@ -10,7 +10,7 @@ use crate::error::Fault;
 use crate::evaluate::Stored;
 use crate::key::{KeyHash, SegmentId};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Kind, Reading, Record, record_len};
+use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record, record_len};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -83,8 +83,11 @@ impl PinnedCut {
         let Some(file) = file else { return Ok(1 << 32) };
         let mut found = Vec::new();
         let step = self.with(segment.index(), |installed| Ok(installed.scan_step(from.into()..1 << 32, limit)))?;
-        let covered = step.read(&file, &mut |hash, record| {
+        let covered = step.read(&file, Reading::Heads, &mut |hash, record| {
             if let Some(record) = file.version_at(*record, length)? {
+                if !is_unneeded(record.head.revision) {
+                    file.ask(record.offset, PREFETCH_MAX.min(record.head.record_len.into()));
+                }
                 found.push((hash, record.offset));
             }
             Ok(())

@@ -4,8 +4,8 @@
 //! kept --two newer ones--> given up: it has lost its name, and with it any claim on the log --nobody reads it--> removed
 //! ```
 //!
-//! A folder that is read has whoever reads it among its holders. It is renamed under them, and removed with the first
-//! checkpoint that finds them gone: a donor keeps the files of one checkpoint, and neither log files nor later checkpoints.
+//! A folder that is read has whoever reads it among its holders. It is renamed under them, and is a [leftover](super::leftovers) when they
+//! are gone, until the next checkpoint at the latest: a donor keeps the files of one checkpoint, and neither log files nor later checkpoints.
 
 use super::{Background, Engine};
 use crate::env::{Disk, DiskFile, Open};
@@ -55,9 +55,46 @@ impl CheckpointFolder {
     }
 }
 
+fn is_unread(folder: &Arc<CheckpointFolder>) -> bool {
+    Arc::strong_count(folder) == 1
+}
+
+/// `n` of a folder that is named `instance.n.old`.
+pub(super) fn given_up_number(folder: &Path) -> Option<u64> {
+    let (_, number) = folder.file_name()?.to_str()?.strip_suffix(".old")?.rsplit_once('.')?;
+    number.parse::<u32>().ok().map(u64::from)
+}
+
+impl Background {
+    /// Whether a checkpoint was given up that is read no more.
+    pub(super) fn has_unread(&self) -> bool {
+        self.given_up.iter().any(is_unread)
+    }
+
+    /// Removes a file of such a checkpoint, or at last its folder; whether there was one.
+    pub(super) fn remove_one(&mut self, disk: &dyn Disk) -> Result<bool, Fault> {
+        let Some(at) = self.given_up.iter().position(is_unread) else { return Ok(false) };
+        let folder = self.given_up[at].path();
+        if self.to_remove.is_empty() {
+            // If it can't be listed, its removal says why.
+            self.to_remove = disk.list(&folder).unwrap_or_default().iter().map(|name| folder.join(name)).collect();
+        }
+        match self.to_remove.pop() {
+            Some(file) => files::remove_gently(disk, &file)?,
+            None => {
+                files::remove_folder(disk, &folder)?;
+                self.given_up.remove(at);
+            }
+        }
+        Ok(true)
+    }
+}
+
 impl Engine {
     /// Lets go of what no kept checkpoint needs: older checkpoints, segment files among the first `replaced` that were
     /// replaced, log files. Beside a busy log that takes seconds: `between` is called after each segment file.
+    ///
+    /// Beside many clients, the folders that are given up now are left to [`Engine::remove_leftover`]. They have the last names of what was replaced.
     pub(super) fn drop_old(
         &self,
         background: &mut Background,
@@ -66,7 +103,11 @@ impl Engine {
         between: Job<'_>,
     ) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
-        self.drop_folders(background, keep, between)?;
+        self.drop_unread(background, between)?;
+        self.give_up_all_but(background, keep)?;
+        if !self.is_removal_put_off() {
+            self.drop_unread(background, between)?;
+        }
         self.remove_flushed()?;
         // Nothing refers any more to files of generations that were replaced before the cut: the kept checkpoints have
         // names of their own. Not under the lock, a flush wants it.
@@ -81,14 +122,17 @@ impl Engine {
         Ok(())
     }
 
-    /// Lets go of all checkpoints but the newest one, and not of the log: who reads that is told only of new checkpoints. Answers
+    /// Lets go of checkpoints before the newest one, and not of the log: who reads that is told only of new checkpoints. Answers
     /// whether there were any.
     pub(super) fn drop_older_checkpoints(&self) -> Result<bool, Fault> {
         let mut background = self.background.lock();
-        let is_unread = |folder: &Arc<CheckpointFolder>| Arc::strong_count(folder) == 1;
-        let has_older = background.checkpoints.len() > 1 || background.given_up.iter().any(is_unread);
+        let has_older = background.checkpoints.len() > 1 || background.has_unread();
         if has_older {
-            self.drop_folders(&mut background, 1, NO_JOB)?;
+            // Those that count no more may be enough.
+            if !background.has_unread() {
+                self.give_up_all_but(&mut background, 1)?;
+            }
+            self.drop_unread(&mut background, NO_JOB)?;
         }
         Ok(has_older)
     }
@@ -101,12 +145,12 @@ impl Engine {
         cuts.filter(|(old, new)| old.generation != new.generation).map(|(old, _)| old.length).sum()
     }
 
-    fn drop_folders(&self, background: &mut Background, keep: usize, between: Job<'_>) -> Result<(), Fault> {
+    fn give_up_all_but(&self, background: &mut Background, keep: usize) -> Result<(), Fault> {
         while background.checkpoints.len() > keep {
             let old = background.checkpoints.remove(0);
             self.give_up(background, old.folder)?;
         }
-        self.drop_unread(background, between)
+        Ok(())
     }
 
     /// Removes checkpoints that were given up and are read no more.
@@ -115,9 +159,10 @@ impl Engine {
     }
 
     fn drop_unread(&self, background: &mut Background, between: Job<'_>) -> Result<(), Fault> {
+        background.to_remove.clear();
         // Only under the lock do folders find new readers.
         for folder in std::mem::take(&mut background.given_up) {
-            if Arc::strong_count(&folder) > 1 {
+            if !is_unread(&folder) {
                 background.given_up.push(folder);
             } else {
                 files::remove_folder_with(self.environment.disk.as_ref(), &folder.path(), between)?;

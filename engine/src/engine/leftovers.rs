@@ -1,4 +1,4 @@
-//! What the process before left among the segment files, and the checkpoint does not name.
+//! What the process before left among the segment files, and the checkpoint does not name; and checkpoints that were given up.
 //!
 //! To remove gigabytes takes seconds, and even to rename hundreds of files takes a good part of a start. So they stay where they are until somebody has
 //! time, and this process numbers its generations from behind theirs. Only what has a name that may be needed is put aside at once.
@@ -6,6 +6,7 @@
 use super::Engine;
 use super::names;
 use super::open::ROOM_TO_START;
+use super::pace::LogIs;
 use super::source::{LocalCheckpoint, SegmentSource};
 use crate::directory::Directory;
 use crate::env::Environment;
@@ -24,6 +25,8 @@ const HIGHEST: Generation = Generation(u32::MAX / 2);
 #[derive(Default)]
 pub(super) struct Leftovers {
     names: Vec<String>,
+    /// All of them are removed, and what was put aside.
+    are_gone: bool,
     /// Of their generations.
     pub(super) highest: Generation,
 }
@@ -31,7 +34,13 @@ pub(super) struct Leftovers {
 impl Leftovers {
     /// Removes one of them, or at last all that was put aside; whether there is more to do.
     pub(super) fn remove_one(&mut self, environment: &Environment, directory: &Directory) -> Result<bool, Fault> {
-        let Some(name) = self.names.last() else { return directory.remove_put_aside(environment).map(|()| false) };
+        let Some(name) = self.names.last() else {
+            if !self.are_gone {
+                directory.remove_put_aside(environment)?;
+                self.are_gone = true;
+            }
+            return Ok(false);
+        };
         files::remove_gently(environment.disk.as_ref(), &directory.segments().join(name))?;
         self.names.pop();
         Ok(true)
@@ -40,12 +49,26 @@ impl Leftovers {
 
 impl Engine {
     /// Removes some of what the process before left, and this one does not need: segment files that the checkpoint does not name, images, and what was
-    /// received in vain. Answers whether there is more. For a thread in the background, as it may be much.
+    /// received in vain; or a file of a checkpoint that was given up. Answers whether there is more. For a thread in the background, as it may be much.
     ///
     /// # Errors
     /// Faults of the disk.
     pub fn remove_leftover(&self) -> Result<bool, Fault> {
-        self.leftovers.lock().remove_one(&self.environment, &self.directory)
+        let has_removed = self.background.lock().remove_one(self.environment.disk.as_ref())?;
+        let has_more = has_removed || self.leftovers.lock().remove_one(&self.environment, &self.directory)?;
+        self.expects_checkpoint.fetch_and(has_more, Ordering::Relaxed);
+        Ok(has_more)
+    }
+
+    /// Whether that has anything to do.
+    pub fn has_leftovers(&self) -> bool {
+        let are_gone = self.leftovers.lock().are_gone;
+        !are_gone || self.background.lock().has_unread()
+    }
+
+    /// Whether a checkpoint leaves older ones to it. A busy log would not give it the time.
+    pub(super) fn is_removal_put_off(&self) -> bool {
+        self.log_is() == LogIs::InDemand && !self.hurries.load(Ordering::Relaxed) && self.can_keep_leftovers()
     }
 
     /// Whether that can be put off: the disk has room for all that is live once more, as a hand-off or a replay may write it, and no whole checkpoint

@@ -1,9 +1,10 @@
 //! Maintenance: compaction and images, one segment at a time, and the scrubber.
 
+use super::pace::LogIs;
 use super::{Background, Engine};
 use crate::error::Fault;
 use crate::files;
-use crate::segment::{Kind, Replaced, Segment, SegmentCut, compact};
+use crate::segment::{Kind, Reading, Replaced, Segment, SegmentCut, compact};
 use bytes::Bytes;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -11,10 +12,11 @@ use std::time::Duration;
 
 /// Segment files on the disk, in percent of what is live, above which a checkpoint is taken to let go of replaced ones.
 const SPACE_PERCENT: u64 = 225;
-/// The same, above which only one checkpoint is kept.
+/// The same, above which only one checkpoint is kept; and beside many clients, where that much more is dead.
 const KEEP_PERCENT: u64 = 190;
-/// Eighths of a segment file that must be dead for it to be compacted; while a cut is pinned for long or the state catches up, as nothing
-/// is freed then; and on a full disk, or where the file is nearly as long as one can be.
+const KEEP_PERCENT_SHARED: u64 = 215;
+/// Eighths of a segment file that must be dead for it to be compacted; while the disk is not free, and while a cut is pinned for long or the state
+/// catches up, as nothing is freed then; and on a full disk, or where the file is nearly as long as one can be.
 const DEAD_EIGHTHS: u64 = 4;
 const DEAD_EIGHTHS_PUT_OFF: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
@@ -28,9 +30,11 @@ const SPACE_FLOOR: u64 = 128 << 20;
 pub enum DiskIs {
     /// It has.
     Free,
-    /// It has yet to take what was written: no file is compacted before half of it is dead.
+    /// It has, but many clients wait for it: half as much again may be dead.
+    Shared,
+    /// It has yet to take what was written: half of all may be dead.
     Busy,
-    /// It does not keep up with that: none before three quarters are.
+    /// It does not keep up with that: no file is compacted before three quarters of it are dead.
     Behind,
 }
 
@@ -75,7 +79,7 @@ impl Engine {
             return Ok(true);
         }
         let start = self.background.lock().next_segment;
-        let deadest = self.deadest_if_due();
+        let deadest = self.deadest_if_due(disk_is);
         for step in 0..self.segments.len() {
             let index = (start + step) % self.segments.len();
             let segment = &self.segments[index];
@@ -88,11 +92,13 @@ impl Engine {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_PUT_OFF,
                 false if is_full => DEAD_EIGHTHS_FULL,
-                false => DEAD_EIGHTHS,
+                false if disk_is == DiskIs::Free => DEAD_EIGHTHS,
+                false => DEAD_EIGHTHS_PUT_OFF,
             };
             let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
             let hinders = segment.hinders_ranges() && installed.dead_bytes() > 0;
-            let is_early = disk_is == DiskIs::Free && !is_put_off && (is_next || guard.is_rewritten() || hinders);
+            let has_time = matches!(disk_is, DiskIs::Free | DiskIs::Shared);
+            let is_early = !is_put_off && (is_next || has_time && (guard.is_rewritten() || hinders));
             let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
             // One that ends without room has taken some from others meanwhile. An image only saves time later.
@@ -148,11 +154,18 @@ impl Engine {
     ///
     /// Keys are spread evenly, so all files would be half dead in the same moment, and all replicas would copy all they have. In its place
     /// the dead of all files together are kept at what they are where `n` files get there one after the other: `(n + 1) / 2n` of the live.
-    fn deadest_if_due(&self) -> Option<usize> {
+    /// Beside clients it may be more, up to as much as is live (`docs/decisions/0049-housekeeping-beside-clients.md`).
+    fn deadest_if_due(&self, disk_is: DiskIs) -> Option<usize> {
         let cuts = self.segment_cuts();
         let dead = |cut: &SegmentCut| cut.length.saturating_sub(cut.totals.live_bytes);
-        let half = cuts.iter().map(|cut| cut.totals.live_bytes).sum::<u64>() / 2;
-        let is_due = cuts.iter().map(dead).sum::<u64>() > half + half / cuts.len() as u64;
+        let live = cuts.iter().map(|cut| cut.totals.live_bytes).sum::<u64>();
+        let in_turn = (live + live / cuts.len() as u64) / 2;
+        let allowed = match disk_is {
+            DiskIs::Free => in_turn,
+            DiskIs::Shared => in_turn.midpoint(live),
+            DiskIs::Busy | DiskIs::Behind => live,
+        };
+        let is_due = cuts.iter().map(dead).sum::<u64>() > allowed;
         (0..cuts.len()).max_by_key(|index| dead(&cuts[*index])).filter(|_| is_due)
     }
 
@@ -227,7 +240,7 @@ impl Engine {
             let (step, file) = (guard.installed().scan_step(digest.into()..1 << 32, limit), guard.installed().share());
             drop(guard);
             let Some(file) = file else { return Ok(1 << 32) };
-            step.read(&file, &mut |_, record| {
+            step.read(&file, Reading::Heads, &mut |_, record| {
                 *found += 1;
                 if record.head.kind == Kind::Put
                     && record.head.expires_at_ms != 0
@@ -290,7 +303,8 @@ impl Engine {
     /// Whether the older of the two kept checkpoints costs too much: the newest one then stands alone.
     pub(super) fn is_short_of_space(&self, background: &Background) -> bool {
         let (total, _) = self.space_estimate(background);
-        self.is_disk_full() || total > (self.live_bytes() / 100).saturating_mul(KEEP_PERCENT).max(SPACE_FLOOR)
+        let percent = if self.log_is() == LogIs::InDemand { KEEP_PERCENT_SHARED } else { KEEP_PERCENT };
+        self.is_disk_full() || total > (self.live_bytes() / 100).saturating_mul(percent).max(SPACE_FLOOR)
     }
 
     /// Bytes of segment files on the disk, and how many of them are of generations that were replaced; from what is

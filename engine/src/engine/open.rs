@@ -1,7 +1,7 @@
 //! Opening a data directory: from the newest good checkpoint, without touching a segment.
 
 use super::create::{create, log_files};
-use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED};
+use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED, given_up_number};
 use super::lender::lent_len;
 use super::pins::Pins;
 use super::write_behind::{ALLOWANCE, Unwritten};
@@ -126,7 +126,8 @@ impl Engine {
         };
         directory.renew_images(&environment)?;
         directory.put_incoming_aside(&environment)?;
-        let Checkpoints { kept: checkpoints, manifest, unreadable } = checkpoints(&environment, &directory, &format)?;
+        let Checkpoints { kept: checkpoints, manifest, unreadable, mut given_up } =
+            checkpoints(&environment, &directory, &format)?;
         let newest = checkpoints.last().map(|checkpoint| checkpoint.folder.path());
         let lent = match &newest {
             Some(newest) => lender::lent(&environment, &directory, &manifest, newest)?,
@@ -139,6 +140,7 @@ impl Engine {
         if free < ROOM_TO_START + borrowed {
             // A replay needs the room that it takes, and can't wait until something removes it in the background.
             while leftovers.remove_one(&environment, &directory)? {}
+            given_up.drain(..).try_for_each(|folder| files::remove_folder(environment.disk.as_ref(), &folder))?;
         }
         let from = manifest.log_position;
         // Whether the log makes up for a checkpoint that can't be read is to be known before that is given up.
@@ -173,8 +175,9 @@ impl Engine {
             background: Mutex::new(Background {
                 checkpoints,
                 unreadable,
-                given_up: Vec::new(),
-                given_up_count: 0,
+                given_up_count: given_up.iter().filter_map(|folder| given_up_number(folder)).max().unwrap_or(0),
+                given_up: given_up.into_iter().map(CheckpointFolder::new).collect(),
+                to_remove: Vec::new(),
                 next_segment: 0,
             }),
             last_checkpoint: AtomicU64::new(manifest.instance.get()),
@@ -250,17 +253,20 @@ struct Checkpoints {
     manifest: Manifest,
     /// Folders of those whose manifests are damaged.
     unreadable: Vec<PathBuf>,
+    /// Folders that a process before has given up. They may have the last names of gigabytes.
+    given_up: Vec<PathBuf>,
 }
 
 fn checkpoints(environment: &Environment, directory: &Directory, format: &Format) -> Result<Checkpoints, Fault> {
     let disk = environment.disk.as_ref();
     let folder = directory.checkpoints();
     restore_replaced(disk, &folder)?;
-    let mut instances = Vec::new();
+    let (mut instances, mut given_up) = (Vec::new(), Vec::new());
     for name in disk.list(&folder).map_err(Fault::io("listing", &folder))? {
         match Manifest::instance_of_name(&name) {
             Some(instance) => instances.push(instance),
-            // Begun or half removed when the process ended.
+            None if given_up_number(Path::new(&name)).is_some() => given_up.push(folder.join(name)),
+            // Begun when the process ended.
             None => files::remove_folder(disk, &folder.join(name))?,
         }
     }
@@ -291,9 +297,9 @@ fn checkpoints(environment: &Environment, directory: &Directory, format: &Format
     match (newest, damage) {
         (Some(manifest), Some(fault)) => {
             tracing::error!(%fault, instance = manifest.instance.get(), "a checkpoint is damaged; another one and the log are used");
-            Ok(Checkpoints { kept, manifest, unreadable })
+            Ok(Checkpoints { kept, manifest, unreadable, given_up })
         }
-        (Some(manifest), None) => Ok(Checkpoints { kept, manifest, unreadable }),
+        (Some(manifest), None) => Ok(Checkpoints { kept, manifest, unreadable, given_up }),
         (None, Some(fault)) => Err(fault),
         (None, None) => Err(Fault::Refused(format!(
             "{} holds no checkpoint: the data directory was deleted in part; restore it from a backup",

@@ -20,11 +20,23 @@ const TURN: Duration = Duration::from_millis(4);
 /// Time without a write to the log after which nobody is taken to wait for the disk.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// Bytes of the log's usual write from which on it counts as busy.
+/// Bytes of the log's usual write from which on it counts as in demand, and as busy.
+const DEMANDED_WRITE: u64 = 8 << 10;
 const BUSY_WRITE: u64 = 256 << 10;
 
 /// Compaction makes a checkpoint longer by one part in so many, about.
 const LATE_PART: u32 = 4;
+
+/// How much clients ask of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LogIs {
+    /// Little or nothing.
+    Quiet,
+    /// So much that it gathers behind each write: what else the disk does is taken from them.
+    InDemand,
+    /// Its writes are so long that the disk's speed bounds what clients get, and not its latency.
+    Busy,
+}
 
 /// What the log does, as far as was looked.
 #[derive(Default)]
@@ -42,9 +54,12 @@ impl LogWatch {
         now.saturating_sub(self.writes.1) < QUIET
     }
 
-    /// Whether its writes are so long that the disk's speed bounds what clients get, and not its latency.
-    pub(super) fn is_busy(&mut self, log_files: &LogFiles, now: Duration) -> bool {
-        self.is_written(log_files, now) && log_files.usual_write_len() >= BUSY_WRITE
+    pub(super) fn look(&mut self, log_files: &LogFiles, now: Duration) -> LogIs {
+        match (self.is_written(log_files, now), log_files.usual_write_len()) {
+            (true, BUSY_WRITE..) => LogIs::Busy,
+            (true, DEMANDED_WRITE..) => LogIs::InDemand,
+            _ => LogIs::Quiet,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use crate::error::Fault;
 use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_beside};
 use crate::key::{KeyHash, SegmentId};
 use crate::position::Instance;
-use crate::segment::{SegmentCut, SegmentFile, Totals};
+use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -233,7 +233,7 @@ impl View for PinnedCut {
             let (file, length) = self.file(segment)?;
             let Some(file) = file else { return Ok(1 << 32) };
             let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
-            step.read(&file, &mut |_, record| {
+            step.read(&file, Reading::Records, &mut |_, record| {
                 if let Some(record) = file.version_at(*record, length)?
                     && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
                 {

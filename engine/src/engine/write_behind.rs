@@ -10,7 +10,7 @@
 //! system writes all at once when it finds that time has come, with the log's writes behind it. How soon it is written says the [backlog](super::backlog).
 
 use super::backlog::{Backlog, Load, Urgency};
-use super::pace::{LogWatch, OVERDUE_STEP, Pace, WRITEBACK_STEP};
+use super::pace::{LogIs, LogWatch, OVERDUE_STEP, Pace, WRITEBACK_STEP};
 use super::{DiskIs, Engine};
 use crate::env::map::POPULATE_STEP;
 use crate::error::Fault;
@@ -46,6 +46,7 @@ pub struct WriteBehind {
     pace: Pace,
     /// Until then the disk is the log's, by [`Clock::elapsed`](crate::env::Clock::elapsed).
     rests_until: Duration,
+    removes_leftovers: bool,
 }
 
 /// What [`WriteBehind::go_on`] leaves to do.
@@ -60,7 +61,12 @@ pub struct Behind {
 impl WriteBehind {
     /// For this engine.
     pub fn new(engine: &Engine) -> WriteBehind {
-        WriteBehind { pace: Pace::beside_the_log(engine, false), rests_until: Duration::ZERO }
+        WriteBehind { pace: Pace::beside_the_log(engine, false), rests_until: Duration::ZERO, removes_leftovers: false }
+    }
+
+    /// From now on its turns on the disk are for [leftovers](Engine::remove_leftover), too: to free a file keeps the log waiting as a write does.
+    pub fn take_on_leftovers(&mut self) {
+        self.removes_leftovers = true;
     }
 
     /// Writes some, unless it is the log's turn and nothing is overdue.
@@ -70,19 +76,30 @@ impl WriteBehind {
     pub fn go_on(&mut self, engine: &Engine) -> Result<Behind, Fault> {
         let clock = &engine.environment.clock;
         let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
+        let removes = self.removes_leftovers;
+        let remove = || match removes.then(|| engine.remove_leftover()) {
+            Some(Err(fault)) if fault.is_transient() => Ok(false),
+            result => result.unwrap_or(Ok(false)),
+        };
+        // In a burst, or with something overdue, there may be no turns for long.
         match engine.write_overdue()? {
-            Urgency::PutOff => return again(BURST_LOOK, DiskIs::Busy),
-            Urgency::Overdue => return again(Duration::ZERO, DiskIs::Behind),
+            Urgency::PutOff => return remove().and(again(BURST_LOOK, DiskIs::Busy)),
+            Urgency::Overdue => {
+                (0..MAX_STEPS).try_for_each(|_| remove().map(drop))?;
+                return again(Duration::ZERO, DiskIs::Behind);
+            }
             Urgency::Due => {}
         }
         if let Some(rest) = self.rests_until.checked_sub(clock.elapsed()).filter(|rest| !rest.is_zero()) {
             return again(rest, DiskIs::Busy);
         }
         for _ in 0..MAX_STEPS {
-            if !self.pace.write(|| engine.write_step(WRITEBACK_STEP))? {
+            let has_removed = self.pace.write(remove)?;
+            if !self.pace.write(|| engine.write_step(WRITEBACK_STEP))? && !has_removed {
                 // The log has the disk anyway. Hours of looking in vain would add up to one long rest.
                 self.pace.take_turn();
-                return Ok(Behind { again_in: None, disk_is: DiskIs::Free });
+                let disk_is = if engine.log_is() == LogIs::Quiet { DiskIs::Free } else { DiskIs::Shared };
+                return Ok(Behind { again_in: None, disk_is });
             }
             if let Some(turn) = self.pace.take_turn() {
                 self.rests_until = clock.elapsed() + turn;
@@ -104,12 +121,16 @@ impl Engine {
         self.unwritten.lock().backlog.spend_burst(self.environment.clock.elapsed());
     }
 
+    pub(super) fn log_is(&self) -> LogIs {
+        self.unwritten.lock().log.look(&self.log_files, self.environment.clock.elapsed())
+    }
+
     /// How soon the backlog is to be written, as it stands now.
     pub(super) fn urgency(&self) -> Urgency {
         let (now, is_given) = (self.environment.clock.elapsed(), self.pins.is_any_lasting());
         let (bytes, segment) = (self.unwritten_bytes(), self.live_bytes() / self.segments.len() as u64);
         let Unwritten { backlog, log, .. } = &mut *self.unwritten.lock();
-        let load = match log.is_busy(&self.log_files, now) || is_given {
+        let load = match log.look(&self.log_files, now) == LogIs::Busy || is_given {
             _ if self.is_adopting.load(Ordering::Acquire) => Load::Adoption,
             true => Load::Burst,
             false => Load::Usual,

@@ -31,7 +31,7 @@ impl SegmentFile {
 
     /// Asks for the memory of a record that is going to be read.
     #[inline]
-    pub(super) fn ask(&self, offset: u64, len: u64) {
+    pub(crate) fn ask(&self, offset: u64, len: u64) {
         if let Some(needed) = self.reader.needed(offset, len) {
             needed.ask();
         }

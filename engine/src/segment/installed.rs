@@ -35,7 +35,7 @@ pub(crate) enum ImageAt {
 }
 
 /// Bytes of a record, at most, that are asked for before its head was read: as many as a core waits for at once.
-const PREFETCH_MAX: u64 = 1152;
+pub(crate) const PREFETCH_MAX: u64 = 1152;
 
 /// Where the index has a key.
 #[derive(Debug, Clone, Copy)]

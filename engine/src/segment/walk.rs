@@ -100,11 +100,8 @@ impl Installed {
         reading: Reading,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
-        let len = match reading {
-            Reading::Heads => RECORD_HEAD_LEN as u64,
-            Reading::Records => self.usual_len(),
-        };
-        self.scan_step(digests, limit).visit(|offset| self.file.ask(offset, len), |offset| self.record(offset), visit)
+        let ask = |offset, len| self.file.ask(offset, len);
+        self.scan_step(digests, limit).visit(reading, ask, |offset| self.record(offset), visit)
     }
 
     /// Where the records are that such a scan visits. None is read.
@@ -137,21 +134,27 @@ impl ScanStep {
     pub(crate) fn read(
         &self,
         file: &SegmentFile,
+        reading: Reading,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
-        self.visit(|offset| file.ask(offset, self.usual_len), |offset| file.record(offset), visit)
+        self.visit(reading, |offset, len| file.ask(offset, len), |offset| file.record(offset), visit)
     }
 
     fn visit<'f>(
         &self,
-        ask: impl Fn(u64),
+        reading: Reading,
+        ask: impl Fn(u64, u64),
         record: impl Fn(u64) -> Result<Record<'f>, Fault>,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
+        let len = match reading {
+            Reading::Heads => RECORD_HEAD_LEN as u64,
+            Reading::Records => self.usual_len,
+        };
         for (number, offset) in self.offsets.iter().enumerate() {
             // They lie in the file in the order in which they were written.
             if let Some(later) = self.offsets.get(number + ASKED_AHEAD) {
-                ask(*later);
+                ask(*later, len);
             }
             let record = record(*offset)?;
             let hash = KeyHash::of(record.key, self.seed);

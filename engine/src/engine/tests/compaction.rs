@@ -59,14 +59,23 @@ fn segments_that_are_rewritten_evenly_are_compacted_one_after_the_other() {
 }
 
 #[test]
-fn while_the_disk_is_busy_only_what_is_half_dead_is_compacted() {
-    let sparingly = |engine: &Engine| engine.maintain_with(DiskIs::Busy, &|_| ()).unwrap();
-    let rewritten = Rewritten::new(4, 2000);
-    rewritten.write(2000..3600);
-    assert_eq!(rewritten.compacted(sparingly), 0);
-    assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 1, "it was the turn of one");
-    rewritten.write(3600..4200);
-    assert_eq!(rewritten.compacted(sparingly), 3);
+fn the_less_time_the_disk_has_the_more_is_dead_and_the_less_is_copied() {
+    let (keys, step) = (3200, 100);
+    let courses = [(DiskIs::Free, 157), (DiskIs::Shared, 179), (DiskIs::Busy, 201)].map(|(disk_is, percent)| {
+        let (rewritten, mut all) = (Rewritten::new(8, keys), 0);
+        for start in (keys..6 * keys).step_by(step) {
+            rewritten.write(start..start + step as u64);
+            let at_once = rewritten.compacted(|engine| engine.maintain_with(disk_is, &|_| ()).unwrap());
+            let files: u64 = rewritten.engine.segment_cuts().iter().map(|cut| cut.length).sum();
+            let taken = 100 * files / rewritten.engine.live_bytes();
+            assert!(taken < percent && at_once <= 4, "{disk_is:?}: {taken} %, {at_once} at once");
+            all += at_once;
+        }
+        let made_up_for = rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap());
+        assert_eq!(made_up_for > 0, disk_is != DiskIs::Free);
+        all
+    });
+    assert!(courses.is_sorted_by(|more, less| more > less), "{courses:?}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::{get, options, put};
 use crate::engine::{Engine, EngineOptions};
 use crate::env::Disk;
 use crate::env::sim::{Faults, SimDisk, environment};
+use crate::manifest::Manifest;
 use crate::position::{Instance, LogPosition};
 use crate::verify::verify;
 use std::path::Path;
@@ -12,6 +13,8 @@ use std::sync::Arc;
 const SEGMENTS: u16 = 30;
 const KEYS: u64 = 1500;
 const LEN: usize = 4000;
+/// Bytes of log writes.
+const IN_DEMAND: usize = 20_000;
 
 /// An engine all of whose keys are written again in each round.
 struct Rounds {
@@ -37,7 +40,8 @@ fn value(round: u64) -> Vec<u8> {
 impl Rounds {
     fn new() -> Rounds {
         let (environment, disk, _) = environment(1, 4 << 20);
-        let (engine, opened) = Engine::open(environment, root(), engine_options()).unwrap();
+        let (engine, mut opened) = Engine::open(environment, root(), engine_options()).unwrap();
+        opened.writer.seal().unwrap();
         let mut rounds = Rounds { engine: Arc::new(engine), disk, log_position: opened.writer.end(), done: 0 };
         rounds.write();
         rounds.checkpoint();
@@ -66,6 +70,33 @@ impl Rounds {
         self.disk.list(&root().join("segments")).unwrap()
     }
 
+    /// A checkpoint that takes the place of another one, right after log writes of this length.
+    fn checkpoint_beside(&self, write_len: usize) {
+        (0..200).for_each(|_| self.engine.log_files.note_write_len(write_len));
+        self.checkpoint();
+    }
+
+    fn given_up(&self) -> Vec<String> {
+        let names = self.disk.list(&root().join("checkpoints")).unwrap();
+        names.into_iter().filter(|name| name.ends_with(".old")).collect()
+    }
+
+    fn leave_free(&self, bytes: u64) {
+        let used = Faults::default().capacity - self.disk.free_bytes(root()).unwrap();
+        self.disk.set_faults(Faults { capacity: used + bytes, ..Faults::default() });
+    }
+
+    /// With a checkpoint that was given up, and has the last names of its files.
+    fn with_given_up() -> Rounds {
+        let mut rounds = Rounds::new();
+        rounds.compact();
+        rounds.checkpoint();
+        rounds.write();
+        rounds.checkpoint_beside(IN_DEMAND);
+        assert_eq!(rounds.given_up().len(), 1);
+        rounds
+    }
+
     fn reopen(self) -> Rounds {
         let Rounds { engine, disk, log_position, done } = self;
         let environment = engine.environment().clone();
@@ -87,8 +118,7 @@ fn what_the_process_before_left_goes_at_once_where_room_is_short() {
     rounds.compact();
     let rounds = rounds.reopen();
     assert!(rounds.engine.can_keep_leftovers() && rounds.names().len() > named.len());
-    let used = Faults::default().capacity - rounds.disk.free_bytes(root()).unwrap();
-    rounds.disk.set_faults(Faults { capacity: used + (20 << 20), ..Faults::default() });
+    rounds.leave_free(20 << 20);
     assert!(!rounds.engine.can_keep_leftovers());
     assert_eq!(rounds.reopen().names(), named);
 }
@@ -109,4 +139,88 @@ fn what_the_process_before_left_stays_until_there_is_time_and_no_new_file_has_it
     assert_eq!(rounds.names().into_iter().filter(|name| !name.starts_with("spare-")).collect::<Vec<_>>(), named);
     let durable = rounds.done;
     rounds.reopen().has_round(durable);
+}
+
+#[test]
+fn an_old_checkpoint_stays_only_beside_many_clients_and_until_the_next_one() {
+    let mut rounds = Rounds::with_given_up();
+    let mut stay_beside = |write_len| {
+        rounds.write();
+        rounds.checkpoint_beside(write_len);
+        rounds.given_up().len()
+    };
+    assert_eq!([IN_DEMAND, 4096, IN_DEMAND, 1 << 20].map(&mut stay_beside), [1, 0, 1, 0]);
+}
+
+#[test]
+fn no_old_checkpoint_stays_at_a_stop_or_where_room_is_short() {
+    for is_stop in [false, true] {
+        let mut rounds = Rounds::with_given_up();
+        rounds.write();
+        if is_stop {
+            rounds.engine.hurry()
+        } else {
+            rounds.leave_free(20 << 20)
+        }
+        rounds.checkpoint_beside(IN_DEMAND);
+        assert!(rounds.given_up().is_empty());
+    }
+}
+
+#[test]
+fn a_start_does_not_wait_for_the_removal_of_an_old_checkpoint_unless_room_is_short() {
+    let rounds = Rounds::with_given_up().reopen();
+    assert_eq!(rounds.given_up().len(), 1);
+    rounds.leave_free(20 << 20);
+    assert!(rounds.reopen().given_up().is_empty());
+}
+
+#[test]
+fn no_checkpoint_that_is_given_up_gets_the_name_of_one_that_a_start_found() {
+    let rounds = Rounds::new();
+    let left = Manifest::folder(&root().join("checkpoints"), Instance::new(1).unwrap());
+    let left = left.with_extension("1.old");
+    rounds.disk.create_folder(&left).unwrap();
+    crate::files::write_atomically(&rounds.disk, &Manifest::path(&left), b"bytes").unwrap();
+    let rounds = rounds.reopen();
+    rounds.checkpoint();
+    assert_eq!((rounds.engine.background.lock().given_up_count, rounds.given_up().len()), (2, 0));
+}
+
+#[test]
+fn the_removal_of_an_old_checkpoint_goes_on_after_power_cuts() {
+    let mut rounds = Rounds::with_given_up();
+    for steps in [0, 1, 20] {
+        assert!((0..steps).all(|_| rounds.engine.remove_leftover().unwrap()));
+        rounds.disk.power_cut();
+        rounds = rounds.reopen();
+        rounds.has_round(rounds.done);
+    }
+    assert!(rounds.engine.has_leftovers());
+    while rounds.engine.remove_leftover().unwrap() {}
+    assert!(rounds.given_up().is_empty() && !rounds.engine.has_leftovers());
+    rounds.has_round(rounds.done);
+}
+
+#[test]
+fn an_old_checkpoint_that_is_read_is_no_leftover() {
+    let mut rounds = Rounds::new();
+    let read = rounds.engine.newest_checkpoint().unwrap();
+    for _ in 0..2 {
+        rounds.write();
+        rounds.checkpoint_beside(IN_DEMAND);
+    }
+    while rounds.engine.remove_leftover().unwrap() {}
+    assert_eq!((rounds.given_up().len(), rounds.engine.has_leftovers()), (1, false));
+    drop(read);
+    assert!(rounds.engine.has_leftovers());
+}
+
+#[test]
+fn on_a_full_disk_what_was_given_up_goes_before_the_older_checkpoint() {
+    let rounds = Rounds::with_given_up();
+    rounds.leave_free(3 << 20);
+    assert!(rounds.engine.is_disk_full());
+    while rounds.engine.maintain(&|_| ()).unwrap() {}
+    assert_eq!((rounds.given_up().len(), rounds.engine.background.lock().checkpoints.len()), (0, 2));
 }

@@ -72,7 +72,7 @@ impl Filled {
         let before = self.kept();
         assert_eq!((self.go_on(), self.kept()), (PUT_OFF, before));
         end(self);
-        assert_eq!(self.go_on(), DONE);
+        assert_eq!(self.go_on().again_in, None);
         assert!(self.kept() < ALLOWANCE);
     }
 }
@@ -101,6 +101,35 @@ fn nothing_is_written_in_the_logs_turn() {
     filled.clock.advance(REST.as_millis() as u64);
     assert_eq!(filled.go_on(), DONE);
     assert!(filled.kept() < before);
+}
+
+#[test]
+fn leftovers_go_when_they_are_taken_on_and_not_in_the_logs_turn() {
+    let mut filled = Filled::new();
+    assert_eq!(filled.go_on(), DONE);
+    filled.behind.take_on_leftovers();
+    filled.rest();
+    filled.go_on();
+    assert!(filled.engine.has_leftovers());
+    filled.clock.advance(REST.as_millis() as u64);
+    assert_eq!((filled.go_on(), filled.engine.has_leftovers()), (DONE, false));
+}
+
+#[test]
+fn leftovers_go_in_a_burst_too() {
+    let mut filled = Filled::new();
+    filled.make_log_busy();
+    filled.behind.take_on_leftovers();
+    assert_eq!((filled.go_on(), filled.engine.has_leftovers()), (PUT_OFF, false));
+}
+
+#[test]
+fn the_disk_is_shared_for_as_long_as_commands_gather_behind_log_writes() {
+    let mut filled = Filled::new();
+    (0..100).for_each(|_| filled.engine.log_files.note_write_len(20_000));
+    assert_eq!(filled.go_on().disk_is, DiskIs::Shared);
+    filled.clock.advance(CALM.as_millis() as u64);
+    assert_eq!(filled.go_on(), DONE);
 }
 
 #[test]

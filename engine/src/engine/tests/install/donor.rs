@@ -45,6 +45,7 @@ fn a_pin_keeps_the_files_of_its_checkpoint_and_nothing_else() {
     assert!(donor.engine.log_files().start().unwrap() > log_start, "log files go nevertheless");
     let kept: Vec<_> = donor.engine.kept_checkpoints().iter().map(|(instance, _)| *instance).collect();
     assert!(kept.len() == 2 && !kept.contains(&at));
+    while donor.engine.remove_leftover().unwrap() {}
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
 
     // What was begun with the pinned checkpoint is ended with it, however far the donor is.
@@ -57,6 +58,7 @@ fn a_pin_keeps_the_files_of_its_checkpoint_and_nothing_else() {
     drop(pinned);
     donor.write(0..1, "one more");
     donor.checkpoint();
+    while donor.engine.remove_leftover().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
     assert!(donor.engine.space().unwrap().files < taken);
     donor.check("the pin is gone");
@@ -90,7 +92,7 @@ fn a_checkpoint_that_is_replaced_while_it_is_read_stays_readable() {
 }
 
 #[test]
-fn a_start_removes_what_was_only_kept_to_be_read() {
+fn what_was_only_kept_to_be_read_is_a_leftover_after_a_start() {
     let mut donor = donor();
     let pinned = donor.engine.newest_checkpoint().unwrap();
     for _ in 0..2 {
@@ -99,6 +101,7 @@ fn a_start_removes_what_was_only_kept_to_be_read() {
     }
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
     donor.reopen();
+    while donor.engine.remove_leftover().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
     donor.check("opened again");
     assert!(pinned.read(SegmentId(0), 0, 10).is_err());

@@ -224,3 +224,13 @@ fn on_a_full_disk_what_was_given_up_goes_before_the_older_checkpoint() {
     while rounds.engine.maintain(&|_| ()).unwrap() {}
     assert_eq!((rounds.given_up().len(), rounds.engine.background.lock().checkpoints.len()), (0, 2));
 }
+
+#[test]
+fn a_checkpoint_that_is_offered_hurries_only_the_leftovers_that_are_there() {
+    let Rounds { engine, done, .. } = Rounds::with_given_up();
+    let own = engine.newest_checkpoint().unwrap().manifest().clone();
+    drop(engine.begin_incoming(Manifest { instance: Instance::new(done + 1).unwrap(), ..own }).unwrap());
+    assert!(engine.remove_leftover().unwrap() && !engine.can_keep_leftovers());
+    while engine.remove_leftover().unwrap() {}
+    assert!(engine.can_keep_leftovers());
+}

@@ -160,12 +160,26 @@ fn the_backlog_is_bounded_though_it_is_always_the_logs_turn() {
     }
 }
 
-#[test]
-fn who_calls_has_turns_while_much_is_overdue_and_hears_of_that() {
+fn much_overdue() -> Engine {
     let options = EngineOptions { segments: 64, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
     let engine = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap().0;
     *engine.unwritten.lock() = Unwritten::new(64, 64 * POPULATE_STEP);
     (1..=64 * KEYS).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; 1000]));
+    engine
+}
+
+#[test]
+fn leftovers_go_while_much_is_overdue_too() {
+    let engine = much_overdue();
+    let mut behind = WriteBehind::new(&engine);
+    behind.take_on_leftovers();
+    assert!(engine.has_leftovers());
+    assert_eq!((behind.go_on(&engine).unwrap().disk_is, engine.has_leftovers()), (DiskIs::Behind, false));
+}
+
+#[test]
+fn who_calls_has_turns_while_much_is_overdue_and_hears_of_that() {
+    let engine = much_overdue();
     let mut behind = WriteBehind::new(&engine);
     let turns = [(); 8].map(|()| behind.go_on(&engine).unwrap());
     assert_eq!((turns[0], turns[7]), (Behind { again_in: Some(Duration::ZERO), disk_is: DiskIs::Behind }, DONE));

@@ -26,6 +26,7 @@ mod output;
 mod parallel;
 mod part;
 mod payloads;
+mod piggyback;
 mod plan;
 mod proposals;
 mod questions;
@@ -79,6 +80,8 @@ use unfit::Unfit;
 
 /// Payloads up to this length go the way of control messages: one write to a socket holds them and their header.
 const SMALL_PAYLOAD: usize = 16 << 10;
+/// The same for those of new batches: they are few, and the order waits for them anyway.
+const SMALL_NEW_PAYLOAD: usize = 64 << 10;
 /// Batches that a server executes before heartbeats and messages get their turn.
 pub const DEFAULT_BURST: usize = 64;
 /// Batches that wait before a server executes ahead: those of some bursts are executed as soon.
@@ -173,6 +176,8 @@ pub struct Node {
     sessions: BTreeMap<ReplicaId, PeerSession>,
     /// What has come of long syncs in these.
     gathered_syncs: BTreeMap<ReplicaId, sync_parts::Gathered>,
+    /// What has yet to be said in them.
+    piggybacks: BTreeMap<ReplicaId, piggyback::Piggyback>,
     /// Ticks since the start.
     now: u64,
     /// The last instance that was in the log at the start.
@@ -214,6 +219,7 @@ impl Node {
         if self.batches.is_repeat_due(self.now, REPEAT) {
             self.propose_all();
         }
+        self.send_all_decisions();
         self.tick_status();
         self.tick_checkpoints();
         // A whole checkpoint is in a race with the next one: only own clients slow it down.
@@ -230,6 +236,7 @@ impl Node {
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
         self.sessions.insert(peer, PeerSession { since: self.now, number: session, incarnation, version });
         self.gathered_syncs.remove(&peer);
+        self.piggybacks.remove(&peer);
         self.transfer_session_ended(peer);
         self.handoff_session_ended(peer);
         self.meet(peer, session, incarnation);
@@ -251,6 +258,7 @@ impl Node {
         if self.is_in(peer, session) {
             self.sessions.remove(&peer);
             self.gathered_syncs.remove(&peer);
+            self.piggybacks.remove(&peer);
             self.transfer_session_ended(peer);
             self.handoff_session_ended(peer);
             self.statuses.lost(peer);
@@ -409,6 +417,7 @@ impl Node {
 
     /// Sends a message to a peer with whom there is a session.
     fn send(&mut self, peer: ReplicaId, channel: Channel, message: &PeerMessage) {
+        self.send_decisions(peer);
         if let Some(&PeerSession { number: session, version, .. }) = self.sessions.get(&peer) {
             let (head, body) = message.encode(version);
             self.outputs.push(Output::Send { peer, session, channel, head, body });
@@ -437,3 +446,8 @@ impl Node {
 
 /// The proxy of the node itself: sweeps and markers.
 const OWN_PROXY: u16 = 0;
+
+/// Whose proxy has this number.
+fn replica_of(proxy: u32) -> Option<ReplicaId> {
+    ReplicaId::new((proxy >> 16) as u8)
+}

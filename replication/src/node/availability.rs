@@ -209,6 +209,7 @@ impl Node {
 
     /// The last cycle is over: all who still wait are told, and need not wait for the last checkpoint to hear nothing.
     pub fn shut_down(&mut self) {
+        self.send_all_decisions();
         let unknown = Refusal::Late("the server is shutting down; the command may still be executed".into());
         self.refuse_waiting(&Refusal::ShuttingDown, &unknown);
         self.checkpoints.refuse("the server is shutting down");

@@ -14,7 +14,7 @@ use super::message::StateDigest;
 use super::{Node, OWN_PROXY, Output};
 use crate::batch::LocalBatch;
 use crate::header::{BatchId, Content};
-use crate::paxos::{Event, ReplicaId};
+use crate::paxos::Event;
 use crate::replica::CheckpointReply;
 use crate::transport::MAX_BODY_LEN;
 use bytes::Bytes;
@@ -236,7 +236,7 @@ impl Node {
         }
         let members = self.protocol.configuration().members();
         let place = |replica| members.iter().position(|member| Some(*member) == replica).unwrap_or_default();
-        let first = place(ReplicaId::new((marker.proxy >> 16) as u8));
+        let first = place(super::replica_of(marker.proxy));
         ((place(Some(self.own)) + members.len() - first) % members.len()) as u32
     }
 
@@ -258,8 +258,7 @@ impl Node {
     /// A checkpoint would let go of segment files that compaction has replaced. It would let go of the log, too: while a member may need that,
     /// they stay, unless the disk is full. They are no more than the kept checkpoints name. To be called in each tick, until there is one.
     pub fn free_space(&mut self) {
-        let is_served = |member: &ReplicaId| *member == self.own || self.statuses.serves_now(*member);
-        let is_due = self.configuration().members().iter().all(is_served) && !self.checkpoints.is_under_way();
+        let is_due = self.all_peers_serve() && !self.checkpoints.is_under_way();
         let has_waited = is_due && self.now >= *self.checkpoints.space_wanted.get_or_insert(self.now) + MARKER_PATIENCE;
         if has_waited || is_due && self.leads() || self.engine.is_disk_full() {
             self.make_room();

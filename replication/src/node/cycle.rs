@@ -1,10 +1,10 @@
 //! A node's cycle. After each step the runtime does what has come out.
 //!
 //! ```text
-//! what happened -> begin_cycle --------> answer_decided -------> write --------> end_cycle
-//!                   | the order's gates   | what earlier writes   | one durable   | what waited for it leaves,
-//!                   | frames to the log   | hold is executed      | log write     | and is executed and answered;
-//!                   | what may leave now  | and answered          |               | cuts, jumps, what nobody waits for
+//! what happened -> begin_cycle --------> answer_decided -------> write --------> vote ---------> end_cycle
+//!                   | the order's gates   | what earlier writes   | one durable   | a follower's   | what waited for the write leaves,
+//!                   | frames to the log   | hold is executed      | log write     | leaves first   | and is executed and answered;
+//!                   | what may leave now  | and answered          |               |                | cuts, jumps, what nobody waits for
 //! ```
 //!
 //! A long write is begun before what is decided is executed, and goes on meanwhile (`docs/decisions/0041-long-writes.md`).
@@ -98,6 +98,16 @@ impl Node {
         let Some(cycle) = self.log.write()? else { return Ok(false) };
         self.protocol.handle(Event::Durable { cycle });
         Ok(true)
+    }
+
+    /// After a write, a follower gives out what waited for it before anything is executed: others' clients wait for its vote.
+    ///
+    /// # Errors
+    /// Faults of the disk: stop.
+    pub fn vote(&mut self) -> Result<(), Fault> {
+        // Another state takes the place of this one only right behind a write.
+        let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
+        if self.has_unread_log() || needs_written_log || self.leads() { Ok(()) } else { self.perform_all() }
     }
 
     /// Gives out what waited for the log, executes what is decided, answers.

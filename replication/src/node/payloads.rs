@@ -156,7 +156,7 @@ impl Node {
 
     /// Whether a new batch's payload was sent here, as far as one can tell: it is sent once, in the sessions that there are then.
     pub(super) fn may_be_on_its_way(&self, id: &BatchId) -> bool {
-        let session = ReplicaId::new((id.proxy >> 16) as u8).and_then(|from| self.sessions.get(&from));
+        let session = super::replica_of(id.proxy).and_then(|from| self.sessions.get(&from));
         session.is_some_and(|session| self.now >= session.since + NEW_SESSION)
     }
 

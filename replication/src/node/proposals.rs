@@ -1,7 +1,7 @@
 //! Proposals: batches of this replica's clients to the leader, and at the leader into the order.
 
 use super::message::PeerMessage;
-use super::{Channel, Node, OWN_PROXY, SMALL_PAYLOAD};
+use super::{Channel, Node, OWN_PROXY, SMALL_NEW_PAYLOAD, SMALL_PAYLOAD};
 use crate::batch::{LocalBatch, LocalCommand};
 use crate::header::{BatchId, Content, Header};
 use crate::paxos::{Delivered, Leadership, ReplicaId, Request};
@@ -58,8 +58,9 @@ impl Node {
     pub(super) fn spread_payload(&mut self, header: &Header, payload: &Bytes) {
         if needs_payload(header) && !self.has_unread_log() {
             let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
+            let channel = if payload.len() <= SMALL_NEW_PAYLOAD { Channel::Control } else { Channel::Payload };
             for peer in peers {
-                self.send_payload(peer, header.id, payload.clone());
+                self.send(peer, channel, &PeerMessage::Payload { id: header.id, bytes: payload.clone() });
             }
         }
     }
@@ -125,7 +126,7 @@ impl Node {
         while let Some(proxy) = in_turn.pop_front() {
             let Some(header) = self.inbox.next(proxy).cloned() else { continue };
             if needs_payload(&header) && !self.store_payload(header.id)? {
-                let from = ReplicaId::new((proxy >> 16) as u8).filter(|from| *from != self.own);
+                let from = super::replica_of(proxy).filter(|from| *from != self.own);
                 if self.payloads.is_question_due(header.id, self.now, true)
                     && let Some(from) = from
                 {

@@ -276,6 +276,7 @@ impl Node {
             installation,
             encoder: BatchEncoder::default(),
             sessions: BTreeMap::new(),
+            piggybacks: BTreeMap::new(),
             gathered_syncs: BTreeMap::new(),
             now: 0,
             proposed_in: Ballot::NONE,

@@ -174,6 +174,11 @@ pub struct EarlyCounts {
 }
 
 impl Node {
+    /// Whether each of the other members said a moment ago that it serves.
+    pub(super) fn all_peers_serve(&self) -> bool {
+        self.configuration().members().iter().all(|member| *member == self.own || self.statuses.serves_now(*member))
+    }
+
     pub(super) fn tick_status(&mut self) {
         self.statuses.time = self.engine.environment().clock.elapsed();
 

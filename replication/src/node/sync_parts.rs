@@ -109,8 +109,10 @@ impl Gathered {
 
 impl Node {
     /// Sends a message of the order. What is of a session that is over goes with it.
-    pub(super) fn send_order(&mut self, peer: ReplicaId, mut envelope: Envelope) {
-        let Some(open) = self.sessions.get(&peer).filter(|open| open.number == envelope.session) else { return };
+    pub(super) fn send_order(&mut self, peer: ReplicaId, envelope: Envelope) {
+        let Some(&open) = self.sessions.get(&peer).filter(|open| open.number == envelope.session) else { return };
+        let Some(mut envelope) = self.hold_decision(peer, envelope) else { return };
+        self.send_decisions(peer);
         match SyncParts::take(&mut envelope, self.options.sync_part_len, open.version) {
             Some(parts) => self.outputs.push(Output::SendParts { peer, session: open.number, parts: Box::new(parts) }),
             None => self.send(peer, Channel::Control, &PeerMessage::Order(envelope)),

@@ -22,6 +22,7 @@ pub(in crate::node) mod logged;
 mod members;
 mod overwrites;
 mod parts;
+mod piggyback;
 mod questions;
 mod reads;
 mod removals;

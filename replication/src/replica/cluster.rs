@@ -320,7 +320,10 @@ impl Runner {
             self.publish_progress();
             self.send();
         }
-        self.node.write()?;
+        if self.node.write()? {
+            self.node.vote()?;
+            self.send();
+        }
         self.node.end_cycle()?;
         self.publish_progress();
         self.send();

@@ -187,13 +187,21 @@ impl World {
         }
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         process.phase = Phase::Ready;
-        if let Err(fault) = process.node.write() {
-            return self.failed(at, &fault);
-        }
+        let has_written = match process.node.write() {
+            Ok(has_written) => has_written,
+            Err(fault) => return self.failed(at, &fault),
+        };
         if let Err(fault) = self.look_at_log(at)? {
             return self.failed(at, &fault);
         }
-        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
+        if has_written && let Some(process) = &mut self.machines[at].process {
+            if let Err(fault) = process.node.vote() {
+                return self.failed(at, &fault);
+            }
+            self.perform(at)?;
+        }
+        let machine = &mut self.machines[at];
+        let Some(process) = machine.process.as_mut().filter(|_| machine.life == life) else { return Ok(()) };
         if let Err(fault) = process.node.end_cycle() {
             return self.failed(at, &fault);
         }

@@ -308,7 +308,11 @@ impl Cluster {
         self.take(own);
         self.node(own.get()).answer_decided().unwrap();
         has_moved |= self.take(own);
-        has_moved |= self.node(own.get()).write().unwrap();
+        if self.node(own.get()).write().unwrap() {
+            self.node(own.get()).vote().unwrap();
+            self.take(own);
+            has_moved = true;
+        }
         let result = self.node(own.get()).end_cycle();
         if self.is_stopped_by(own, result) {
             return true;

@@ -6,7 +6,7 @@ use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::env::BLOCK;
 
 /// A cluster at rest, and its leader.
-fn at_rest() -> (Cluster, u8) {
+pub(super) fn at_rest() -> (Cluster, u8) {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     cluster.run(150);
@@ -15,7 +15,7 @@ fn at_rest() -> (Cluster, u8) {
 }
 
 /// What the leader has is written there and at the followers, whose votes are on their way.
-fn vote(cluster: &mut Cluster, leader: u8) {
+pub(super) fn vote(cluster: &mut Cluster, leader: u8) {
     for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
         cluster.cycle(id(number));
     }
@@ -62,6 +62,26 @@ fn what_nobody_here_waits_for_is_executed_after_a_short_write_and_during_a_long_
         assert_eq!(node.protocol.durable(), before.next(), "O2: what is begun is not durable");
         cluster.check_equal(&[1, 2, 3]);
     }
+}
+
+#[test]
+fn a_vote_leaves_after_the_write_and_before_what_nobody_here_waits_for_is_executed() {
+    let (mut cluster, leader) = at_rest();
+    let follower = leader % 3 + 1;
+    let before = cluster.node(follower).executed();
+    cluster.write(leader, "first");
+    vote(&mut cluster, leader);
+    let second = cluster.write(leader, "second");
+    cluster.cycle(id(leader));
+    run_up_to_the_write(&mut cluster, follower);
+    for is_written in [false, true] {
+        assert!(!is_written || cluster.node(follower).write().unwrap());
+        cluster.node(follower).vote().unwrap();
+        cluster.take(id(follower));
+        cluster.cycle(id(leader));
+        assert_eq!(second.lock().is_some(), is_written);
+    }
+    assert_eq!(cluster.node(follower).executed(), before);
 }
 
 /// Else a follower without clients would execute half as much in a cycle as the leader orders.

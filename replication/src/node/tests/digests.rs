@@ -117,7 +117,7 @@ fn a_replica_that_ended_before_it_heard_of_the_others_is_told_after_its_start() 
     let mut cluster = cluster(3);
     spoil(&mut cluster, 3);
     cluster.put(1, "before-the-marker");
-    cluster.until("all have it", |cluster| cluster.node(3).executed() == cluster.node(1).executed());
+    cluster.until("all have it", |cluster| (2..=3).all(|it| cluster.node(it).executed() == cluster.node(1).executed()));
     cluster.cut_off(3);
     let instance = cluster.node(3).executed();
     // As at a marker, whose digests are lost on their way.

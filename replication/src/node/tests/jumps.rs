@@ -25,7 +25,7 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
             write(&mut cluster, &busy(5));
             cluster.run(5);
         }
-        cluster.write(leader, "missed");
+        cluster.write(donor, "missed");
         for _ in 0..3 {
             (1..=3).filter(|number| *number != back).for_each(|number| _ = cluster.cycle(id(number)));
         }

@@ -67,6 +67,8 @@ fn nothing_is_executed_in_order_before_it_is_written_here() {
         cluster.write(leader, &key);
     }
     cycles_without_a_tick(&mut cluster, &[leader, other]);
+    cluster.node(leader).send_all_decisions();
+    cluster.take(id(leader));
     cluster.receive(id(behind)).unwrap();
     let node = cluster.node(behind);
     node.protocol.learn_ahead(true);

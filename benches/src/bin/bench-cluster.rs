@@ -57,7 +57,7 @@ struct Arguments {
     /// Threads of the load generator; etcd's always has one.
     #[arg(long, default_value_t = 1)]
     load_threads: usize,
-    /// Seconds of overload, and of a follower standing still.
+    /// Seconds of overload, of a follower standing still, and of one coming back under overload.
     #[arg(long, default_value_t = 5.0)]
     overload_seconds: f64,
     /// Folder for plots over the number of clients, as SVG and CSV; more numbers of clients are measured for them.

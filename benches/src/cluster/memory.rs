@@ -1,9 +1,10 @@
-//! Memory beyond mapped files, of the replica that takes most: at rest, under more load than it can take, and while
-//! a follower stands still (SIGSTOP) and what is meant for it has to wait somewhere.
+//! Memory beyond mapped files, and disk, of the replica that takes most: at rest, under more load than it can take, while a follower stands still
+//! (SIGSTOP) and what is meant for it has to wait somewhere, and while one comes back into an overload.
 
-use super::{Cluster, ClusterError, resilient};
-use crate::figures::anonymous_bytes;
+use super::{Cluster, ClusterError, QUESTION_TIMEOUT, Replica, Server, resilient};
+use crate::figures::{anonymous_bytes, tree_bytes};
 use crate::report::Measurement;
+use crate::resp::Client;
 use crate::workload::Workload;
 use std::io;
 use std::thread;
@@ -14,9 +15,37 @@ const OVERLOAD: (usize, usize) = (512, 50);
 /// With a follower standing still: a load that the others can take.
 const STEADY: (usize, usize) = (64, 16);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// Samples of memory for one of the disk and of how the replicas stand, which take longer.
+const SELDOM: usize = 20;
 /// Bound of the load beyond its duration, in case that a step hangs.
 const LIMIT: Duration = Duration::from_secs(60);
 const MIB: f64 = (1 << 20) as f64;
+
+/// What happens to a follower.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Follower {
+    Runs,
+    StandsStill,
+    /// It is killed, and started again after a twentieth of the duration.
+    ComesBack,
+}
+
+/// What the replicas took at most, in bytes.
+#[derive(Clone, Copy, Default)]
+struct Most {
+    memory: u64,
+    disk: u64,
+}
+
+/// What was seen under a load.
+#[derive(Default)]
+struct Seen {
+    /// In each third of the time. What is bounded takes no more in the last one than in the one before.
+    thirds: [Most; 3],
+    /// Looks at how the replicas stand, and those in which one caught up.
+    looks: u32,
+    behind: u32,
+}
 
 /// Measures for `duration` each, and has the cluster whole again when it returns.
 pub fn measure(
@@ -25,63 +54,99 @@ pub fn measure(
     workload: &Workload,
     first_version: u64,
 ) -> Result<Vec<Measurement>, ClusterError> {
-    let at_rest = largest(&cluster.pids())?;
-    let overloaded = loaded(cluster, None, OVERLOAD, duration, workload, first_version)?;
-    cluster.await_ready()?;
-    let follower = cluster.follower()?;
-    let follower_stopped = loaded(cluster, Some(follower), STEADY, duration, workload, first_version + (1 << 32))?;
-    cluster.await_ready()?;
-    let metric = |when: &str, bytes: u64| {
+    let memory = |when: &str, bytes: u64| {
         Measurement::lower(format!("memory beyond mapped files, largest replica, {when}"), "MiB", bytes as f64 / MIB)
     };
-    Ok(vec![
-        metric("at rest", at_rest),
-        metric("under overload", overloaded),
-        metric("a follower standing still", follower_stopped),
-    ])
+    let mut measurements = vec![memory("at rest", largest(&cluster.pids())?)];
+    let cases = [
+        ("under overload", Follower::Runs),
+        ("a follower standing still", Follower::StandsStill),
+        ("a follower coming back under overload", Follower::ComesBack),
+    ];
+    for (number, (when, follower)) in (0..).zip(cases) {
+        let (throughput, seen) = loaded(cluster, follower, duration, workload, first_version + (number << 32))?;
+        cluster.await_ready()?;
+        let [first, second, last] = seen.thirds;
+        let disk = first.disk.max(second.disk).max(last.disk);
+        let growth = |what: &str, second: u64, last: u64| {
+            Measurement::lower(format!("{when}: {what}, last third / second"), "x", last as f64 / second.max(1) as f64)
+        };
+        let behind = 100.0 * f64::from(seen.behind) / f64::from(seen.looks.max(1));
+        measurements.extend([
+            memory(when, first.memory.max(second.memory).max(last.memory)),
+            growth("memory", second.memory, last.memory),
+            Measurement::lower(format!("{when}: disk, largest replica"), "MiB", disk as f64 / MIB),
+            growth("disk", second.disk, last.disk),
+            Measurement::lower(format!("{when}: time in which a replica says that it catches up"), "%", behind),
+            Measurement::higher(format!("{when}: throughput"), "k/s", throughput / 1e3),
+        ]);
+    }
+    Ok(measurements)
 }
 
-/// The most that a replica took under this load, `(clients, pipeline)`; of those that go on, if one stands still.
+/// Requests a second, and what the replicas took; those that go on, if one stands still.
 fn loaded(
     cluster: &mut Cluster,
-    standing: Option<usize>,
-    (clients, pipeline): (usize, usize),
+    case: Follower,
     duration: Duration,
     workload: &Workload,
     first_version: u64,
-) -> Result<u64, ClusterError> {
-    let (addresses, pids) = match standing {
-        Some(follower) => (cluster.addresses_without(follower), cluster.pids_without(follower)),
-        None => (cluster.addresses(), cluster.pids()),
-    };
+) -> Result<(f64, Seen), ClusterError> {
+    let follower = cluster.follower()?;
+    let addresses = if case == Follower::Runs { cluster.addresses() } else { cluster.addresses_without(follower) };
+    let (clients, pipeline) = if case == Follower::StandsStill { STEADY } else { OVERLOAD };
     let load = cluster.updates().over(addresses).connections(clients).pipeline(pipeline);
-    let load = load.first_version(first_version).duration(duration + LIMIT);
+    let load = load.first_version(first_version).duration(2 * duration + LIMIT);
     let load = resilient(cluster.contender().shape(load));
     // Transactions of more clients than are best for etcd: this is meant to be too much.
     let load = load.connections(clients);
-    let (_, most) = cluster.under_load(&load, workload, |cluster, _| {
-        if let Some(follower) = standing {
+    let (outcome, seen) = cluster.under_load(&load, workload, |cluster, _| match case {
+        Follower::Runs => Ok(sample(cluster, None, duration)?),
+        Follower::StandsStill => {
             cluster.pause(follower)?;
-        }
-        let sampled = sample(&pids, duration);
-        // Also where sampling failed: a process that stands still can't be asked to end.
-        if let Some(follower) = standing {
+            let seen = sample(cluster, Some(follower), duration);
+            // Also where sampling failed: a process that stands still can't be asked to end.
             cluster.resume(follower)?;
+            Ok(seen?)
         }
-        Ok(sampled?)
+        Follower::ComesBack => {
+            cluster.kill(follower)?;
+            thread::sleep(duration / 20);
+            cluster.restart(follower)?;
+            Ok(sample(cluster, None, duration)?)
+        }
     })?;
-    Ok(most)
+    Ok((outcome.throughput(), seen))
 }
 
-/// The most that any of the processes took at any moment of `duration`.
-fn sample(pids: &[u32], duration: Duration) -> io::Result<u64> {
-    let begin = Instant::now();
-    let mut most = largest(pids)?;
-    while begin.elapsed() < duration {
-        thread::sleep(SAMPLE_INTERVAL);
-        most = most.max(largest(pids)?);
+/// Looks at all replicas but one, again and again.
+fn sample(cluster: &Cluster, standing: Option<usize>, duration: Duration) -> io::Result<Seen> {
+    let pids = standing.map_or_else(|| cluster.pids(), |follower| cluster.pids_without(follower));
+    let replicas = || cluster.replicas.iter().enumerate().filter(|(index, _)| Some(*index) != standing).map(|it| it.1);
+    let mut seen = Seen::default();
+    for most in &mut seen.thirds {
+        let end = Instant::now() + duration / 3;
+        for number in (0..).take_while(|number| *number == 0 || Instant::now() < end) {
+            most.memory = most.memory.max(largest(&pids)?);
+            if number % SELDOM == 0 {
+                for replica in replicas() {
+                    most.disk = most.disk.max(tree_bytes(&replica.folder)?);
+                }
+                seen.looks += 1;
+                seen.behind += u32::from(cluster.contender().speaks_redis() && replicas().any(catches_up));
+            }
+            thread::sleep(SAMPLE_INTERVAL);
+        }
     }
-    Ok(most)
+    Ok(seen)
+}
+
+/// Whether a replica says so, as those of Skink do.
+fn catches_up(replica: &Replica) -> bool {
+    let state = |server: &Server| {
+        server.info(&mut Client::connect(replica.address, QUESTION_TIMEOUT).ok()?, "replica_state").ok()?
+    };
+    replica.server.as_ref().and_then(state).is_some_and(|state| state == "catching up")
 }
 
 fn largest(pids: &[u32]) -> io::Result<u64> {

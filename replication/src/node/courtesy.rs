@@ -20,6 +20,11 @@ const MAX_DEBT: i64 = 4;
 const NOTHING: Duration = Duration::from_millis(1);
 const NOTHING_FOR_LONG: Duration = Duration::from_micros(300);
 
+/// For each time that clients wait so long anyway, a part of a state is once as long as usual; so many times at most, which fits a message with
+/// the longest value.
+const WAIT_OF_A_PART: Duration = Duration::from_millis(20);
+const LONGEST_PART: u128 = 4;
+
 /// How long own batches take, and entries of the order, on average; where there are any. The first one that is known counts.
 type Waits = [Option<Duration>; 2];
 
@@ -27,6 +32,8 @@ type Waits = [Option<Duration>; 2];
 #[derive(Debug)]
 pub(super) struct Courtesy {
     usual: Waits,
+    /// How long clients wait now, and did before anything was given.
+    anyway: Duration,
     share: u32,
     /// The share while only a replay is given to.
     gentle: u32,
@@ -41,7 +48,16 @@ pub(super) struct Courtesy {
 
 impl Default for Courtesy {
     fn default() -> Courtesy {
-        Courtesy { usual: [None; 2], share: WHOLE, gentle: LEAST_GENTLE, per_tick: 0, room: 0, giving: 0, hurrying: 0 }
+        Courtesy {
+            usual: [None; 2],
+            anyway: Duration::ZERO,
+            share: WHOLE,
+            gentle: LEAST_GENTLE,
+            per_tick: 0,
+            room: 0,
+            giving: 0,
+            hurrying: 0,
+        }
     }
 }
 
@@ -60,6 +76,11 @@ impl Courtesy {
     /// Whether something that nobody waits for may be given now.
     pub(super) fn has_room(&self) -> bool {
         self.room > 0
+    }
+
+    /// Bytes of a part of a state that usually has so many. Few are given in a cycle, and under overload there are few cycles.
+    pub(super) fn part_len(&self, usual: usize) -> usize {
+        usual * (self.anyway.as_nanos() / WAIT_OF_A_PART.as_nanos()).clamp(1, LONGEST_PART) as usize
     }
 
     /// So many bytes of a state were given.
@@ -91,9 +112,10 @@ impl Courtesy {
     fn find_share(&mut self, recent: Waits, is_giving: bool) {
         let known = |(recent, usual): (Option<Duration>, Option<Duration>)| recent.zip(usual.or(recent));
         let Some((wait, usual)) = recent.into_iter().zip(self.usual).find_map(known) else {
-            self.share = WHOLE;
+            (self.share, self.anyway) = (WHOLE, Duration::ZERO);
             return;
         };
+        self.anyway = wait.min(usual);
         if !is_giving {
             for (recent, usual) in recent.into_iter().zip(&mut self.usual) {
                 *usual = known((recent, *usual)).map(|(recent, usual)| (usual * 63 + recent) / 64).or(*usual);
@@ -171,6 +193,17 @@ mod tests {
         assert_eq!(room(courtesy, 300, Some(4), give), 1600);
         assert_eq!(room(courtesy, 30, Some(4), |_, _| ()), 1600);
         assert_eq!(room(courtesy, 8, Some(4), give), 250, "the next one begins anew");
+    }
+
+    #[test]
+    fn parts_are_longer_where_clients_wait_long_anyway_and_not_where_they_do_for_the_parts() {
+        let part_len = |mut courtesy: Courtesy, before, meanwhile| {
+            room(&mut courtesy, 500, Some(before), |_, _| ());
+            room(&mut courtesy, 50, meanwhile, Courtesy::give);
+            courtesy.part_len(10)
+        };
+        let waits = [(4, Some(500)), (50, Some(500)), (500, Some(500)), (500, Some(4)), (500, None)];
+        assert_eq!(waits.map(|(before, meanwhile)| part_len(used(), before, meanwhile)), [10, 20, 40, 10, 10]);
     }
 
     #[test]

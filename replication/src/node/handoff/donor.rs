@@ -273,7 +273,7 @@ impl Node {
             self.give_part(&asked, part)?;
         }
         for peer in self.handoffs.donor.in_turn() {
-            let bytes = self.options.handoff.part;
+            let bytes = self.courtesy.part_len(self.options.handoff.part);
             let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes));
             let Some(asked) = next.flatten() else { continue };
             if !self.handoffs.donor.reader.as_mut().is_some_and(|reader| reader.begin(&asked)) {
@@ -292,7 +292,7 @@ impl Node {
             Err(fault) => return self.damage_matters_here(peer, Err(fault)),
         };
         if let Some(part) = part.as_ref().filter(|part| part.to > u64::from(part.from)) {
-            let look = (asked.bytes / KEYS_OF_A_PART).max(size_of::<u64>());
+            let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
             self.courtesy.give(part.versions.len() + (part.kept.len() + part.left_out.len()) * look);
         }
         // The peer may have gone, or got another cut, while it was read.

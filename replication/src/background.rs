@@ -5,6 +5,7 @@ use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
 use skink_engine::engine::{Behind, CheckpointInfo, Cut, Incoming, WriteBehind};
 use skink_engine::error::Fault;
+use skink_engine::position::Instance;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,6 +53,21 @@ pub(crate) enum BackgroundJob {
 struct State {
     jobs: Vec<BackgroundJob>,
     is_closed: bool,
+}
+
+impl State {
+    /// Leaves those who wait for a checkpoint at an instance to the next job, if that is a later one; whether it is. That one has no more turns to
+    /// wait for, or it might be left to the next one in its turn, and so on.
+    fn leave_to_later(&mut self, instance: Instance, waiting: &mut Vec<CheckpointReply>) -> bool {
+        match self.jobs.first_mut() {
+            Some(BackgroundJob::Checkpoint { cut, replies, turn }) if cut.instance > instance => {
+                replies.append(waiting);
+                *turn = 0;
+                true
+            }
+            _ => false,
+        }
+    }
 }
 
 struct Common {
@@ -114,6 +130,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             scrub_due: Instant::now(),
             told: HashMap::new(),
             space_due: Instant::now(),
+            awaits_removal: false,
             relief_due: Instant::now(),
             relief_step: RELIEF_STEP,
             has_more_work: false,
@@ -149,6 +166,8 @@ struct Worker {
     told: HashMap<usize, (String, Instant)>,
     /// When it is looked again whether replaced files take too much space, while there is more to compact.
     space_due: Instant,
+    /// That look waits until leftovers are gone.
+    awaits_removal: bool,
     /// When another checkpoint may be asked for, for the sake of room on a full disk.
     relief_due: Instant,
     relief_step: Duration,
@@ -189,9 +208,14 @@ impl Worker {
                 Some(BackgroundJob::CheckIncoming(incoming)) => {
                     let _ = self.shared.push(Job::IncomingChecked(incoming.finish().map(Box::new)));
                 }
-                Some(BackgroundJob::Checkpoint { cut, replies, turn }) => {
+                Some(BackgroundJob::Checkpoint { cut, mut replies, turn }) => {
                     self.await_turn(turn)?;
-                    self.checkpoint(&cut, replies)?;
+                    // Markers come as fast as the leader's disk is, and each cut that waits keeps its files and its log.
+                    if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
+                        self.abandon(&cut);
+                    } else {
+                        self.checkpoint(&cut, replies)?;
+                    }
                 }
                 Some(BackgroundJob::LastCheckpoint(_)) if engine.lent_count() > 0 => {
                     let segments = engine.lent_count();
@@ -282,8 +306,7 @@ impl Worker {
             };
             replies.into_iter().for_each(|reply| reply(Err(why.clone())));
             self.common.wants_checkpoint.store(false, Ordering::Relaxed);
-            self.shared.engine.abandon(cut);
-            let _ = self.shared.push(Job::CheckpointDone(None));
+            self.abandon(cut);
             return allow_full(brought).map(drop);
         }
         let engine = &self.shared.engine;
@@ -320,6 +343,11 @@ impl Worker {
             Err(fault) if !fault.is_transient() => Err(fault),
             _ => Ok(()),
         }
+    }
+
+    fn abandon(&self, cut: &Cut) {
+        self.shared.engine.abandon(cut);
+        let _ = self.shared.push(Job::CheckpointDone(None));
     }
 
     fn is_up_to_date(&self) -> bool {
@@ -364,8 +392,11 @@ impl Worker {
         let may_ask = match self.has_more_work {
             _ if is_full => now >= self.relief_due,
             true => now >= self.space_due,
-            false => had_work,
+            false => had_work || self.awaits_removal,
         };
+        // Another checkpoint would remove at once what the last one has left to be removed in turns.
+        self.awaits_removal = !is_full && (may_ask || self.awaits_removal) && engine.has_leftovers();
+        let may_ask = may_ask && !self.awaits_removal;
         // To find out takes a tenth of the time that compacting a segment does.
         if may_ask {
             self.space_due = now + STEP;
@@ -465,13 +496,4 @@ fn allow_full<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::{Duration, MAX_TURNS, time_of_turns};
-
-    #[test]
-    fn replicas_take_turns_from_their_first_checkpoint_on() {
-        let seconds = |last| [0, 1, 2].map(|turns| time_of_turns(turns, last, 1_000_000_000).as_secs());
-        assert_eq!([seconds(None), seconds(Some(Duration::from_secs(3)))], [[0, 2, 4], [0, 3, 6]]);
-        assert_eq!(time_of_turns(4, None, u64::MAX), MAX_TURNS);
-    }
-}
+mod tests;

@@ -24,6 +24,10 @@ const QUIET: Duration = Duration::from_millis(100);
 const DEMANDED_WRITE: u64 = 8 << 10;
 const BUSY_WRITE: u64 = 256 << 10;
 
+/// A log of shorter writes is in demand, too, when it has gone on for so long without falling quiet, with no more time than this for each.
+const STEADY: Duration = Duration::from_secs(1);
+const STEADY_WRITE: Duration = Duration::from_millis(20);
+
 /// Compaction makes a checkpoint longer by one part in so many, about.
 const LATE_PART: u32 = 4;
 
@@ -32,7 +36,7 @@ const LATE_PART: u32 = 4;
 pub(super) enum LogIs {
     /// Little or nothing.
     Quiet,
-    /// So much that it gathers behind each write: what else the disk does is taken from them.
+    /// So much that it gathers behind each write, or one write follows the other: what else the disk does is taken from them.
     InDemand,
     /// Its writes are so long that the disk's speed bounds what clients get, and not its latency.
     Busy,
@@ -43,6 +47,8 @@ pub(super) enum LogIs {
 pub(super) struct LogWatch {
     /// How often it had been written, and since when it is not more.
     writes: (u64, Duration),
+    /// The same, when it was last found quiet.
+    quiet: (u64, Duration),
 }
 
 impl LogWatch {
@@ -51,13 +57,24 @@ impl LogWatch {
         if is_writing || writes != self.writes.0 {
             self.writes = (writes, now);
         }
-        now.saturating_sub(self.writes.1) < QUIET
+        let is_written = now.saturating_sub(self.writes.1) < QUIET;
+        if !is_written {
+            self.quiet = (writes, now);
+        }
+        is_written
+    }
+
+    fn is_steady(&self) -> bool {
+        // The count goes on when a write begins, and when it ends.
+        let (writes, time) = ((self.writes.0 - self.quiet.0) / 2, self.writes.1.saturating_sub(self.quiet.1));
+        time >= STEADY && time.as_millis() <= u128::from(writes) * STEADY_WRITE.as_millis()
     }
 
     pub(super) fn look(&mut self, log_files: &LogFiles, now: Duration) -> LogIs {
         match (self.is_written(log_files, now), log_files.usual_write_len()) {
             (true, BUSY_WRITE..) => LogIs::Busy,
             (true, DEMANDED_WRITE..) => LogIs::InDemand,
+            (true, _) if self.is_steady() => LogIs::InDemand,
             _ => LogIs::Quiet,
         }
     }
@@ -85,7 +102,7 @@ impl Pace {
     pub(super) fn new(engine: &Engine, share: u32) -> Pace {
         let (clock, log_files) = (Arc::clone(&engine.environment.clock), Arc::clone(&engine.log_files));
         let begun = clock.elapsed();
-        let log = LogWatch { writes: (log_files.writes().0, begun) };
+        let log = LogWatch { writes: (log_files.writes().0, begun), ..LogWatch::default() };
         Pace {
             clock,
             log_files,
@@ -188,7 +205,7 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use super::{Engine, Pace, QUIET};
+    use super::{Engine, LogIs, Pace, QUIET};
     use crate::engine::EngineOptions;
     use crate::engine::tests::put;
     use crate::env::sim::environment;
@@ -230,6 +247,24 @@ mod tests {
         let generation = engine.segment_cuts()[0].generation;
         rest_after(20);
         assert_ne!(engine.segment_cuts()[0].generation, generation);
+    }
+
+    #[test]
+    fn short_writes_are_a_demand_where_they_follow_each_other_for_a_second() {
+        let (environment, _, clock) = environment(1, 16 << 20);
+        let (engine, mut opened) =
+            Engine::open(environment, Path::new("/data"), crate::engine::tests::options()).unwrap();
+        let mut after = |writes, ms| {
+            clock.advance(QUIET.as_millis() as u64);
+            assert_eq!(engine.log_is(), LogIs::Quiet);
+            let looks = (0..writes).map(|_| {
+                clock.advance(ms);
+                opened.writer.seal().unwrap();
+                engine.log_is()
+            });
+            looks.collect::<Vec<LogIs>>().pop().unwrap()
+        };
+        assert_eq!([after(110, 10), after(110, 5), after(110, 50)], [LogIs::InDemand, LogIs::Quiet, LogIs::Quiet]);
     }
 
     #[test]

@@ -27,8 +27,17 @@ impl World {
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let Some(job) = process.jobs.pop_front() else { return Ok(()) };
         let has_more = !process.jobs.is_empty();
-        match job {
-            Job::Checkpoint { cut, replies } => {
+        match (job, process.jobs.front_mut()) {
+            // As a server does.
+            (Job::Checkpoint { cut, mut replies }, Some(Job::Checkpoint { cut: later, replies: waiting }))
+                if later.instance > cut.instance =>
+            {
+                waiting.append(&mut replies);
+                process.engine.abandon(&cut);
+                self.note(|| format!("{at} leaves its checkpoint at {} to a later one", cut.instance));
+                self.input(at, Input::CheckpointDone(None));
+            }
+            (Job::Checkpoint { cut, replies }, _) => {
                 let result = process.engine.checkpoint(&cut, false);
                 let answer = result.as_ref().map(|info| *info).map_err(ToString::to_string);
                 replies.into_iter().for_each(|reply| reply(answer.clone()));
@@ -42,7 +51,7 @@ impl World {
                     }
                 }
             }
-            Job::CheckIncoming(incoming) => {
+            (Job::CheckIncoming(incoming), _) => {
                 let checked = incoming.finish().map(Box::new);
                 self.note(|| format!("{at} has checked a donor's checkpoint: {}", checked.is_ok()));
                 self.input(at, Input::IncomingChecked(checked));

@@ -115,6 +115,14 @@ impl Header {
             Content::CheckpointMarker => 0,
         }
     }
+
+    /// How many digests of keys it has.
+    pub fn key_count(&self) -> usize {
+        match &self.content {
+            Content::Commands { digests: Digests::Keys(keys), .. } => keys.len(),
+            Content::Commands { .. } | Content::CheckpointMarker => 0,
+        }
+    }
 }
 
 #[cfg(test)]

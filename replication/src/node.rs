@@ -14,6 +14,7 @@ mod cycle;
 mod digests;
 mod early;
 mod execution;
+mod flow;
 mod handoff;
 mod inbox;
 mod latency;
@@ -88,6 +89,8 @@ pub const DEFAULT_BURST: usize = 64;
 pub const DEFAULT_EARLY_LAG: usize = 4 * DEFAULT_BURST;
 /// Bytes of commands of which a part is executed that a server keeps in memory.
 pub const DEFAULT_EARLY_BYTES: usize = 32 << 20;
+/// Bytes of payloads by which a server's order may be ahead of its slowest member: more than proxies have under way, and half of what is kept in memory.
+pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
 /// Ticks after which a batch is proposed again that is not answered.
 const REPEAT: u64 = 30;
 
@@ -115,6 +118,8 @@ pub struct NodeOptions {
     /// Bytes of commands that are kept from one turn to the next as something of them was executed ahead, so that their payloads need
     /// not be read again.
     pub early_bytes: usize,
+    /// Bytes of payloads, about, that a member may have yet to execute before a leader waits for it.
+    pub flow_window: u64,
     /// Bytes from which on a log write is worth to go on while batches are executed.
     pub long_write: usize,
     /// Bytes of entries that a part of a long sync has, about.
@@ -135,6 +140,8 @@ impl NodeOptions {
 struct PeerSession {
     /// The tick at which it was opened.
     since: u64,
+    /// The same by [`Clock::elapsed`](skink_engine::env::Clock::elapsed).
+    opened: Duration,
     number: SessionNumber,
     /// What the peer's disk is known by.
     incarnation: u64,
@@ -159,6 +166,7 @@ pub struct Node {
     /// It came with an empty disk, which had no room to count this start: that is tried again in each tick.
     is_count_put_off: bool,
     inbox: Inbox,
+    flow: flow::Flow,
     reads: WaitingReads,
     execution: Execution,
     checkpoints: Checkpoints,
@@ -221,6 +229,7 @@ impl Node {
         }
         self.send_all_decisions();
         self.tick_status();
+        self.tick_flow();
         self.tick_checkpoints();
         // A whole checkpoint is in a race with the next one: only own clients slow it down.
         let of_order = self.order_latency.tick().filter(|_| self.donations().is_empty());
@@ -234,7 +243,8 @@ impl Node {
 
     /// A session with a peer is open at both ends.
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
-        self.sessions.insert(peer, PeerSession { since: self.now, number: session, incarnation, version });
+        let opened = self.engine.environment().clock.elapsed();
+        self.sessions.insert(peer, PeerSession { since: self.now, opened, number: session, incarnation, version });
         self.gathered_syncs.remove(&peer);
         self.piggybacks.remove(&peer);
         self.transfer_session_ended(peer);

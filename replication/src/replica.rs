@@ -98,6 +98,8 @@ pub struct Statistics {
     pub last_checkpoint_ms: AtomicU64,
     /// [`Node::checkpoint_stall`](crate::node::Node::checkpoint_stall), in microseconds.
     pub checkpoint_stall_us: AtomicU64,
+    /// Milliseconds, about, for which it led and held writes back, as a member had too much to execute.
+    pub flow_control_ms: AtomicU64,
 }
 
 pub(crate) struct Shared {

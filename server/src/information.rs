@@ -94,6 +94,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("ordered_batches", count(&statistics.batches)),
                 ("parallel_batches", count(&statistics.parallel_batches)),
                 ("log_writes", count(&statistics.cycles)),
+                ("flow_control_ms", count(&statistics.flow_control_ms)),
                 ("parked_reads", count(&statistics.parked_reads)),
                 ("early_reads", count(&statistics.early_reads)),
                 ("parked_batches", count(&statistics.parked_batches)),

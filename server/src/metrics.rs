@@ -146,6 +146,8 @@ fn work(page: &mut Page, server: &ServerContext) {
     page.counter("skink_commands_total", "Commands executed in the order.", count(&statistics.commands));
     page.counter("skink_batches_total", "Batches executed.", count(&statistics.batches));
     page.counter("skink_log_writes_total", "Writes to the log, a sync each.", count(&statistics.cycles));
+    let help = "Time for which this replica led and held writes back, as one had too much to execute.";
+    page.counter("skink_flow_control_seconds_total", help, seconds(1000 * count(&statistics.flow_control_ms)));
     page.counter("skink_checkpoints_total", "Checkpoints taken.", count(&statistics.checkpoints));
     let since_1970 = count(&statistics.last_checkpoint_ms) / 1000;
     page.gauge(

@@ -127,6 +127,7 @@ impl Node {
         self.finish_handoff()?;
         self.execute_ready()?;
         self.protocol.executed(self.executed());
+        self.report_progress();
         self.give()?;
         self.send_read_payloads()?;
         self.answer_old_questions()?;

@@ -444,6 +444,7 @@ impl Node {
     ) {
         self.execution.progress.deliver(instance, header);
         self.payloads.forget(&header.id);
+        self.flow.executed(header);
         self.execution.batches += 1;
         self.execution.commands += commands as u64;
         if let Some((reply, replies)) = answer {

@@ -81,6 +81,11 @@ impl Inbox {
         proxies.into()
     }
 
+    /// How many proposals wait.
+    pub(super) fn waiting(&self) -> usize {
+        self.proxies.values().map(|inbox| inbox.waiting.len()).sum()
+    }
+
     /// What a proxy has next, if it has come.
     pub(super) fn next(&self, proxy: u32) -> Option<&Arc<Header>> {
         let (_, header) = self.proxies.get(&proxy)?.waiting.first_key_value()?;

@@ -121,10 +121,14 @@ impl Node {
                 placed.deliver(&id);
             }
             self.inbox.begin(ballot, placed);
+            self.flow.clear();
         }
         let mut in_turn = self.inbox.proxies();
         while let Some(proxy) = in_turn.pop_front() {
             let Some(header) = self.inbox.next(proxy).cloned() else { continue };
+            if self.must_hold_proposal() {
+                break;
+            }
             if needs_payload(&header) && !self.store_payload(header.id)? {
                 let from = super::replica_of(proxy).filter(|from| *from != self.own);
                 if self.payloads.is_question_due(header.id, self.now, true)
@@ -136,10 +140,11 @@ impl Node {
                 }
                 continue;
             }
-            if self.protocol.try_propose(header).is_err() {
+            if self.protocol.try_propose(Arc::clone(&header)).is_err() {
                 // No room: it goes on when something was decided.
                 break;
             }
+            self.note_ordered(&header);
             self.inbox.proposed(proxy);
             in_turn.push_back(proxy);
         }

@@ -277,6 +277,7 @@ impl Node {
             encoder: BatchEncoder::default(),
             sessions: BTreeMap::new(),
             piggybacks: BTreeMap::new(),
+            flow: Default::default(),
             gathered_syncs: BTreeMap::new(),
             now: 0,
             proposed_in: Ballot::NONE,

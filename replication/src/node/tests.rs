@@ -11,6 +11,7 @@ mod comeback;
 mod crew;
 mod cycle;
 mod digests;
+mod flow;
 mod full;
 mod garbage;
 mod handoff;

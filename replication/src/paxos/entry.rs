@@ -1,7 +1,7 @@
 //! What the log holds.
 
 use super::configuration::ReplicaId;
-use crate::header::{BatchId, Content, Digests, Header};
+use crate::header::{BatchId, Content, Header};
 use omnipaxos::storage::{Entry as ObjectEntry, NoSnapshot};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -55,10 +55,7 @@ impl Entry {
     /// How many digests of keys it has, which are nearly all of it.
     pub fn key_count(&self) -> usize {
         match self {
-            Entry::Header(header) => match &header.content {
-                Content::Commands { digests: Digests::Keys(keys), .. } => keys.len(),
-                Content::Commands { .. } | Content::CheckpointMarker => 0,
-            },
+            Entry::Header(header) => header.key_count(),
             Entry::Barrier(_) => 0,
         }
     }

@@ -16,8 +16,8 @@ use crate::background::{BackgroundJob, Handle};
 use crate::batch::Refusal;
 use crate::log_preparation::LogPreparation;
 use crate::node::{
-    DEFAULT_BURST, DEFAULT_EARLY_BYTES, DEFAULT_EARLY_LAG, HandoffOptions, Node, NodeOptions, Output, Passes,
-    max_sync_len,
+    DEFAULT_BURST, DEFAULT_EARLY_BYTES, DEFAULT_EARLY_LAG, DEFAULT_FLOW_WINDOW, HandoffOptions, Node, NodeOptions,
+    Output, Passes, max_sync_len,
 };
 use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
 use crate::status::Told;
@@ -75,6 +75,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         burst: DEFAULT_BURST,
         early_lag: DEFAULT_EARLY_LAG,
         early_bytes: DEFAULT_EARLY_BYTES,
+        flow_window: DEFAULT_FLOW_WINDOW,
         long_write: LONG_WRITE,
         sync_part_len: SYNC_PART_LEN,
         slice_repeats: 4,
@@ -441,6 +442,7 @@ impl Runner {
         statistics.dead_commands.store(early.dead, Ordering::Relaxed);
         let longest_ms = early.longest_wait.saturating_mul(TICK.as_millis() as u64);
         statistics.longest_wait_ms.store(longest_ms, Ordering::Relaxed);
+        statistics.flow_control_ms.store(self.node.flow_control_ticks() * TICK.as_millis() as u64, Ordering::Relaxed);
         shared.is_stalled.store(self.node.is_full(), Ordering::Relaxed);
         shared.lacks_room.store(self.node.lacks_room(), Ordering::Relaxed);
         if shared.options.cluster.is_none() && !shared.is_current.load(Ordering::Relaxed) {

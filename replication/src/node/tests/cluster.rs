@@ -87,6 +87,7 @@ fn options() -> NodeOptions {
         burst: 8,
         early_lag: 20,
         early_bytes: 1 << 10,
+        flow_window: crate::node::DEFAULT_FLOW_WINDOW,
         long_write: 4 << 10,
         sync_part_len: 1 << 10,
         slice_repeats: 4,

@@ -1,0 +1,118 @@
+//! More writes than the slowest replica executes.
+
+use super::cluster::{Answer, Cluster, id};
+use super::cycle::at_rest;
+use crate::batch::BatchOutcome;
+use crate::status::{Condition, ReplicaStatus};
+use skink_engine::position::Instance;
+use std::time::Duration;
+
+/// Batches that a replica may be behind, by either bound.
+const BOUND: u64 = 100;
+/// Clients, each of which has a write under way. A replica with bursts of one batch executes fewer in a tick, but more than half as many.
+const CLIENTS: usize = 24;
+
+/// Which bound is in reach.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Bound {
+    Window,
+    Backlog,
+    Neither,
+}
+
+fn cluster(bound: Bound) -> (Cluster, u8) {
+    let (mut cluster, leader) = at_rest();
+    for number in 1..=3 {
+        let options = &mut cluster.node(number).options;
+        options.flow_window = if bound == Bound::Window { BOUND * (8 << 10) } else { u64::MAX };
+        options.early_lag = if bound == Bound::Backlog { 2 * BOUND as usize } else { 1 << 30 };
+    }
+    (cluster, leader)
+}
+
+/// Lets clients write at a replica for so many ticks, in which these replicas run; answers with the number of replies.
+fn overload(cluster: &mut Cluster, at: u8, ticks: usize, running: &[u8]) -> usize {
+    let (mut waiting, mut replies): (Vec<Answer<BatchOutcome>>, _) = (Vec::new(), 0);
+    for _ in 0..ticks {
+        waiting.extend((waiting.len()..CLIENTS).map(|client| cluster.write(at, &format!("key/{client}"))));
+        running.iter().for_each(|number| cluster.node(*number).tick().unwrap());
+        (0..20).flat_map(|_| running).for_each(|number| _ = cluster.cycle(id(*number)));
+        waiting.retain(|answer| answer.lock().take().map(Result::unwrap).is_none());
+        replies += CLIENTS - waiting.len();
+    }
+    replies
+}
+
+/// How far a slow replica is behind the leader's log after clients have written at another one for three seconds.
+fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
+    let (mut cluster, leader) = cluster(bound);
+    let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let slow = if is_leader_slow { leader } else { one };
+    cluster.node(slow).options.burst = 1;
+    let replies = overload(&mut cluster, other, 300, &[1, 2, 3]);
+    assert!(replies > 300 * CLIENTS / 2, "{replies}: they go on at its pace");
+    assert_eq!(cluster.node(leader).flow_control_ticks() > 0, bound != Bound::Neither);
+    let lag = cluster.node(leader).protocol.accepted().get() - cluster.node(slow).executed().get();
+    cluster.check_equal(&[1, 2, 3]);
+    lag
+}
+
+#[test]
+fn the_slowest_replica_stays_within_bounds_be_it_the_leader_or_a_follower() {
+    for is_leader_slow in [true, false] {
+        let lags = [Bound::Window, Bound::Backlog, Bound::Neither].map(|bound| lag(bound, is_leader_slow));
+        assert!(lags[0] < 2 * BOUND && lags[1] < 2 * BOUND && lags[2] > 5 * BOUND, "{lags:?}");
+    }
+}
+
+#[test]
+fn one_that_has_come_back_takes_its_time_for_half_a_minute_and_has_to_gain_then() {
+    let (mut cluster, leader) = cluster(Bound::Window);
+    let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    (1..=3).for_each(|number| {
+        let options = &mut cluster.node(number).options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+    });
+    cluster.cut_off(late);
+    overload(&mut cluster, leader, 60, &[leader, well]);
+    cluster.node(late).options.burst = 1;
+    cluster.heal();
+    let lag_after = |cluster: &mut Cluster, ticks| {
+        overload(cluster, leader, ticks, &[1, 2, 3]);
+        cluster.node(leader).protocol.accepted().get() - cluster.node(late).executed().get()
+    };
+    let (first, second) = (lag_after(&mut cluster, 20), lag_after(&mut cluster, 60));
+    assert!(second > first && cluster.node(leader).flow_control_ticks() == 0, "{first}, {second}");
+    (1..=3).for_each(|number| cluster.advance_clock(number, 30_000));
+    let third = lag_after(&mut cluster, 150);
+    assert!(third < second && cluster.node(leader).flow_control_ticks() > 0, "{second}, {third}");
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn one_that_has_come_back_is_waited_for_at_once_where_it_takes_in_too_little() {
+    let (mut cluster, leader) = cluster(Bound::Window);
+    let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let mut status = ReplicaStatus { condition: Condition::CatchingUp, ..cluster.node(late).own_status() };
+    let mut replies = 0;
+    for _ in 0..30 {
+        replies += overload(&mut cluster, leader, 5, &[leader, well]);
+        let ordered = cluster.node(leader).protocol.accepted();
+        status.decided = Instance::new(status.decided.get() + 4 * CLIENTS as u64).unwrap().min(ordered);
+        cluster.node(leader).status_heard(id(late), status, 1);
+    }
+    assert!(cluster.node(leader).flow_control_ticks() > 0, "{replies} replies");
+}
+
+#[test]
+fn a_follower_that_is_gone_or_hangs_with_its_sessions_open_is_not_waited_for() {
+    for is_gone in [true, false] {
+        let (mut cluster, leader) = cluster(Bound::Window);
+        let (well, ill) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        if is_gone {
+            cluster.kill(ill);
+        }
+        assert_eq!(overload(&mut cluster, leader, 80, &[leader, well]), 80 * CLIENTS);
+        assert_eq!(cluster.node(leader).flow_control_ticks(), 0);
+    }
+}

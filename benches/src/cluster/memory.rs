@@ -71,15 +71,18 @@ pub fn measure(
         let growth = |what: &str, second: u64, last: u64| {
             Measurement::lower(format!("{when}: {what}, last third / second"), "x", last as f64 / second.max(1) as f64)
         };
-        let behind = 100.0 * f64::from(seen.behind) / f64::from(seen.looks.max(1));
         measurements.extend([
             memory(when, first.memory.max(second.memory).max(last.memory)),
             growth("memory", second.memory, last.memory),
             Measurement::lower(format!("{when}: disk, largest replica"), "MiB", disk as f64 / MIB),
             growth("disk", second.disk, last.disk),
-            Measurement::lower(format!("{when}: time in which a replica says that it catches up"), "%", behind),
             Measurement::higher(format!("{when}: throughput"), "k/s", throughput / 1e3),
         ]);
+        if seen.looks > 0 {
+            let behind = 100.0 * f64::from(seen.behind) / f64::from(seen.looks);
+            let metric = format!("{when}: time in which a replica says that it catches up");
+            measurements.push(Measurement::lower(metric, "%", behind));
+        }
     }
     Ok(measurements)
 }
@@ -132,8 +135,11 @@ fn sample(cluster: &Cluster, standing: Option<usize>, duration: Duration) -> io:
                 for replica in replicas() {
                     most.disk = most.disk.max(tree_bytes(&replica.folder)?);
                 }
-                seen.looks += 1;
-                seen.behind += u32::from(cluster.contender().speaks_redis() && replicas().any(catches_up));
+                let asked = replicas().filter(|_| cluster.contender().speaks_redis());
+                if let Some(is_any_behind) = asked.filter_map(catches_up).max() {
+                    seen.looks += 1;
+                    seen.behind += u32::from(is_any_behind);
+                }
             }
             thread::sleep(SAMPLE_INTERVAL);
         }
@@ -141,12 +147,12 @@ fn sample(cluster: &Cluster, standing: Option<usize>, duration: Duration) -> io:
     Ok(seen)
 }
 
-/// Whether a replica says so, as those of Skink do.
-fn catches_up(replica: &Replica) -> bool {
+/// Whether a replica says so; `None` where it does not tell its state, as only those of Skink do.
+fn catches_up(replica: &Replica) -> Option<bool> {
     let state = |server: &Server| {
         server.info(&mut Client::connect(replica.address, QUESTION_TIMEOUT).ok()?, "replica_state").ok()?
     };
-    replica.server.as_ref().and_then(state).is_some_and(|state| state == "catching up")
+    replica.server.as_ref().and_then(state).map(|state| state == "catching up")
 }
 
 fn largest(pids: &[u32]) -> io::Result<u64> {

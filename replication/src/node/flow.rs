@@ -39,6 +39,8 @@ pub(super) struct Flow {
     /// Work that was executed here since the leader was last told, and the tick of that.
     unreported: u64,
     reported: u64,
+    /// It was told of a backlog then, and may wait to hear that it is gone.
+    had_backlog: bool,
 }
 
 impl Flow {
@@ -118,11 +120,12 @@ impl Node {
 
     /// Tells the leader how far it has got, where the next word that is said in any case might come too late for it.
     pub(super) fn report_progress(&mut self) {
-        let Flow { unreported, reported, .. } = self.flow;
+        let Flow { unreported, reported, had_backlog, .. } = self.flow;
         let has_backlog = 2 * self.execution.delivered.len() as u64 > self.allowed_backlog();
-        let is_due = has_backlog && self.now > reported || unreported > self.options.flow_window / REPORTS;
+        let is_news = if has_backlog { self.now > reported } else { had_backlog };
+        let is_due = is_news || unreported > self.options.flow_window / REPORTS;
         if is_due {
-            (self.flow.unreported, self.flow.reported) = (0, self.now);
+            (self.flow.unreported, self.flow.reported, self.flow.had_backlog) = (0, self.now, has_backlog);
             self.say_status(self.leader().filter(|leader| *leader != self.own).as_slice());
         }
     }

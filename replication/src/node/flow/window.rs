@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Ticks without progress after which a member is not waited for: three of the words that it says in any case.
 const PATIENCE: u64 = 30;
-/// Ticks for which a member may be behind before it is waited for, and without that after which it is no more.
+/// Ticks in which a member may be behind before it is waited for; and ticks on end without that, after which they are forgotten.
 const TOLERANCE: u64 = 50;
 const CALM: u64 = 100;
 const _: () = assert!(PATIENCE < TOLERANCE, "nobody waits for one that kept up until it stood still");
@@ -56,7 +56,7 @@ struct Member {
     overdue: u64,
     /// The last tick in which it got on, or had nothing to do.
     moved: u64,
-    /// The first and the last tick in which it was behind, until it is calm.
+    /// In how many ticks it was behind since it was last calm, and the last of them.
     behind: Option<(u64, u64)>,
     /// While it is waited for: batches by which it may be behind, times [`GAIN`].
     excused: Option<u64>,
@@ -92,11 +92,6 @@ pub(super) struct Window {
 impl Window {
     /// A batch has its place; `work` and the window's `size` are of one unit.
     pub(super) fn push(&mut self, instance: Instance, work: u64, size: u64) {
-        if self.batches.is_empty() {
-            // What is before is of unknown work: it is behind by that, and not all of a sudden a window later.
-            self.due = instance.get() - 1;
-            self.members.clear();
-        }
         self.batches.push_back((instance, work));
         self.work += work;
         while self.work > size && self.batches.len() > 1 {
@@ -122,11 +117,11 @@ impl Window {
         if !standing.may_hold {
             member.behind = None;
         } else if behind > 0 {
-            member.behind = Some((member.behind.map_or(now, |(first, _)| first), now));
+            member.behind = Some((member.behind.map_or(1, |(ticks, last)| ticks + u64::from(now > last)), now));
         } else if member.behind.take_if(|(_, last)| now >= *last + CALM).is_some() {
             member.failures = 0;
         }
-        let is_awaited = member.behind.is_some_and(|(first, _)| now >= first + TOLERANCE)
+        let is_awaited = member.behind.is_some_and(|(ticks, _)| ticks > TOLERANCE)
             && now < member.moved + PATIENCE
             && now >= member.left_until;
         // It begins from where it is. What it gains by itself is not given back.

@@ -1,7 +1,7 @@
 //! More writes than the slowest replica executes.
 
 use super::cluster::{Answer, Cluster, id};
-use super::cycle::at_rest;
+use super::cycle::{at_rest, vote};
 use crate::batch::BatchOutcome;
 use crate::status::{Condition, ReplicaStatus};
 use skink_engine::position::Instance;
@@ -102,6 +102,21 @@ fn one_that_has_come_back_is_waited_for_at_once_where_it_takes_in_too_little() {
         cluster.node(leader).status_heard(id(late), status, 1);
     }
     assert!(cluster.node(leader).flow_control_ticks() > 0, "{replies} replies");
+}
+
+#[test]
+fn a_follower_that_has_told_of_a_backlog_tells_of_its_end_without_a_tick() {
+    let (mut cluster, leader) = cluster(Bound::Backlog);
+    let slow = leader % 3 + 1;
+    cluster.node(slow).options.burst = 1;
+    overload(&mut cluster, leader, 20, &[1, 2, 3]);
+    let backlog = |cluster: &mut Cluster| {
+        let told = cluster.node(leader).statuses.of(id(slow));
+        told.decided.get() - told.executed.get()
+    };
+    assert!(backlog(&mut cluster) > BOUND / 2);
+    (0..BOUND).for_each(|_| vote(&mut cluster, leader));
+    assert!(backlog(&mut cluster) <= BOUND / 2);
 }
 
 #[test]

@@ -88,14 +88,15 @@ fn one_that_is_exempt_costs_nothing() {
 }
 
 #[test]
-fn what_a_member_lacks_when_a_leadership_begins_is_excused() {
-    let mut load = Overload { ordered: 50 * SIZE, ..Overload::default() };
-    for _ in 0..2 * TOLERANCE {
-        (load.now, load.executed) = (load.now + 1, load.executed + 1);
-        let standing = Standing { done: load.executed, overdue: 0, may_hold: true };
-        load.window.note(WHO, standing, at(load.ordered), load.now);
-    }
-    assert_eq!(load.run(1000, 2 * SPEED), 1000 * SPEED);
+fn only_ticks_in_which_it_is_behind_count_against_it() {
+    let mut window = Window::default();
+    let first_hold = (1..).find(|now| {
+        // One tick in ten.
+        let overdue = if now % 10 == 0 { now + 1 } else { 0 };
+        window.note(WHO, Standing { done: *now, overdue, may_hold: true }, at(now + 1), *now);
+        window.members[&WHO].excused.is_some()
+    });
+    assert_eq!(first_hold, Some(10 * (TOLERANCE + 1)));
 }
 
 #[test]

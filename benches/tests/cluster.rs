@@ -50,7 +50,7 @@ fn go_through_everything(contender: Contender) {
     assert_eq!(before.iter().filter(|pid| !after.contains(pid)).count(), 1, "one of them as another process");
     let memory = memory::measure(&mut cluster, STRETCH, &workload, 3 << 40).unwrap();
     let sizes: Vec<f64> = memory.iter().filter(|it| it.metric.starts_with("memory")).map(|it| it.value).collect();
-    assert!(sizes.len() == 4 && sizes.iter().all(|mib| *mib > 0.1), "{memory:?}");
+    assert!(sizes.len() == 3 && sizes.iter().all(|mib| *mib > 0.1), "{memory:?}");
     assert!(memory.iter().all(|measurement| measurement.value > 0.0), "{memory:?}");
     assert_complete(&cluster, &workload);
     cluster.stop().unwrap();

@@ -63,6 +63,9 @@ pub fn measure(
         ("a follower standing still", Follower::StandsStill),
         ("a follower coming back under overload", Follower::ComesBack),
     ];
+    // The last one is for Skink's flow control alone.
+    let is_skink = cluster.contender().is_led_by_any() && cluster.contender().speaks_redis();
+    let cases = cases.into_iter().filter(|(_, follower)| is_skink || *follower != Follower::ComesBack);
     for (number, (when, follower)) in (0..).zip(cases) {
         let (throughput, seen) = loaded(cluster, follower, duration, workload, first_version + (number << 32))?;
         cluster.await_ready()?;

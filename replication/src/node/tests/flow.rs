@@ -43,14 +43,14 @@ fn overload(cluster: &mut Cluster, at: u8, ticks: usize, running: &[u8]) -> usiz
     replies
 }
 
-/// How far a slow replica is behind the leader's log after clients have written at another one for three seconds.
+/// How far a slow replica is behind the leader's log after clients have written at another one for long enough to make up for what is tolerated at first.
 fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
     let (mut cluster, leader) = cluster(bound);
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let slow = if is_leader_slow { leader } else { one };
     cluster.node(slow).options.burst = 1;
-    let replies = overload(&mut cluster, other, 300, &[1, 2, 3]);
-    assert!(replies > 300 * CLIENTS / 2, "{replies}: they go on at its pace");
+    let replies = overload(&mut cluster, other, 450, &[1, 2, 3]);
+    assert!(replies > 450 * CLIENTS / 2, "{replies}: they go on at its pace");
     assert_eq!(cluster.node(leader).flow_control_ticks() > 0, bound != Bound::Neither);
     let lag = cluster.node(leader).protocol.accepted().get() - cluster.node(slow).executed().get();
     cluster.check_equal(&[1, 2, 3]);

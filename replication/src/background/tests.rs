@@ -1,3 +1,5 @@
+//! Turns of checkpoints, and cuts that are left to later ones.
+
 use super::{BackgroundJob, CheckpointReply, Duration, Instance, MAX_TURNS, State, time_of_turns};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::position::LogPosition;

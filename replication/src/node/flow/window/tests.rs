@@ -1,3 +1,5 @@
+//! A leader under overload and one member, in numbers alone.
+
 use super::{CALM, CREDIT, Instance, LEFT_ALONE, PATIENCE, ReplicaId, Stage, Standing, TOLERANCE, Window};
 
 /// Batches in a window, and those that a leader can order in a tick.

@@ -178,7 +178,7 @@ impl Directory {
     /// # Errors
     /// Damage, another version, faults of the disk.
     pub fn read_format(&self, environment: &Environment) -> Result<Format, Fault> {
-        let path = self.root.join("FORMAT");
+        let path = self.format();
         let bytes = environment.disk.read(&path, 4096).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => refused(format!("{} is no Skink data directory", self.root.display())),
             _ => Fault::io("reading", &path)(error),
@@ -202,7 +202,7 @@ impl Directory {
     /// # Errors
     /// Faults of the disk.
     pub fn write_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
-        files::write_atomically(environment.disk.as_ref(), &self.root.join("FORMAT"), &page::encode(MAGIC, format))
+        files::write_atomically(environment.disk.as_ref(), &self.format(), &page::encode(MAGIC, format))
     }
 
     /// Makes durable what an open relies on: that FORMAT is final, and which checkpoints there are. The process before
@@ -336,6 +336,11 @@ impl Directory {
     /// The directory itself.
     pub fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// The file that says what the directory is.
+    pub fn format(&self) -> PathBuf {
+        self.root.join("FORMAT")
     }
 
     /// Folder of the catalog.

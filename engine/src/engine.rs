@@ -13,6 +13,7 @@ mod backlog;
 mod backup;
 mod checkpoint;
 mod create;
+mod disk_cache;
 mod donor;
 mod execute;
 mod foresight;
@@ -108,6 +109,7 @@ pub struct Engine {
     /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
     ahead: AtomicU64,
     unwritten: Mutex<write_behind::Unwritten>,
+    disk_cache: Arc<disk_cache::DiskCache>,
     /// Whether nobody waits for the log any more.
     hurries: AtomicBool,
     /// Whether a state is being handed over: see [`Engine::set_adopting`].

@@ -253,8 +253,7 @@ impl Engine {
                 }
                 installed.give_to_disk(at + len);
             }
-            // As final as a sync: the system may tell of what it lost only once.
-            pace.write(|| file.write_back(at, len)).map_err(Fault::sync(&path))?;
+            pace.write(|| self.disk_cache.write_back(file, &path, at, len))?;
             at += len;
             self.leave_the_disk(pace)?;
         }

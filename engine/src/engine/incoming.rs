@@ -9,6 +9,7 @@
 //! gets a generation of this directory, and its file a header page that says so. Its records are the donor's, byte for byte.
 
 use super::Engine;
+use super::disk_cache::DiskCache;
 use crate::env::{Disk, DiskFile, Environment, Open};
 use crate::error::Fault;
 use crate::files;
@@ -30,6 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct Incoming {
     folder: IncomingFolder,
     place: Place,
+    disk_cache: Arc<DiskCache>,
     /// The donor's, but for the generations.
     manifest: Manifest,
     donor_generations: Vec<Generation>,
@@ -91,7 +93,8 @@ impl Engine {
             donor_generations.push(std::mem::replace(&mut cut.generation, self.new_generation()));
         }
         let received = vec![0; manifest.segments.len()];
-        Ok(Incoming { folder, place: self.place.clone(), manifest, donor_generations, received, open: None })
+        let (place, disk_cache) = (self.place.clone(), Arc::clone(&self.disk_cache));
+        Ok(Incoming { folder, place, disk_cache, manifest, donor_generations, received, open: None })
     }
 
     /// Whether a donor's manifest is one that can be installed here.
@@ -187,7 +190,7 @@ impl Incoming {
         };
         file.write_all_at(body, offset).map_err(Fault::io("writing", &path))?;
         // Written back at once, at the pace of the disk: syncing all of it in the end would stall the log for seconds.
-        file.write_back(offset, body.len() as u64).map_err(Fault::sync(&path))?;
+        self.disk_cache.write_back(file.as_ref(), &path, offset, body.len() as u64)?;
         self.open = Some((segment, file));
         Ok(())
     }

@@ -145,8 +145,7 @@ impl Engine {
         let mut pace = Pace::beside_the_log(self, false);
         copy_segment(&self.place, id, &cut, &open(disk, from)?, |bytes, at| {
             target.write_all_at(bytes, at).map_err(Fault::io("writing", &to))?;
-            // As final as a sync: the system may tell of what it lost only once.
-            pace.write(|| target.write_back(at, bytes.len() as u64)).map_err(Fault::sync(&to))?;
+            pace.write(|| self.disk_cache.write_back(target.as_ref(), &to, at, bytes.len() as u64))?;
             pace.rest();
             Ok(())
         })?;

@@ -1,6 +1,7 @@
 //! Opening a data directory: from the newest good checkpoint, without touching a segment.
 
 use super::create::{create, log_files};
+use super::disk_cache::DiskCache;
 use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED, given_up_number};
 use super::lender::lent_len;
 use super::pins::Pins;
@@ -161,6 +162,7 @@ impl Engine {
         };
         let segments = manifest.segments.iter().enumerate();
         let highest = manifest.segments.iter().map(|cut| cut.generation).fold(leftovers.highest, Ord::max);
+        let disk_cache = DiskCache::new(Arc::clone(&environment.disk), Arc::clone(&log_files), directory.format());
         let engine = Engine {
             segments: segments.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
             place,
@@ -192,6 +194,7 @@ impl Engine {
             is_catching_up: AtomicBool::new(false),
             ahead: AtomicU64::new(0),
             unwritten: Mutex::new(Unwritten::new(format.shape.segments, ALLOWANCE)),
+            disk_cache: Arc::new(disk_cache),
             hurries: AtomicBool::new(false),
             is_adopting: AtomicBool::new(false),
             untraced: AtomicU64::new(manifest.instance.get()),

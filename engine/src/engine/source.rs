@@ -6,6 +6,7 @@
 //! | [`BackupFolder`] | a checkpoint's folder, copied by whatever program | by a copy, of what was checked alone |
 
 use super::backup::copy_image;
+use super::disk_cache::MAX_UNFLUSHED;
 use super::open::MAX_SEGMENTS;
 use crate::directory::Directory;
 use crate::env::{Disk, DiskFile, Environment, Open};
@@ -135,7 +136,7 @@ pub(super) fn copy_segment(
     Ok(())
 }
 
-/// The same into a new file, which is durable then.
+/// The same into a new file, which is durable then. It is synced in steps: a log on that disk waits for one of them, not for all of the segment.
 pub(super) fn copy_to_new(
     place: &Place,
     id: SegmentId,
@@ -145,7 +146,14 @@ pub(super) fn copy_to_new(
 ) -> Result<(), Fault> {
     let target = place.environment.disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
     target.allocate(cut.length).map_err(Fault::io("extending", to))?;
-    copy_segment(place, id, cut, from, |bytes, at| target.write_all_at(bytes, at).map_err(Fault::io("writing", to)))?;
+    let mut synced = 0;
+    copy_segment(place, id, cut, from, |bytes, at| {
+        if at - synced >= MAX_UNFLUSHED {
+            target.sync_data().map_err(Fault::sync(to))?;
+            synced = at;
+        }
+        target.write_all_at(bytes, at).map_err(Fault::io("writing", to))
+    })?;
     target.sync_data().map_err(Fault::sync(to))
 }
 

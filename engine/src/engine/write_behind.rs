@@ -164,7 +164,7 @@ impl Engine {
             && let Some((file, path)) = guard.installed_mut().give_to_disk(end)
         {
             drop(guard);
-            file.write_back(start, end - start).map_err(Fault::sync(&path))?;
+            self.disk_cache.write_back(file.as_ref(), &path, start, end - start)?;
         }
         Ok(true)
     }

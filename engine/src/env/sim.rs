@@ -6,10 +6,12 @@
 //! torn. Names behave likewise: of the operations on a folder since its last sync, a random prefix
 //! survives. Handles from before a power cut fail with an error ever after.
 
+mod cache;
 mod clock;
 mod faults;
 mod file;
 pub mod lies;
+mod names;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +20,9 @@ pub use faults::Faults;
 
 use super::map::SharedMemory;
 use super::{Disk, DiskFile, Environment, Metadata, Open};
+use cache::Cache;
 use file::SimFile;
+use names::{NameChange, Node, apply_name_change};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -32,34 +36,6 @@ use std::sync::Arc;
 const SECTOR: usize = 512;
 
 type FileId = u64;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Node {
-    Folder,
-    File(FileId),
-}
-
-impl Node {
-    fn file(&self) -> Option<FileId> {
-        if let Node::File(id) = self { Some(*id) } else { None }
-    }
-}
-
-/// An operation on a folder's names that no sync has made durable yet.
-enum NameChange {
-    Set(PathBuf, Node),
-    Remove(PathBuf),
-    /// What is in a folder moves with it.
-    Rename(PathBuf, PathBuf),
-}
-
-impl NameChange {
-    /// The folder whose sync makes it durable.
-    fn folder(&self) -> PathBuf {
-        let (NameChange::Set(path, _) | NameChange::Remove(path) | NameChange::Rename(_, path)) = self;
-        path.parent().unwrap_or(Path::new("/")).to_path_buf()
-    }
-}
 
 struct Content {
     memory: SharedMemory,
@@ -83,7 +59,7 @@ struct World {
     durable_names: BTreeMap<PathBuf, Node>,
     name_changes: Vec<NameChange>,
     faults: Faults,
-    written_back: u64,
+    cache: Cache,
 }
 
 /// A simulated file system.
@@ -125,7 +101,7 @@ impl SimDisk {
             durable_names: BTreeMap::new(),
             name_changes: Vec::new(),
             faults: Faults::default(),
-            written_back: 0,
+            cache: Cache::default(),
         };
         SimDisk { world: Arc::new(Mutex::new(world)) }
     }
@@ -133,11 +109,6 @@ impl SimDisk {
     /// Sets the faults to come.
     pub fn set_faults(&self, faults: Faults) {
         self.world.lock().faults = faults;
-    }
-
-    /// Bytes that it was asked to write back so far, ahead of syncs.
-    pub fn written_back(&self) -> u64 {
-        self.world.lock().written_back
     }
 
     /// Whether an injected power cut has happened; [`SimDisk::power_cut`] brings the power back.
@@ -263,23 +234,6 @@ impl SimDisk {
     }
 }
 
-fn apply_name_change(names: &mut BTreeMap<PathBuf, Node>, change: NameChange) {
-    match change {
-        NameChange::Set(path, node) => names.insert(path, node),
-        NameChange::Remove(path) => names.remove(&path),
-        NameChange::Rename(from, to) => {
-            let moved: Vec<PathBuf> = names.keys().filter(|path| path.starts_with(&from)).cloned().collect();
-            for path in moved {
-                if let (Some(node), Ok(inside)) = (names.remove(&path), path.strip_prefix(&from)) {
-                    let new = if inside.as_os_str().is_empty() { to.clone() } else { to.join(inside) };
-                    names.insert(new, node);
-                }
-            }
-            None
-        }
-    };
-}
-
 impl World {
     fn content(&mut self, path: &Path) -> io::Result<&mut Content> {
         match self.names.get(path) {
@@ -321,6 +275,7 @@ impl World {
             }
             *left -= 1;
         }
+        self.cache.flush();
         Ok(())
     }
 

@@ -85,7 +85,7 @@ impl DiskFile for SimFile {
         self.with(|world| match world.faults.syncs_until_full {
             Some(0) => Err(io::Error::from(io::ErrorKind::StorageFull)),
             _ => {
-                world.written_back += len;
+                world.cache.take(len);
                 Ok(())
             }
         })

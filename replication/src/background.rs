@@ -1,11 +1,14 @@
 //! The background thread: checkpoints, write-behind, compaction, images, sweeps of expired keys, scrubbing.
 
+mod space;
+
 use crate::recovery::RecoveryState;
 use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
 use skink_engine::engine::{Behind, CheckpointInfo, Cut, Incoming, WriteBehind};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+use space::{Maintenance, SpaceWatch};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,9 +23,6 @@ const STEP: Duration = Duration::from_millis(50);
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Time after which what the process before left is removed, though the replica is not up to date.
 const LEFTOVER_PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two checkpoints that are to make room on a full disk, at first and at most: each takes some room itself.
-const RELIEF_STEP: Duration = Duration::from_secs(1);
-const MAX_RELIEF_STEP: Duration = Duration::from_secs(60);
 /// The longest that a checkpoint waits for those of other replicas.
 const MAX_TURNS: Duration = Duration::from_secs(10);
 /// Live bytes for each second that a checkpoint is taken to need, until one was timed.
@@ -129,10 +129,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             scrub_segment: 0,
             scrub_due: Instant::now(),
             told: HashMap::new(),
-            space_due: Instant::now(),
-            awaits_removal: false,
-            relief_due: Instant::now(),
-            relief_step: RELIEF_STEP,
+            space: SpaceWatch::new(Instant::now()),
             has_more_work: false,
             uninstallable: 0,
             pause: STEP,
@@ -164,13 +161,7 @@ struct Worker {
     scrub_due: Instant,
     /// What the scrubber found in which segments, and when it told of it.
     told: HashMap<usize, (String, Instant)>,
-    /// When it is looked again whether replaced files take too much space, while there is more to compact.
-    space_due: Instant,
-    /// That look waits until leftovers are gone.
-    awaits_removal: bool,
-    /// When another checkpoint may be asked for, for the sake of room on a full disk.
-    relief_due: Instant,
-    relief_step: Duration,
+    space: SpaceWatch,
     /// Segments that could not be installed when that was last tried.
     uninstallable: usize,
     /// The last look for work found some: look again at once.
@@ -385,34 +376,16 @@ impl Worker {
             return Ok(());
         }
         // One piece of work, then jobs come first again.
-        let had_work = self.has_more_work;
-        self.has_more_work = self.tend()?;
-        let is_full = engine.is_disk_full();
-        let now = Instant::now();
-        let may_ask = match self.has_more_work {
-            _ if is_full => now >= self.relief_due,
-            true => now >= self.space_due,
-            false => had_work || self.awaits_removal,
-        };
-        // Another checkpoint would remove at once what the last one has left to be removed in turns.
-        self.awaits_removal = !is_full && (may_ask || self.awaits_removal) && engine.has_leftovers();
-        let may_ask = may_ask && !self.awaits_removal;
-        // To find out takes a tenth of the time that compacting a segment does.
-        if may_ask {
-            self.space_due = now + STEP;
-        }
-        if may_ask
+        let has_worked = self.tend()?;
+        let had_worked = std::mem::replace(&mut self.has_more_work, has_worked);
+        let (is_disk_full, has_leftovers) = (engine.is_disk_full(), engine.has_leftovers());
+        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full, has_leftovers }, Instant::now())
             && engine.lent_count() == 0
             && engine.wants_space()
             && !self.common.wants_checkpoint.swap(true, Ordering::Relaxed)
         {
             self.shared.wake_up();
-            // Where one has not helped, the next one will hardly.
-            self.relief_due = Instant::now() + self.relief_step;
-            self.relief_step = (2 * self.relief_step).min(MAX_RELIEF_STEP);
-        }
-        if !is_full {
-            self.relief_step = RELIEF_STEP;
+            self.space.asked(Instant::now());
         }
         // Compaction may have work for hours.
         self.sweep()?;

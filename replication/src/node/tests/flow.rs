@@ -131,3 +131,59 @@ fn a_follower_that_is_gone_or_hangs_with_its_sessions_open_is_not_waited_for() {
         assert_eq!(cluster.node(leader).flow_control_ticks(), 0);
     }
 }
+
+/// Lets clients write at the leader for so many times five ticks. A follower does not run, but says each time that it is in this condition and has
+/// executed so many batches more. Answers with the ticks in which proposals were held.
+fn beside_one_that_says(cluster: &mut Cluster, leader: u8, condition: Condition, batches: u64, times: usize) -> u64 {
+    let (well, slow) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let before = cluster.node(leader).flow_control_ticks();
+    for _ in 0..times {
+        let node = cluster.node(leader);
+        let (told, decided) = (node.statuses.of(id(slow)), node.protocol.decided());
+        let executed = Instance::new(told.executed.get() + batches).unwrap().min(decided);
+        node.status_heard(id(slow), ReplicaStatus { condition, decided, executed, ..told }, 1);
+        overload(cluster, leader, 5, &[leader, well]);
+    }
+    cluster.node(leader).flow_control_ticks() - before
+}
+
+#[test]
+fn a_follower_with_a_full_disk_is_not_waited_for() {
+    let held = [Condition::Serving, Condition::DiskFull].map(|condition| {
+        let (mut cluster, leader) = cluster(Bound::Window);
+        beside_one_that_says(&mut cluster, leader, condition, 4 * CLIENTS as u64, 30)
+    });
+    assert!(held[0] > 0 && held[1] == 0, "{held:?}");
+}
+
+#[test]
+fn a_follower_that_leaves_the_leader_idle_is_given_up() {
+    let (mut cluster, leader) = cluster(Bound::Window);
+    let held = [70, 30].map(|times| beside_one_that_says(&mut cluster, leader, Condition::Serving, 1, times));
+    assert!(held[0] >= 100 && held[1] == 0, "{held:?}");
+}
+
+#[test]
+fn a_leader_that_replays_does_not_wait_for_itself() {
+    let (mut cluster, leader) = cluster(Bound::Neither);
+    for number in 1..=3 {
+        let options = &mut cluster.node(number).options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+    }
+    overload(&mut cluster, leader, 300, &[1, 2, 3]);
+    (1..=3).for_each(|number| cluster.kill(number));
+    cluster.heal();
+    cluster.until("a leader", |cluster| cluster.leader().is_some());
+    let leader = cluster.leader().unwrap();
+    cluster.node(leader).options.burst = 1;
+    // The others decide far more in a tick than it executes.
+    for _ in 0..100 {
+        (0..CLIENTS).for_each(|client| _ = cluster.write(leader, &format!("new/{client}")));
+        for number in 1..=3 {
+            cluster.node(number).tick().unwrap();
+            cluster.cycle(id(number));
+        }
+    }
+    let node = cluster.node(leader);
+    assert_eq!((node.is_replaying(), node.flow_control_ticks()), (true, 0));
+}

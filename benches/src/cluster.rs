@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | [`contender`] | who takes part, and what a load is in its terms |
 //! | [`steady`] | throughput, latency and processor time while all goes well |
+//! | [`pause`] | the first write after a burst and a pause |
 //! | [`failover`] | the leader is killed |
 //! | [`outage`] | another replica is killed and comes back |
 //! | [`recovery`] | the same, after it missed many commands: how it answers |
@@ -26,6 +27,7 @@ pub mod failover;
 pub mod intervals;
 pub mod memory;
 pub mod outage;
+pub mod pause;
 mod ports;
 pub mod recovery;
 pub mod steady;

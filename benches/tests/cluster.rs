@@ -7,7 +7,7 @@
 
 use skink_benches::cluster::contender::Contender;
 use skink_benches::cluster::steady::{self, Scenario, updates_label};
-use skink_benches::cluster::{Cluster, memory, outage};
+use skink_benches::cluster::{Cluster, memory, outage, pause};
 use skink_benches::load::{Load, OnLoss};
 use skink_benches::report::Measurement;
 use skink_benches::workload::Workload;
@@ -42,6 +42,7 @@ fn go_through_everything(contender: Contender) {
     let scenario = Scenario::updates(16);
     let steady = steady::measure(&mut cluster, &scenario, 1, STRETCH, &workload, 1 << 40).unwrap();
     assert!(value(&steady, &format!("{}: throughput", updates_label(16))) > 0.0);
+    assert!(value(&pause::measure(&cluster, STRETCH, &workload, 4 << 40).unwrap(), pause::METRIC) > 0.0);
     let before = cluster.pids();
     let outage = outage::measure(&mut cluster, STRETCH, &workload, 2 << 40).unwrap();
     assert!(value(&outage, outage::DOWN_METRIC) > 0.0);

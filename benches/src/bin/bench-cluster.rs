@@ -10,7 +10,7 @@ use clap::Parser;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::contender::{CONTENDERS, Contender};
 use skink_benches::cluster::steady::{self, Scenario, updates_label};
-use skink_benches::cluster::{Cluster, ClusterError, failover, memory, outage};
+use skink_benches::cluster::{Cluster, ClusterError, failover, memory, outage, pause};
 use skink_benches::figures::MachineTime;
 use skink_benches::peers::bare;
 use skink_benches::plot::{Chart, Curve, Scale};
@@ -42,7 +42,7 @@ struct Arguments {
     /// Also measure Skink with all commands executed one after the other, and with two threads a replica that execute them.
     #[arg(long)]
     schedulers: bool,
-    /// Also measure three servers that order and write requests and keep no state, and three that keep the least: what this machine leaves to any.
+    /// Also measure three servers that order and write requests and keep no state, three that keep the least, and three with Skink's engine: what this machine leaves to any.
     #[arg(long)]
     bare: bool,
     /// Also measure three replicas of this binary of Skink, to see what a change brings.
@@ -51,7 +51,7 @@ struct Arguments {
     /// Leave out contenders, by name, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     without: Vec<String>,
-    /// Only scenarios whose label contains this text, such as "SET", "64 clients", "leader", "follower" or "memory".
+    /// Only scenarios whose label contains this text, such as "SET", "64 clients", "leader", "follower", "pause" or "memory".
     #[arg(long, default_value = "")]
     only: String,
     /// Threads of the load generator; etcd's always has one.
@@ -70,6 +70,7 @@ struct Arguments {
 /// What is done in every round, in this order.
 enum Step {
     Steady(Scenario),
+    Pause,
     Failover,
     Outage,
     Memory,
@@ -79,6 +80,7 @@ impl Step {
     fn label(&self) -> &str {
         match self {
             Self::Steady(scenario) => &scenario.label,
+            Self::Pause => pause::METRIC,
             Self::Failover => "kill -9 of the leader",
             Self::Outage => "a follower goes and comes back",
             Self::Memory => "memory under overload, and with a stopped follower",
@@ -89,7 +91,7 @@ impl Step {
         match self {
             Self::Steady(scenario) => !contender.is_bare() || scenario.read_share == 0.0,
             Self::Failover => contender.is_led_by_any(),
-            Self::Outage | Self::Memory => contender.replicas() > 1 && !contender.is_bare(),
+            Self::Pause | Self::Outage | Self::Memory => contender.replicas() > 1 && !contender.is_bare(),
         }
     }
 }
@@ -165,7 +167,7 @@ impl Arguments {
         steps.push(Step::Steady(Scenario { label, begins_at_follower: true, ..Scenario::updates(1) }));
         steps.push(Step::Steady(steady(READS, 1, 1.0)));
         steps.push(Step::Steady(steady(PIPELINED, 50, 0.0)));
-        steps.extend([Step::Failover, Step::Outage, Step::Memory]);
+        steps.extend([Step::Pause, Step::Failover, Step::Outage, Step::Memory]);
         steps.retain(|step| step.label().contains(&self.only));
         steps
     }
@@ -176,7 +178,7 @@ impl Arguments {
             Contender::RedisWait | Contender::RedisAlone => self.no_redis,
             Contender::SkinkSequential | Contender::SkinkThreads => !self.schedulers,
             Contender::SkinkBaseline => self.baseline.is_none(),
-            Contender::Bare | Contender::BareTable => !self.bare,
+            Contender::Bare(_) => !self.bare,
             Contender::Skink | Contender::SkinkAlone => false,
         };
         by_flag || self.without.iter().any(|name| name == contender.name())
@@ -196,7 +198,7 @@ fn start(arguments: &Arguments, workload: &Workload) -> Result<Vec<Cluster>, Box
     for contender in CONTENDERS.into_iter().filter(|contender| !arguments.leaves_out(*contender)) {
         let skink = match (contender, &arguments.baseline) {
             (Contender::SkinkBaseline, Some(baseline)) => baseline,
-            (Contender::Bare | Contender::BareTable, _) => &this,
+            (Contender::Bare(_), _) => &this,
             _ => &skink,
         };
         if let Some(obstacle) = contender.obstacle(skink) {
@@ -227,6 +229,7 @@ fn perform(
         Step::Steady(scenario) => {
             steady::measure(cluster, scenario, arguments.load_threads, stretch, workload, first_version)
         }
+        Step::Pause => pause::measure(cluster, stretch, workload, first_version),
         Step::Failover => failover::measure(cluster, stretch, workload, first_version),
         Step::Outage => outage::measure(cluster, stretch, workload, first_version),
         Step::Memory => memory::measure(cluster, arguments.overload(), workload, first_version),

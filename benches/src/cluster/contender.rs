@@ -13,6 +13,7 @@
 //! | `etcd` | 3 | all | a majority has it on disk |
 //! | `bare-three` | 3, which keep no state ([`bare`]) | all | a majority has it on disk |
 //! | `bare-table` | the same, with the last value of each key in memory | all | a majority has it on disk |
+//! | `bare-engine` | the same, with Skink's log and segments, and no checkpoints | all | a majority has it on disk |
 
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait};
 use crate::peers::server::ServerCommand;
@@ -43,14 +44,12 @@ pub enum Contender {
     RedisAlone,
     /// Three members of etcd.
     Etcd,
-    /// Three servers that order and write requests, and forget them.
-    Bare,
-    /// The same, with the last value of each key in memory.
-    BareTable,
+    /// Three servers that order and write requests, and keep this.
+    Bare(bare::State),
 }
 
 /// All, in the order in which they are reported.
-pub const CONTENDERS: [Contender; 10] = [
+pub const CONTENDERS: [Contender; 11] = [
     Contender::Skink,
     Contender::SkinkSequential,
     Contender::SkinkThreads,
@@ -59,8 +58,9 @@ pub const CONTENDERS: [Contender; 10] = [
     Contender::RedisWait,
     Contender::RedisAlone,
     Contender::Etcd,
-    Contender::Bare,
-    Contender::BareTable,
+    Contender::Bare(bare::State::Nothing),
+    Contender::Bare(bare::State::Table),
+    Contender::Bare(bare::State::Engine),
 ];
 
 /// Ports of a contender's replicas.
@@ -84,8 +84,7 @@ impl Contender {
             Self::RedisWait => "redis-wait",
             Self::RedisAlone => "redis-alone",
             Self::Etcd => etcd_server::NAME,
-            Self::Bare => bare::THREE,
-            Self::BareTable => bare::WITH_TABLE,
+            Self::Bare(state) => state.name(),
         }
     }
 
@@ -98,15 +97,14 @@ impl Contender {
             | Self::SkinkThreads
             | Self::RedisWait
             | Self::Etcd
-            | Self::Bare
-            | Self::BareTable => 3,
+            | Self::Bare(_) => 3,
             Self::SkinkAlone | Self::RedisAlone => 1,
         }
     }
 
     /// Whether it only tells what the machine leaves to others.
     pub fn is_bare(self) -> bool {
-        matches!(self, Self::Bare | Self::BareTable)
+        matches!(self, Self::Bare(_))
     }
 
     /// Whether any replica takes requests, and another one leads when the leader is gone.
@@ -128,7 +126,7 @@ impl Contender {
     pub fn obstacle(self, skink: &Path) -> Option<String> {
         let program = match self {
             Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
-            Self::Bare | Self::BareTable => return None,
+            Self::Bare(_) => return None,
             Self::RedisWait | Self::RedisAlone => Path::new(redis_server::PROGRAM),
             Self::Etcd if !cfg!(feature = "etcd") => return Some("this program was built without `etcd`".to_owned()),
             Self::Etcd => Path::new(etcd_server::PROGRAM),
@@ -161,7 +159,7 @@ impl Contender {
             Self::RedisWait if replica == 0 => redis_server::master_command(),
             Self::RedisWait => redis_server::replica_command(ports.clients.first().copied().unwrap_or_default()),
             Self::Etcd => etcd_server::command(replica, &ports.peers),
-            Self::Bare | Self::BareTable => bare::member_command(skink, replica, &ports.peers, self == Self::BareTable),
+            Self::Bare(state) => bare::member_command(skink, replica, &ports.peers, state),
         }
     }
 

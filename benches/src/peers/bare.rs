@@ -1,26 +1,65 @@
 //! Servers that do the least: they read requests, may keep their bytes in one file, and answer `+OK`, all in one thread.
-//! They hold no state, or the least that there can be. What they reach is what the sockets, the disk, the kernel and the load generator leave to a server on this
-//! machine: a limit for the others, not a peer of theirs.
+//! They hold no state, the least that there can be, or Skink's segments without the rest of Skink. What they reach is what the sockets, the disk, the kernel and the load generator leave to a server on this
+//! machine: a yardstick for the others, not a peer of theirs.
 
 mod clients;
 mod kept;
 mod member;
+mod segments;
+mod store;
 mod table;
 
 use crate::peers::server::ServerCommand;
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use clients::Clients;
 use kept::Kept;
 use member::Member;
+use segments::Segments;
+use skink_engine::engine::EngineOptions;
+use skink_engine::env::Environment;
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
+use store::{Least, Store};
 use table::Table;
 
-/// The name of three that replicate.
-pub const THREE: &str = "bare-three";
-/// The same, with the last value of each key in memory.
-pub const WITH_TABLE: &str = "bare-table";
+/// What each of three that replicate keeps, besides a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum State {
+    /// Nothing.
+    #[value(name = State::Nothing.name())]
+    Nothing,
+    /// The last value of each key, in memory.
+    #[value(name = State::Table.name())]
+    Table,
+    /// All that is written, in Skink's storage engine, whose log it has, too.
+    #[value(name = State::Engine.name())]
+    Engine,
+}
+
+impl State {
+    /// The name of the three.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Nothing => "bare-three",
+            Self::Table => "bare-table",
+            Self::Engine => "bare-engine",
+        }
+    }
+
+    fn store(self, folder: &Path) -> Result<Box<dyn Store>, Box<dyn Error>> {
+        if self != Self::Engine {
+            return Ok(Box::new(Least {
+                kept: Kept::create(folder)?,
+                table: (self == Self::Table).then(Table::default),
+            }));
+        }
+        let options = EngineOptions::default();
+        let segments = Segments::create(Environment::real(), folder, options)?;
+        segments.tend(options.log_file_len);
+        Ok(Box::new(segments))
+    }
+}
 
 /// What a bare server does. Not for use by hand.
 #[derive(Debug, Clone, Subcommand)]
@@ -47,9 +86,9 @@ pub enum Task {
         member: usize,
         /// Loopback ports at which the members meet.
         peers: Vec<u16>,
-        /// Keeps the last value of each key in memory.
+        /// What it keeps.
         #[arg(long)]
-        table: bool,
+        state: State,
     },
 }
 
@@ -62,15 +101,11 @@ pub fn command(durable: bool) -> io::Result<ServerCommand> {
 }
 
 /// One of three, started by a program that hands its [`Task`] to [`perform`].
-pub fn member_command(program: &Path, member: usize, peers: &[u16], has_table: bool) -> ServerCommand {
-    ServerCommand::new(
-        if has_table { WITH_TABLE } else { THREE },
-        program,
-        ["bare-member", "{port}", "{dir}"].map(str::to_owned),
-    )
-    .with([member.to_string()])
-    .with(peers.iter().map(u16::to_string))
-    .with(has_table.then(|| "--table".to_owned()))
+pub fn member_command(program: &Path, member: usize, peers: &[u16], state: State) -> ServerCommand {
+    ServerCommand::new(state.name(), program, ["bare-member", "{port}", "{dir}"].map(str::to_owned))
+        .with([member.to_string()])
+        .with(peers.iter().map(u16::to_string))
+        .with(["--state", state.name()].map(str::to_owned))
 }
 
 /// Serves until the process is ended.
@@ -85,8 +120,8 @@ pub fn perform(task: &Task) -> Result<(), Box<dyn Error>> {
                 clients.answer(&answers);
             }
         }
-        Task::BareMember { port, folder, member, peers, table } => {
-            let mut member = Member::meet(*port, Kept::create(folder)?, table.then(Table::default), *member, peers)?;
+        Task::BareMember { port, folder, member, peers, state } => {
+            let mut member = Member::meet(*port, state.store(folder)?, *member, peers)?;
             loop {
                 member.turn()?;
             }

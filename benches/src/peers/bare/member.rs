@@ -1,5 +1,6 @@
 //! One of three bare servers, with the messages and the writes of a leader's order and nothing else: no state, no checksums, no elections, no
-//! second thread. What a turn has read from clients is a batch. With a [`Table`], that gets all batches when nobody waits for the turn any more.
+//! second thread. What a turn has read from clients is a batch. Where the [`Store`] has a state, that gets all batches when nobody waits for the turn any more,
+//! or while a long write goes on.
 //!
 //! ```text
 //! any member:  batch -> both others
@@ -9,8 +10,7 @@
 //! ```
 
 use super::clients::{Answers, CHUNK_BYTES, Clients};
-use super::kept::Kept;
-use super::table::Table;
+use super::store::Store;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -78,14 +78,13 @@ struct Peer {
     head: Vec<u8>,
     /// Bytes of a batch that are still to come.
     left: usize,
-    /// What has come of its batches and is not in the table, if there is one.
+    /// What has come of its batches and is not executed, if there is a state.
     unexecuted: Option<Vec<u8>>,
 }
 
 pub(super) struct Member {
     clients: Clients,
-    kept: Kept,
-    table: Option<Table>,
+    store: Box<dyn Store>,
     peers: Vec<Peer>,
     order: Order,
     /// Those of the latest own batches.
@@ -96,7 +95,7 @@ pub(super) struct Member {
 
 impl Member {
     /// Waits for the others, and then listens for clients.
-    pub(super) fn meet(port: u16, kept: Kept, table: Option<Table>, own: usize, ports: &[u16]) -> io::Result<Self> {
+    pub(super) fn meet(port: u16, store: Box<dyn Store>, own: usize, ports: &[u16]) -> io::Result<Self> {
         if ports.len() != MEMBERS || own >= MEMBERS {
             return Err(io::Error::other(format!("there are {MEMBERS} members, each with a port")));
         }
@@ -112,24 +111,24 @@ impl Member {
             stream.read_exact(&mut member)?;
             peers.push(Peer::new(usize::from(member[0]) % MEMBERS, stream)?);
         }
-        peers.iter_mut().for_each(|peer| peer.unexecuted = table.as_ref().map(|_| Vec::new()));
+        peers.iter_mut().for_each(|peer| peer.unexecuted = store.has_state().then(Vec::new));
         let clients = Clients::listen(port)?;
         peers.iter().try_for_each(|peer| clients.also_wait_for(&peer.stream))?;
         let (order, chunk) = (Order { own, ..Order::default() }, vec![0; 4 * CHUNK_BYTES]);
-        Ok(Self { clients, kept, table, peers, order, waiting: VecDeque::new(), batch: Vec::new(), chunk })
+        Ok(Self { clients, store, peers, order, waiting: VecDeque::new(), batch: Vec::new(), chunk })
     }
 
     pub(super) fn turn(&mut self) -> io::Result<()> {
         self.batch.clear();
         let answers = self.clients.gather(|bytes| self.batch.extend_from_slice(bytes))?;
         for peer in &mut self.peers {
-            peer.receive(&mut self.chunk, &mut self.kept, &mut self.order)?;
+            peer.receive(&mut self.chunk, self.store.as_mut(), &mut self.order)?;
         }
         let own = self.order.own;
         let undecided = self.order.here[own] - self.order.decide();
         let decided: Vec<Answers> = self.waiting.drain(..self.waiting.len() - undecided as usize).collect();
         if !self.batch.is_empty() {
-            self.kept.append(&self.batch);
+            self.store.append(&self.batch)?;
             self.order.here[own] += 1;
             self.waiting.push_back(answers);
         }
@@ -139,14 +138,18 @@ impl Member {
         decided.iter().for_each(|answers| self.clients.answer(answers));
         is_due |= self.order.take();
         if is_due {
-            self.kept.write()?;
+            if self.store.begin_write()? {
+                self.execute()?;
+            }
+            self.store.write()?;
             self.peers.iter_mut().try_for_each(|peer| peer.send(&self.order, &[]))?;
         }
-        if let Some(table) = &mut self.table {
-            table.execute(&mut self.batch);
-            self.peers.iter_mut().filter_map(|peer| peer.unexecuted.as_mut()).for_each(|came| table.execute(came));
-        }
-        Ok(())
+        self.execute()
+    }
+
+    fn execute(&mut self) -> io::Result<()> {
+        self.store.execute(&mut self.batch)?;
+        self.peers.iter_mut().filter_map(|peer| peer.unexecuted.as_mut()).try_for_each(|came| self.store.execute(came))
     }
 }
 
@@ -193,7 +196,7 @@ impl Peer {
         Ok(())
     }
 
-    fn receive(&mut self, chunk: &mut [u8], kept: &mut Kept, order: &mut Order) -> io::Result<()> {
+    fn receive(&mut self, chunk: &mut [u8], store: &mut dyn Store, order: &mut Order) -> io::Result<()> {
         loop {
             let read = match self.stream.read(chunk) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -201,20 +204,20 @@ impl Peer {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
             };
-            self.decode(&chunk[..read], kept, order);
+            self.decode(&chunk[..read], store, order)?;
             if read < chunk.len() {
                 return Ok(());
             }
         }
     }
 
-    fn decode(&mut self, mut bytes: &[u8], kept: &mut Kept, order: &mut Order) {
+    fn decode(&mut self, mut bytes: &[u8], store: &mut dyn Store, order: &mut Order) -> io::Result<()> {
         while !bytes.is_empty() {
             let wanted = if self.left > 0 { self.left } else { HEAD_BYTES - self.head.len() };
             let (part, rest) = bytes.split_at(wanted.min(bytes.len()));
             bytes = rest;
             if self.left > 0 {
-                kept.append(part);
+                store.append(part)?;
                 self.unexecuted.iter_mut().for_each(|came| came.extend_from_slice(part));
                 self.left -= part.len();
                 order.here[self.member] += u64::from(self.left == 0);
@@ -229,6 +232,7 @@ impl Peer {
                 self.head.clear();
             }
         }
+        Ok(())
     }
 }
 

@@ -42,7 +42,7 @@ mod tests;
 pub use backup::BackupInfo;
 pub use checkpoint::{CheckpointInfo, Cut};
 pub use donor::PinnedCheckpoint;
-pub use handover::{Found, Version};
+pub use handover::{Among, Found, Version};
 pub use incoming::{CheckedIncoming, Incoming};
 pub(crate) use lender::lender_of;
 pub use maintenance::{DiskIs, SpaceReport};

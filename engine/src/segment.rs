@@ -10,6 +10,7 @@
 //!    ^------------ a donor's checkpoint takes the place of the state ------'
 //! ```
 
+mod ages;
 mod check;
 mod compaction;
 mod delta;

@@ -37,12 +37,22 @@ impl<'a> Version<'a> {
 /// What a walk over a cut finds of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found<'a> {
-    /// It was removed.
-    Removed,
+    /// It was removed: this key.
+    Removed(&'a [u8]),
     /// It has a version, which is not needed and was not read.
     Unread,
     /// Its version, expired or not.
     Version(Version<'a>),
+}
+
+/// Which keys a walk over a cut visits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Among {
+    /// All of them.
+    All,
+    /// Those that were written or removed after an instance, and some whose records lie next to theirs; the others' records are not read. The
+    /// instance must not be before the segment's [`untraced`](PinnedCut::untraced), or some are missing.
+    ChangedSince(Instance),
 }
 
 impl PinnedCut {
@@ -75,6 +85,7 @@ impl PinnedCut {
         &self,
         segment: SegmentId,
         from: u32,
+        among: Among,
         (limit, max_bytes): (usize, usize),
         is_unneeded: &dyn Fn(Revision) -> bool,
         visit: &mut dyn FnMut(KeyHash, Revision, Found<'_>),
@@ -82,7 +93,10 @@ impl PinnedCut {
         let (file, length) = self.file(segment.index())?;
         let Some(file) = file else { return Ok(1 << 32) };
         let mut found = Vec::new();
-        let step = self.with(segment.index(), |installed| Ok(installed.scan_step(from.into()..1 << 32, limit)))?;
+        let step = self.with(segment.index(), |installed| match among {
+            Among::All => Ok(installed.scan_step(from.into()..1 << 32, limit)),
+            Among::ChangedSince(instance) => Ok(installed.changes_step(from, instance, limit)),
+        })?;
         let covered = step.read(&file, Reading::Heads, &mut |hash, record| {
             if let Some(record) = file.version_at(*record, length)? {
                 if !is_unneeded(record.head.revision) {
@@ -102,14 +116,14 @@ impl PinnedCut {
             let record = file.record(offset)?;
             let revision = record.head.revision;
             let what = match record.head.kind {
-                Kind::Tombstone => Found::Removed,
+                Kind::Tombstone => Found::Removed(record.key),
                 Kind::Put if is_unneeded(revision) => Found::Unread,
                 Kind::Put => {
                     let stored = record.stored().map_err(|what| file.damaged(offset, what))?;
-                    stored.map_or(Found::Removed, |stored| Found::Version(Version::new(record.key, stored)))
+                    stored.map_or(Found::Removed(record.key), |stored| Found::Version(Version::new(record.key, stored)))
                 }
             };
-            if let Found::Version(_) = &what {
+            if what != Found::Unread && !is_unneeded(revision) {
                 bytes += record.head.record_len as usize;
             }
             visit(hash, revision, what);
@@ -124,6 +138,11 @@ impl PinnedCut {
     pub fn untraced(&self, segment: SegmentId) -> Result<Instance, Fault> {
         let since_start = self.with(segment.index(), |installed| Ok(installed.untraced().instance()))?;
         Ok(since_start.max(self.engine().untraced()))
+    }
+
+    /// Keys of a segment, expired ones too.
+    pub fn key_count(&self, segment: SegmentId) -> u64 {
+        self.totals(segment).live_records
     }
 
     /// Bytes that a version of a segment takes on average, 0 where there is none.

@@ -3,6 +3,7 @@
 mod checkpoints;
 mod compaction;
 mod full_disk;
+mod handover;
 mod images;
 mod install;
 mod leftovers;
@@ -12,11 +13,10 @@ mod scrub;
 mod syncs;
 mod threads;
 
-use super::{Engine, EngineOptions, Found, Identity, Version};
+use super::{Engine, EngineOptions, Identity, Version};
 use crate::command::{Command, Put, PutMode, Range, RangeQuery, Reply, Transaction};
 use crate::env::Environment;
 use crate::evaluate::Context;
-use crate::key::SegmentId;
 use crate::position::{Instance, Revision};
 use crate::segment::Segment;
 use bytes::Bytes;
@@ -245,73 +245,6 @@ fn a_segment_is_compacted_before_its_file_is_as_long_as_one_can_be() {
         }
     }
     assert_eq!(engine.key_count(), 2400);
-}
-
-#[test]
-fn a_walk_over_a_cut_reads_no_more_values_than_it_may() {
-    let folder = tempfile::tempdir().unwrap();
-    let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
-    let engine = Arc::new(engine);
-    for number in 1..=400 {
-        put(&engine, number, &format!("k{number}"), vec![1; 1000]);
-    }
-    let cut = engine.pin(Instance::new(400).unwrap(), 0);
-    let is_old = |revision: Revision| revision.instance().get() <= 100;
-    let mut seen = Vec::new();
-    for segment in (0..4).map(SegmentId) {
-        let mut next = Some(0);
-        while let Some(from) = next {
-            let (mut read, before) = (0, seen.len());
-            let to = cut.versions(segment, from, (50, 2500), &is_old, &mut |hash, revision, found| {
-                assert_eq!(found == Found::Unread, is_old(revision));
-                read += usize::from(found != Found::Unread);
-                seen.push((segment, hash.digest(), revision));
-            });
-            let to = to.unwrap();
-            assert!(
-                read <= 3
-                    && seen[before..].iter().all(|(_, digest, _)| (from.into()..to).contains(&u64::from(*digest)))
-            );
-            next = u32::try_from(to).ok();
-        }
-    }
-    assert!(seen.is_sorted_by_key(|(segment, digest, _)| (*segment, *digest)));
-    let mut revisions: Vec<u64> = seen.iter().map(|(.., revision)| revision.instance().get()).collect();
-    revisions.sort_unstable();
-    assert!(revisions.into_iter().eq(1..=400));
-}
-
-#[test]
-fn a_cut_knows_how_far_back_removals_left_a_trace() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("data");
-    let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
-    let engine = Arc::new(engine);
-    let untraced = |number: u64| {
-        let cut = engine.pin(Instance::new(number).unwrap(), 0);
-        (0..4).map(|segment| cut.untraced(SegmentId(segment)).unwrap().get()).max().unwrap()
-    };
-    for number in 1..=2000 {
-        put(&engine, number, &format!("key:{number}"), vec![1; 1000]);
-    }
-    let remove = |number: u64| {
-        let command = Command::Delete { key: format!("key:{}", number - 2000).into(), condition: None };
-        engine.execute(&command, context(number)).unwrap();
-    };
-    (2001..=3500).for_each(remove);
-    assert_eq!(untraced(3500), 0, "there still are tombstones");
-    while engine.maintain(&|_| ()).unwrap() {}
-    assert!((3400..=3500).contains(&untraced(3500)), "compaction dropped them: {}", untraced(3500));
-    (3501..=3600).for_each(remove);
-    assert!(untraced(3600) <= 3500);
-    engine.execute(&Command::Flush, context(3601)).unwrap();
-    assert_eq!(untraced(3601), 3601);
-    let cut = engine.cut(Instance::new(3700).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
-    engine.checkpoint(&cut, true).unwrap();
-    drop((engine, opened));
-    let engine = Arc::new(Engine::open(Environment::real(), &root, options()).unwrap().0);
-    let cut = engine.pin(Instance::new(3700).unwrap(), 0);
-    assert_eq!(cut.untraced(SegmentId(1)).unwrap().get(), 3700, "what was before a start is not known");
 }
 
 #[test]

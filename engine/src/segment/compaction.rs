@@ -184,7 +184,8 @@ impl Installed {
         let before = self.length();
         // No cut names anything of it yet.
         self.write(self.hash(record.key), record.key, record.head, value, 0)?;
-        if self.length() == before {
+        // A put that takes the place of the one before leaves the length as it is, too.
+        if stored.is_none() && self.length() == before {
             self.untraced = self.untraced.max(record.head.revision);
         }
         Ok(())

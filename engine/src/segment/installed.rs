@@ -7,6 +7,7 @@
 //! A version that no cut names, no reader outside of the lock may see, and the disk was not given, is overwritten by the
 //! next one of the same length ([`Installed::append`]); every other one stays, and the next one is appended.
 
+use super::ages::Ages;
 use super::delta::{Delta, DeltaSlot};
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
@@ -65,6 +66,8 @@ pub(crate) struct Installed {
     pub(super) totals: Totals,
     /// The newest tombstone that a compaction left out.
     pub(super) untraced: Revision,
+    /// Of what was written since it was installed, or made.
+    pub(super) ages: Ages,
 }
 
 impl Installed {
@@ -84,6 +87,7 @@ impl Installed {
             delta: Delta::default(),
             totals: Totals::default(),
             untraced: Revision::default(),
+            ages: Ages::default(),
         }
     }
 
@@ -313,12 +317,14 @@ impl Installed {
         {
             let head = Head { previous: old.previous, ..head };
             if self.appender().overwrite(*offset, head.record_len as usize, |room| head.write(key, value, room)) {
+                self.ages.note(*offset, head.revision.instance());
                 self.count_overwritten(*offset, &Totals::of(old, hash), &Totals::of(&head, hash));
                 return Ok(());
             }
         }
         let head = Head { previous: previous.map_or(0, |(_, offset, _)| offset), ..head };
         let offset = self.appender().append(head.record_len as usize, |room| head.write(key, value, room));
+        self.ages.note(offset, head.revision.instance());
         self.point_to(hash, previous.map(|(found, _, old)| (found, old)), &head, offset);
         Ok(())
     }

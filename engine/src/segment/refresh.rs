@@ -137,7 +137,7 @@ impl NextImage {
                 new.index_records(indexed, tail)?;
                 assert_eq!(new.totals, old.totals, "S3: a new image says what the old index says");
                 new.file = std::mem::take(&mut old.file);
-                new.untraced = old.untraced;
+                (new.untraced, new.ages) = (old.untraced, std::mem::take(&mut old.ages));
                 let old = guard.replace(new, false);
                 drop(guard);
                 drop(old);

@@ -6,11 +6,15 @@ use super::record::{RECORD_HEAD_LEN, Record};
 use crate::command::Range;
 use crate::error::Fault;
 use crate::key::KeyHash;
+use crate::position::Instance;
 use std::cmp::Ordering;
 use std::ops::{self, Bound};
 
 /// Records that are asked for before they are read: what a core waits for at the same time.
 const ASKED_AHEAD: usize = 4;
+
+/// Keys of an image that are looked through for changed ones under one hold of the lock, about: 40 KiB of it.
+const SIFTED_PER_LOCK: usize = 4096;
 
 /// What is going to be read of the records of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -117,6 +121,33 @@ impl Installed {
             self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
         );
         ScanStep { offsets, wanted, seed: self.place.seed, usual_len: self.usual_len() }
+    }
+
+    /// The same from a digest on, of about `limit` keys that may have been written or removed after an instance. That is not before the installation's.
+    pub(crate) fn changes_step(&self, from: u32, since: Instance, limit: usize) -> ScanStep {
+        let (mut offsets, mut sifted) = (Vec::new(), 0);
+        let is_changed = |offset: &u64| self.ages.may_be_after(*offset, since);
+        let mut end = u64::from(from);
+        if !self.ages.has_any_after(since) {
+            return ScanStep { offsets, wanted: end..1 << 32, seed: self.place.seed, usual_len: 0 };
+        }
+        let limit = limit.max(1);
+        while let Some(start) = u32::try_from(end).ok().filter(|_| offsets.len() < limit && sifted < SIFTED_PER_LOCK) {
+            let (some, covered) = self.image.offsets_between(start, 1 << 32, limit - offsets.len());
+            (sifted, end) = (sifted + some.len(), covered);
+            offsets.extend(some.into_iter().filter(is_changed));
+        }
+        let is_wanted =
+            |(digest, offset): &(u32, u64)| (from.into()..end).contains(&u64::from(*digest)) && is_changed(offset);
+        let mut added: Vec<(u32, u64)> = self.delta.offsets().filter(is_wanted).collect();
+        if added.len() > limit {
+            end = u64::from(added.select_nth_unstable(limit - 1).1.0) + 1;
+        }
+        offsets.extend(added.into_iter().filter_map(|(digest, offset)| (u64::from(digest) < end).then_some(offset)));
+        // What has overflowed from a bucket was found with the next ones, too.
+        offsets.sort_unstable();
+        offsets.dedup();
+        ScanStep { offsets, wanted: from.into()..end, seed: self.place.seed, usual_len: self.usual_len() }
     }
 }
 

@@ -342,7 +342,8 @@ impl Node {
                 _ => {}
             },
             Handoff::Keys { instance, hashes, versions } => self.take_keys(from, instance, &hashes, &versions)?,
-            Handoff::Range { instance, part } => self.range_arrived(from, instance, &part)?,
+            Handoff::Range { instance, part } => self.range_arrived(from, instance, &part, None)?,
+            Handoff::Changes { instance, part, rest } => self.range_arrived(from, instance, &part, Some(&rest))?,
         }
         Ok(())
     }

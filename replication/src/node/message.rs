@@ -231,7 +231,7 @@ impl PeerMessage {
             }
             kind::TRANSFER_END => PeerMessage::Transfer(Transfer::End { instance: whole(&rest)? }),
             kind::TRANSFER_DECLINED => PeerMessage::Transfer(Transfer::Declined { instance: whole(&rest)? }),
-            kind::HANDOFF => PeerMessage::Handoff(handoff(&rest)?),
+            kind::HANDOFF => PeerMessage::Handoff(handoff(&rest, version)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;
@@ -254,8 +254,11 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError
     }
 }
 
-fn handoff(bytes: &Bytes) -> Result<Handoff, PeerMessageError> {
+fn handoff(bytes: &Bytes, version: WireVersion) -> Result<Handoff, PeerMessageError> {
     let (mut handoff, rest) = split::<Handoff>(bytes)?;
+    if matches!(handoff, Handoff::Changes { .. }) && version < WireVersion::CHANGES {
+        return Err(PeerMessageError(format!("version {version} has no such step of a hand-off")));
+    }
     match handoff.versions_mut() {
         Some(versions) => *versions = rest.slice_ref(whole(&rest)?),
         None => whole::<()>(&rest)?,

@@ -3,6 +3,7 @@
 mod ahead;
 mod alone;
 mod behind;
+mod changes;
 mod checkpoints;
 mod clocks;
 mod cluster;

@@ -61,7 +61,7 @@ pub(super) fn keys(report: Option<&RecoveryReport>, engine: &Engine) -> (u64, u6
 /// While a state is handed over: the keys that are here, and about how many there are, as hashes spread them evenly.
 fn coming_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
     let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|it| !it.is_done)?;
-    Some((keys, keys * all / here.max(1)))
+    Some((keys, keys.saturating_mul(all) / here.max(1)))
 }
 
 /// What another replica handed over, empty where none did; and why none did.

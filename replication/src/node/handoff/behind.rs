@@ -72,7 +72,7 @@ impl Node {
         }
     }
 
-    /// Whether a hand-off, which looks at every key, is far less work than what waits for execution, and somebody can give one.
+    /// Whether a hand-off, which may have to look at every key, is far less work than what waits for execution, and somebody can give one.
     fn is_worth_holding(&self) -> bool {
         let waiting = self.execution.delivered.len();
         let keys = self.expected_commands(SAMPLE).saturating_mul(waiting) / waiting.clamp(1, SAMPLE);

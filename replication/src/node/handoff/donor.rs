@@ -3,10 +3,11 @@
 //! What somebody there waits for is answered at once. Parts of segments are read by another thread ([`parts`](super::parts)); where there is none, one
 //! in a cycle.
 
-use super::message::{Handoff, Part, Versions, VersionsWriter};
-use super::parts::{Asked, PartReader};
+use super::message::{Handoff, Versions, VersionsWriter};
+use super::parts::{Answer, Asked, PartReader};
 use super::{Channel, MAX_ANSWERS, Node};
 use crate::paxos::ReplicaId;
+use crate::wire::WireVersion;
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
@@ -120,11 +121,20 @@ impl Donor {
     }
 
     /// The next part that a peer waits for, with so many bytes.
-    fn begin_part(&mut self, peer: ReplicaId, bytes: usize) -> Option<Asked> {
+    fn begin_part(&mut self, peer: ReplicaId, bytes: usize, takes_changes: bool) -> Option<Asked> {
         let Given { cut, floor, parts, .. } = self.given.get_mut(&peer)?;
         let Awaited { base, segment, from, is_begun, .. } = parts.iter_mut().find(|part| !part.is_begun)?;
         (*is_begun, self.last) = (true, Some(peer));
-        Some(Asked { peer, cut: Arc::clone(cut), base: *base, floor: *floor, segment: *segment, from: *from, bytes })
+        Some(Asked {
+            peer,
+            cut: Arc::clone(cut),
+            base: *base,
+            floor: *floor,
+            segment: *segment,
+            from: *from,
+            bytes,
+            takes_changes,
+        })
     }
 
     pub(super) fn done(&mut self, peer: ReplicaId, instance: Instance) {
@@ -274,7 +284,8 @@ impl Node {
         }
         for peer in self.handoffs.donor.in_turn() {
             let bytes = self.courtesy.part_len(self.options.handoff.part);
-            let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes));
+            let takes_changes = self.sessions.get(&peer).is_some_and(|session| session.version >= WireVersion::CHANGES);
+            let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes, takes_changes));
             let Some(asked) = next.flatten() else { continue };
             if !self.handoffs.donor.reader.as_mut().is_some_and(|reader| reader.begin(&asked)) {
                 self.give_part(&asked, asked.read())?;
@@ -283,29 +294,33 @@ impl Node {
         Ok(())
     }
 
-    fn give_part(&mut self, asked: &Asked, part: Result<Part, Fault>) -> Result<(), Fault> {
+    fn give_part(&mut self, asked: &Asked, answer: Result<Answer, Fault>) -> Result<(), Fault> {
         let (peer, instance) = (asked.peer, asked.cut.instance());
-        let part = match part {
-            Ok(part) => Some(part),
+        let answer = match answer {
+            Ok(answer) => Some(answer),
             // Another state took the place of the one that it is of.
             Err(Fault::Refused(_)) => None,
             Err(fault) => return self.damage_matters_here(peer, Err(fault)),
         };
-        if let Some(part) = part.as_ref().filter(|part| part.to > u64::from(part.from)) {
+        if let Some(Answer { part, rest, looks }) = answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from)) {
             let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
-            self.courtesy.give(part.versions.len() + (part.kept.len() + part.left_out.len()) * look);
+            let removed: usize = rest.iter().flat_map(|rest| &rest.removed).map(|key| key.len()).sum();
+            self.courtesy.give(part.versions.len() + removed + looks * look);
         }
         // The peer may have gone, or got another cut, while it was read.
         let given = self.handoffs.donor.given.get_mut(&peer);
         let Some(given) = given.filter(|given| Arc::ptr_eq(&given.cut, &asked.cut)) else { return Ok(()) };
         given.parts.retain(|part| (part.segment, part.from) != (asked.segment, asked.from));
-        match part {
-            Some(part) => {
-                let channel = if part.to > u64::from(part.from) { Channel::Payload } else { Channel::Control };
-                self.hand(peer, channel, Handoff::Range { instance, part });
-            }
-            None => drop(self.handoffs.donor.given.remove(&peer)),
-        }
+        let Some(Answer { part, rest, .. }) = answer else {
+            self.handoffs.donor.given.remove(&peer);
+            return Ok(());
+        };
+        let channel = if part.to > u64::from(part.from) { Channel::Payload } else { Channel::Control };
+        let handoff = match rest {
+            Some(rest) => Handoff::Changes { instance, part, rest },
+            None => Handoff::Range { instance, part },
+        };
+        self.hand(peer, channel, handoff);
         Ok(())
     }
 

@@ -98,13 +98,23 @@ pub enum Handoff {
         /// The last one in this cut.
         instance: Instance,
     },
+    /// In place of [`Handoff::Range`], from version 2 on: what is not named is as it was.
+    Changes {
+        /// Of which cut.
+        instance: Instance,
+        /// What was written; no key is named as kept.
+        part: Part,
+        /// What else there is to say of it.
+        rest: Rest,
+    },
 }
 
 impl Handoff {
     /// The bytes of its versions, if it is of a kind that has some. They follow all else, behind their length.
     pub(in crate::node) fn versions(&self) -> Option<&Bytes> {
         match self {
-            Handoff::Keys { versions, .. } | Handoff::Range { part: Part { versions, .. }, .. } => Some(&versions.0),
+            Handoff::Keys { versions, .. } => Some(&versions.0),
+            Handoff::Range { part, .. } | Handoff::Changes { part, .. } => Some(&part.versions.0),
             _ => None,
         }
     }
@@ -112,9 +122,8 @@ impl Handoff {
     /// Where they go.
     pub(in crate::node) fn versions_mut(&mut self) -> Option<&mut Bytes> {
         match self {
-            Handoff::Keys { versions, .. } | Handoff::Range { part: Part { versions, .. }, .. } => {
-                Some(&mut versions.0)
-            }
+            Handoff::Keys { versions, .. } => Some(&mut versions.0),
+            Handoff::Range { part, .. } | Handoff::Changes { part, .. } => Some(&mut part.versions.0),
             _ => None,
         }
     }
@@ -136,6 +145,15 @@ pub struct Part {
     /// Versions that are newer than the base.
     #[serde(skip)]
     pub(super) versions: Versions,
+}
+
+/// What a part that names only changes has besides.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rest {
+    /// Keys that were removed after the base.
+    pub(super) removed: Vec<Bytes>,
+    /// How many keys the part has, changed or not, about.
+    pub(super) keys: u64,
 }
 
 /// Versions, encoded.
@@ -231,6 +249,23 @@ pub(in crate::node) fn samples() -> Vec<Handoff> {
         Handoff::AskHelp { floor: earlier },
         Handoff::Helps { floor: earlier, instance },
     ]
+}
+
+/// The step that came with version 2.
+#[cfg(test)]
+pub(in crate::node) fn sample_of_changes() -> Handoff {
+    let mut versions = VersionsWriter::default();
+    versions.add(&Version { key: b"key", value: b"value", revision: Revision::from_raw(1 << 20), expires_at_ms: 300 });
+    let (instance, versions) = (Instance::new(70_000).unwrap_or_default(), versions.finish());
+    let part = Part { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), left_out: vec![5], versions };
+    Handoff::Changes { instance, part, rest: Rest { removed: vec!["gone".into(), Bytes::new()], keys: 300 } }
+}
+
+/// All of a segment is as it was, but for these keys.
+#[cfg(test)]
+pub(in crate::node) fn changes_removing(instance: Instance, segment: u16, removed: Vec<Bytes>) -> Handoff {
+    let part = Part { segment, to: 1 << 32, ..Part::default() };
+    Handoff::Changes { instance, part, rest: Rest { removed, keys: 0 } }
 }
 
 #[cfg(test)]

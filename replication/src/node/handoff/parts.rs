@@ -7,10 +7,11 @@
 //! Each of those records may have to come from the disk. On the node's thread, its own clients would wait for all of them, and its
 //! peers for its heartbeats.
 
-use super::message::{Part, VersionsWriter};
+use super::message::{Part, Rest, VersionsWriter};
 use crate::paxos::ReplicaId;
 use crate::replica::spawn;
-use skink_engine::engine::{Found, PinnedCut};
+use bytes::Bytes;
+use skink_engine::engine::{Among, Found, PinnedCut};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use skink_engine::position::{Instance, Revision};
@@ -21,6 +22,8 @@ use std::thread::{self, JoinHandle};
 
 /// Keys that one part of a segment has, at least and at most, about.
 const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
+/// To look through some thousand keys of an index for changed ones counts as a look at so many records.
+const LOOKS_OF_A_SIFTING: usize = 16;
 
 /// A part of a segment that was asked for.
 #[derive(Clone)]
@@ -35,39 +38,67 @@ pub(super) struct Asked {
     pub(super) from: u32,
     /// Bytes of versions, about.
     pub(super) bytes: usize,
+    /// Whether the peer understands a part that names only changes.
+    pub(super) takes_changes: bool,
+}
+
+/// A part that was read.
+#[derive(Default)]
+pub(super) struct Answer {
+    pub(super) part: Part,
+    /// If it names only changes.
+    pub(super) rest: Option<Rest>,
+    /// Keys that were looked at, and of which no version is given.
+    pub(super) looks: usize,
 }
 
 impl Asked {
     /// The part; it ends where it begins if this cut can't tell what the segment had as of `floor`.
-    pub(super) fn read(&self) -> Result<Part, Fault> {
+    pub(super) fn read(&self) -> Result<Answer, Fault> {
         let Asked { ref cut, base, floor, segment, from, bytes, .. } = *self;
-        let id = SegmentId(segment);
-        if floor < cut.instance() && cut.untraced(id)? > floor {
+        let (id, mut part) = (SegmentId(segment), Part { segment, from, to: from.into(), ..Part::default() });
+        let untraced = cut.untraced(id)?;
+        if floor < cut.instance() && untraced > floor {
             // What is not here may have been there.
-            return Ok(Part { segment, from, to: from.into(), ..Part::default() });
+            return Ok(Answer { part, ..Answer::default() });
         }
+        // Where a key was removed without a trace, the other one finds that out by all keys that there are.
+        let among = if self.takes_changes && untraced <= base { Among::ChangedSince(base) } else { Among::All };
         let mean = cut.mean_version_len(id).max(1);
         let limit = (bytes as u64 / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
-        let (mut kept, mut left_out) = (Vec::new(), Vec::new());
         let mut versions = VersionsWriter::with_capacity(bytes + mean as usize);
-        let (mut to, mut seen) = (u64::from(from), 0);
+        let (mut removed, mut removed_len, mut looks, mut seen) = (Vec::new(), 0, 0, 0);
         let is_unneeded = |revision: Revision| revision.instance() <= base || revision.instance() > floor;
-        // Of what the other one has, only hashes are given: a part has more keys then. For the last of its room, more would be looked at than given.
-        while let Some(start) = u32::try_from(to).ok().filter(|_| 2 * versions.len() < bytes && seen < *KEYS.end()) {
-            let bounds = (limit, bytes - versions.len());
-            to = cut.versions(id, start, bounds, &is_unneeded, &mut |hash, revision, found| match found {
-                _ if revision.instance() > floor => left_out.push(hash.get()),
-                Found::Unread => kept.push(hash.get()),
-                Found::Version(version) => versions.add(&version),
-                Found::Removed => {}
+        // Of what the other one has, hashes are given at most: a part has more keys then. For the last of its room, more would be looked at than given.
+        while let Ok(start) = u32::try_from(part.to)
+            && 2 * (versions.len() + removed_len) < bytes
+            && seen < *KEYS.end()
+        {
+            let bounds = (limit, bytes - versions.len() - removed_len);
+            part.to = cut.versions(id, start, among, bounds, &is_unneeded, &mut |hash, revision, found| {
+                looks += usize::from(!matches!(found, Found::Version(_)));
+                match found {
+                    _ if revision.instance() > floor => part.left_out.push(hash.get()),
+                    Found::Version(version) => versions.add(&version),
+                    Found::Unread if among == Among::All => part.kept.push(hash.get()),
+                    Found::Removed(key) if among != Among::All && !is_unneeded(revision) => {
+                        removed_len += key.len();
+                        removed.push(Bytes::copy_from_slice(key));
+                    }
+                    Found::Unread | Found::Removed(_) => {}
+                }
             })?;
             seen += limit as u64;
+            looks += if among == Among::All { 0 } else { LOOKS_OF_A_SIFTING };
         }
-        Ok(Part { segment, from, to, kept, left_out, versions: versions.finish() })
+        let keys_before = |digest: u64| ((u128::from(cut.key_count(id)) * u128::from(digest)) >> 32) as u64;
+        let rest = Rest { removed, keys: keys_before(part.to) - keys_before(from.into()) };
+        part.versions = versions.finish();
+        Ok(Answer { part, rest: (among != Among::All).then_some(rest), looks })
     }
 }
 
-type Read = (Asked, thread::Result<Result<Part, Fault>>);
+type Read = (Asked, thread::Result<Result<Answer, Fault>>);
 
 /// Reads parts for other replicas. Its thread begins with the first one, and ends with it.
 pub(crate) struct PartReader {
@@ -109,7 +140,7 @@ impl PartReader {
     }
 
     /// The next one that was read; it does not wait. A broken invariant there is one here.
-    pub(super) fn take(&mut self) -> Option<(Asked, Result<Part, Fault>)> {
+    pub(super) fn take(&mut self) -> Option<(Asked, Result<Answer, Fault>)> {
         let (asked, part) = self.thread.as_ref()?.1.try_recv().ok()?;
         self.under_way -= 1;
         Some((asked, part.unwrap_or_else(|panic| resume_unwind(panic))))

@@ -1,6 +1,6 @@
 //! The receiving end: what comes is checked, and put in place.
 
-use super::message::{Handoff, Part, Versions};
+use super::message::{Handoff, Part, Rest, Versions};
 use super::open::OnTheWay;
 use super::{Channel, END, FORESEEN, Node};
 use crate::paxos::ReplicaId;
@@ -13,6 +13,7 @@ use skink_engine::key::{KeyHash, SegmentId};
 use skink_engine::position::Instance;
 use smallvec::SmallVec;
 use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Ticks before the first answer in which only that is asked for which somebody waits for.
@@ -22,6 +23,18 @@ const MAX_TICKS_SPENT: u32 = 50;
 /// Keys of this replica that are looked at for one part, about: of those that were removed meanwhile the donor knows nothing, and
 /// there may be millions between two of its own. The rest of the part is asked for again.
 const MAX_LOOKED_AT: usize = 4096;
+/// Removed keys that a part may name: several times as many as a donor puts into one.
+const MAX_REMOVED: usize = 16 << 10;
+
+/// What is left to do for a part whose versions are in place.
+struct Settled {
+    /// Keys that are here, and not in the cut.
+    gone: Vec<Bytes>,
+    /// The digest before which these are all.
+    end: u64,
+    /// Keys that the cut has before it.
+    keys: u64,
+}
 
 impl Node {
     /// Asks for what somebody waits for, and for some of the rest.
@@ -163,11 +176,17 @@ impl Node {
         Ok(())
     }
 
-    /// A part of a segment, from the donor or from one that helps it. The time that it takes counts.
-    pub(super) fn range_arrived(&mut self, from: ReplicaId, instance: Instance, part: &Part) -> Result<(), Fault> {
+    /// A part of a segment, from the donor or from one that helps it; with a `rest` it names only changes. The time that it takes counts.
+    pub(super) fn range_arrived(
+        &mut self,
+        from: ReplicaId,
+        instance: Instance,
+        part: &Part,
+        rest: Option<&Rest>,
+    ) -> Result<(), Fault> {
         let clock = Arc::clone(&self.engine.environment().clock);
         let (started, taking) = (clock.elapsed(), self.options.handoff.taking);
-        self.take_range(from, instance, part)?;
+        self.take_range(from, instance, part, rest)?;
         if let Some(open) = self.handoffs.open() {
             // No more than some ticks make up for: a donor that is asked for nothing seems to be gone.
             let spent = open.spent + clock.elapsed().saturating_sub(started);
@@ -176,7 +195,13 @@ impl Node {
         Ok(())
     }
 
-    fn take_range(&mut self, from: ReplicaId, instance: Instance, part: &Part) -> Result<(), Fault> {
+    fn take_range(
+        &mut self,
+        from: ReplicaId,
+        instance: Instance,
+        part: &Part,
+        rest: Option<&Rest>,
+    ) -> Result<(), Fault> {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
         let (floor, is_donor) = (open.floor, open.donor == Some(from));
@@ -200,7 +225,9 @@ impl Node {
         let count = self.engine.segment_count() as u16;
         let is_in = |hash: KeyHash| hash.segment(count) == segment && digests.contains(&u64::from(hash.digest()));
         let left_out: FxHashSet<KeyHash> = part.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
-        if !left_out.iter().all(|hash| is_in(*hash)) {
+        let removed = rest.map_or(&[][..], |rest| &rest.removed);
+        let mut named = removed.iter().map(|key| self.engine.hash(key)).chain(left_out.iter().copied());
+        if removed.len() > MAX_REMOVED || !named.all(is_in) {
             self.distrust(from);
             return Ok(());
         }
@@ -211,35 +238,11 @@ impl Node {
             }
             return Ok(());
         };
-        let mut known: FxHashMap<KeyHash, u64> = came;
-        for hash in &part.kept {
-            *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
-        }
-        let Some(open) = self.handoffs.open() else { return Ok(()) };
-        let (mut gone, mut older) = (Vec::new(), Vec::new());
-        let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
-        let end = self.engine.keys_between(segment, digests, MAX_LOOKED_AT, floor, &mut |hash, key| match key {
-            // The donor is asked for all keys of this hash.
-            _ if left_out.contains(&hash) => {}
-            None => drop(newer.insert(hash)),
-            Some(key) => {
-                older.push(hash);
-                match known.get_mut(&hash) {
-                    Some(left) if *left > 0 => *left -= 1,
-                    Some(_) => drop(doubtful.insert(hash)),
-                    None => gone.push(Bytes::copy_from_slice(key)),
-                }
-            }
-        })?;
-        // Whether a key that was written over is among those that were counted there, nobody knows.
-        doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !open.pulled.contains(hash)));
-        // More keys of a hash here than there: only names tell which. They are asked for, and this part again.
-        if !doubtful.is_empty() {
-            for hash in doubtful {
-                let _ = self.is_handed_over(hash);
-            }
-            return Ok(());
-        }
+        let settled = match rest {
+            Some(rest) => Some(Settled { gone: self.still_here(removed, floor)?, end: digests.end, keys: rest.keys }),
+            None => self.compare(segment, digests, came, &part.kept, &left_out)?,
+        };
+        let Some(Settled { gone, end, keys }) = settled else { return Ok(()) };
         if !self.disown(&gone, floor)? {
             return Ok(());
         }
@@ -249,7 +252,6 @@ impl Node {
         }
         open.on_the_way.remove(&segment.0);
         let is_covered = |hash: &&KeyHash| u64::from(hash.digest()) < end;
-        let keys = known.keys().chain(&left_out).filter(is_covered).count() as u64;
         let left_out: Vec<KeyHash> =
             left_out.iter().filter(is_covered).filter(|hash| !open.pulled.contains(hash)).copied().collect();
         open.left_out.extend(&left_out);
@@ -257,12 +259,63 @@ impl Node {
             let _ = self.is_handed_over(hash);
         }
         if let Some(report) = &mut self.handoffs.report {
-            report.keys += keys;
+            report.keys = report.keys.saturating_add(keys);
             report.segments.0 += u64::from(end >= END);
             report.helped_bytes += if is_donor { 0 } else { part.versions.len() as u64 };
         }
         self.is_stirred = true;
         Ok(())
+    }
+
+    /// Those of these keys that are here, and were not written behind the cut.
+    fn still_here(&self, removed: &[Bytes], floor: Instance) -> Result<Vec<Bytes>, Fault> {
+        let mut here = Vec::new();
+        for key in removed {
+            here.extend(self.engine.keys_with(self.engine.hash(key), floor)?.into_iter().filter(|other| other == key));
+        }
+        Ok(here)
+    }
+
+    /// Finds what is gone by a part that names all keys: `known` counts those that came. `None` where it has to come again.
+    fn compare(
+        &mut self,
+        segment: SegmentId,
+        digests: Range<u64>,
+        mut known: FxHashMap<KeyHash, u64>,
+        kept: &[u64],
+        left_out: &FxHashSet<KeyHash>,
+    ) -> Result<Option<Settled>, Fault> {
+        for hash in kept {
+            *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
+        }
+        let Some(open) = self.handoffs.open() else { return Ok(None) };
+        let (mut gone, mut older) = (Vec::new(), Vec::new());
+        let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
+        let end =
+            self.engine.keys_between(segment, digests, MAX_LOOKED_AT, open.floor, &mut |hash, key| match key {
+                // The donor is asked for all keys of this hash.
+                _ if left_out.contains(&hash) => {}
+                None => drop(newer.insert(hash)),
+                Some(key) => {
+                    older.push(hash);
+                    match known.get_mut(&hash) {
+                        Some(left) if *left > 0 => *left -= 1,
+                        Some(_) => drop(doubtful.insert(hash)),
+                        None => gone.push(Bytes::copy_from_slice(key)),
+                    }
+                }
+            })?;
+        // Whether a key that was written over is among those that were counted there, nobody knows.
+        doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !open.pulled.contains(hash)));
+        // More keys of a hash here than there: only names tell which. They are asked for, and this part again.
+        if !doubtful.is_empty() {
+            for hash in doubtful {
+                let _ = self.is_handed_over(hash);
+            }
+            return Ok(None);
+        }
+        let keys = known.keys().chain(left_out).filter(|hash| u64::from(hash.digest()) < end).count() as u64;
+        Ok(Some(Settled { gone, end, keys }))
     }
 
     /// Removes keys that the cut does not have; whether there was room.

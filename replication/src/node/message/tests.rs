@@ -3,7 +3,7 @@
 use super::{PeerMessage, StateDigest, Transfer};
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
-use crate::node::handoff::message::samples as handoffs;
+use crate::node::handoff::message::{sample_of_changes, samples as handoffs};
 use crate::node::sync_parts::{SyncPart, tests::sync};
 use crate::paxos::{Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber};
 use crate::status::{Condition, ReplicaStatus, Role};
@@ -92,25 +92,33 @@ fn every_message_is_written_and_read_as_version_1_has_it() {
     golden::check("peer-messages.txt", &encoded);
 }
 
-#[test]
-fn a_part_of_a_sync_is_written_and_read_as_version_2_has_it_and_is_unknown_before() {
-    let [first, second] = [1, 2].map(WireVersion::new);
+/// What came with version 2.
+fn later_samples() -> [PeerMessage; 2] {
     let part = PeerMessage::SyncPart(SyncPart { before: 300, is_last: true, envelope: sync(1, &[2, 0]) });
-    let bytes = Bytes::from(bytes_of(&part, second));
-    golden::check("peer-messages-2.txt", &[(golden::name(&part), bytes.to_vec())]);
-    assert!((0..bytes.len()).all(|len| PeerMessage::decode(&bytes.slice(..len), second).is_err()));
-    assert!(PeerMessage::decode(&bytes_of(&part, first).into(), first).is_err());
-    assert_eq!(PeerMessage::decode(&bytes, second), Ok(part));
+    [part, PeerMessage::Handoff(sample_of_changes())]
+}
+
+#[test]
+fn what_came_with_version_2_is_written_and_read_as_that_has_it_and_is_unknown_before() {
+    let [first, second] = [1, 2].map(WireVersion::new);
+    golden::check("peer-messages-2.txt", &later_samples().map(|it| (golden::name(&it), bytes_of(&it, second))));
+    for message in later_samples() {
+        let bytes = Bytes::from(bytes_of(&message, second));
+        assert!((0..bytes.len()).all(|len| PeerMessage::decode(&bytes.slice(..len), second).is_err()));
+        assert!(PeerMessage::decode(&bytes_of(&message, first).into(), first).is_err());
+        assert_eq!(PeerMessage::decode(&bytes, second), Ok(message));
+    }
 }
 
 #[test]
 fn every_step_of_a_handoff_is_among_them() {
+    let (version, samples) = (WireVersion::new(2), [&samples()[..], &later_samples()].concat());
     // Beyond, a number takes two bytes.
     for step in 0..128 {
-        let decoded = PeerMessage::decode(&Bytes::from(vec![1, 12, step]), WireVersion::new(1));
+        let decoded = PeerMessage::decode(&Bytes::from(vec![2, 12, step]), version);
         // A variant that there isn't is no end too early.
         let is_known = !decoded.is_err_and(|error| !error.to_string().contains("Hit the end of buffer"));
-        let is_sample = samples().iter().any(|it| bytes_of(it, WireVersion::new(1)).starts_with(&[1, 12, step]));
+        let is_sample = samples.iter().any(|it| bytes_of(it, version).starts_with(&[2, 12, step]));
         assert_eq!(is_known, is_sample, "step {step}");
     }
 }

@@ -172,6 +172,7 @@ fn keys_that_a_donor_only_looks_at_count_towards_what_it_gives_in_a_tick() {
         let options = &mut cluster.node(number).options.handoff;
         (options.part, options.per_tick) = (128 << 10, 128 << 10);
     }
+    cluster.speaks = Some(crate::wire::WireVersion::new(1));
     cluster.heal();
     cluster.until("a part is here", |cluster| cluster.node(3).handoff().is_some_and(|it| it.keys > 0));
     cluster.run(4);

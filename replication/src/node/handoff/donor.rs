@@ -5,7 +5,7 @@
 
 use super::message::{Handoff, Versions, VersionsWriter};
 use super::parts::{Answer, Asked, PartReader};
-use super::{Channel, MAX_ANSWERS, Node};
+use super::{Channel, END, MAX_ANSWERS, Node};
 use crate::paxos::ReplicaId;
 use crate::wire::WireVersion;
 use skink_engine::engine::PinnedCut;
@@ -50,6 +50,8 @@ struct Given {
     /// Only what was written up to here is given: the cut itself is that of another donor, if it is older than this one.
     floor: Instance,
     parts: VecDeque<Awaited>,
+    /// Tick in which it was pinned.
+    since: u64,
     heard: u64,
     /// Tick in which something was last asked for, and not only that the cut be held.
     taken: u64,
@@ -57,7 +59,7 @@ struct Given {
 
 impl Given {
     fn new(cut: PinnedCut, floor: Instance, now: u64) -> Given {
-        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), heard: now, taken: now }
+        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), since: now, heard: now, taken: now }
     }
 }
 
@@ -294,6 +296,15 @@ impl Node {
         Ok(())
     }
 
+    /// Whether a hand-off that has come to this part would be over before it need be. Segments are asked for in the order of their numbers.
+    fn is_early(&self, asked: &Asked) -> bool {
+        let Some(given) = self.handoffs.donor.given.get(&asked.peer) else { return false };
+        let (done, all) =
+            (u64::from(asked.segment) * END + u64::from(asked.from), self.engine.segment_count() as u64 * END);
+        let ticks = self.now.saturating_sub(given.since);
+        u128::from(ticks) * u128::from(all) < u128::from(self.options.handoff.spread) * u128::from(done)
+    }
+
     fn give_part(&mut self, asked: &Asked, answer: Result<Answer, Fault>) -> Result<(), Fault> {
         let (peer, instance) = (asked.peer, asked.cut.instance());
         let answer = match answer {
@@ -305,7 +316,8 @@ impl Node {
         if let Some(Answer { part, rest, looks }) = answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from)) {
             let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
             let removed: usize = rest.iter().flat_map(|rest| &rest.removed).map(|key| key.len()).sum();
-            self.courtesy.give(part.versions.len() + removed + looks * look);
+            let bytes = part.versions.len() + removed + looks * look;
+            if self.is_early(asked) { self.courtesy.give_early(bytes) } else { self.courtesy.give(bytes) }
         }
         // The peer may have gone, or got another cut, while it was read.
         let given = self.handoffs.donor.given.get_mut(&peer);

@@ -108,3 +108,32 @@ fn a_donor_that_removes_a_key_of_another_segment_or_too_many_is_left() {
         come_back(&mut cluster);
     }
 }
+
+/// Ticks of a hand-off of 900 KB that may be drawn out to so many, at 32 KiB a tick and giver.
+fn ticks_of_a_handoff(spread: u64, has_clients: bool) -> usize {
+    let mut cluster = missed(2);
+    execute(&mut cluster, put(keys(100..1100), 900));
+    cluster.run(30);
+    for number in [1, 2] {
+        let options = &mut cluster.node(number).options.handoff;
+        (options.part, options.per_tick, options.spread) = (16 << 10, 32 << 10, spread);
+    }
+    let mut ticks = (0..1000).map(|tick| {
+        if has_clients {
+            [1, 2].into_iter().for_each(|number| drop(cluster.write(number, "meanwhile")));
+        }
+        if tick == 20 {
+            cluster.heal();
+        }
+        cluster.tick();
+        tick >= 20 && cluster.node(3).handoff().is_some_and(|report| report.is_done)
+    });
+    ticks.position(|is_done| is_done).unwrap() - 20
+}
+
+#[test]
+fn a_short_handoff_takes_its_time_beside_clients_and_a_long_one_has_none() {
+    let cases = [(0, true), (3, true), (300, true), (300, false)];
+    let [at_once, long, short, alone] = cases.map(|(spread, has_clients)| ticks_of_a_handoff(spread, has_clients));
+    assert!(long <= at_once + 5 && alone <= at_once + 5 && short > 2 * at_once, "{at_once} {long} {short} {alone}");
+}

@@ -7,7 +7,7 @@
 //! | version | came with | what is new |
 //! | --- | --- | --- |
 //! | 1 | 0.1.0 | all of it |
-//! | 2 | unreleased | a long sync comes in parts; a hand-off names only keys that have changed |
+//! | 2 | unreleased | a long sync comes in parts; a hand-off names only keys that have changed, and is drawn out unless it is hurried |
 
 use std::fmt;
 
@@ -22,7 +22,7 @@ impl WireVersion {
     pub const OLDEST: WireVersion = WireVersion(1);
     /// The first one in which a long sync comes in parts.
     pub(crate) const SYNC_PARTS: WireVersion = WireVersion(2);
-    /// The first one in which a hand-off names only keys that have changed.
+    /// The first one in which a hand-off names only keys that have changed, and can be hurried.
     pub(crate) const CHANGES: WireVersion = WireVersion(2);
 
     /// Any one, for tests. What is beyond the newest one has what that has.

@@ -35,7 +35,7 @@ pub(super) struct Courtesy {
     /// How long clients wait now, and did before anything was given.
     anyway: Duration,
     share: u32,
-    /// The share while only a replay is given to.
+    /// The share while only a replay is given to; it also says how much a state that has time counts.
     gentle: u32,
     /// Whether anybody's clients write.
     has_clients: bool,

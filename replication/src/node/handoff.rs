@@ -28,6 +28,7 @@ mod meanwhile;
 pub mod message;
 mod open;
 mod options;
+mod pace;
 mod parts;
 mod receiver;
 
@@ -231,6 +232,7 @@ impl Node {
         self.handoffs.donor.tick(now);
         self.cut_handed_over();
         self.let_go_for_room();
+        self.hurry_givers();
         let is_full = self.execution.is_full();
         match &mut self.handoffs.receiving {
             Receiving::Nothing => self.look_for_donor_if_behind(),
@@ -313,6 +315,7 @@ impl Node {
                     self.hand(from, Channel::Control, answer);
                 }
             }
+            Handoff::Hurry { instance } => self.handoffs.donor.hurry(from, instance, self.now),
             Handoff::Done { instance } => self.handoffs.donor.done(from, instance),
             Handoff::Pinned { instance, time_ms, jump } => self.pinned(from, instance, time_ms, jump),
             Handoff::Refused => match self.handoffs.receiving {

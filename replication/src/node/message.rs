@@ -256,7 +256,7 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError
 
 fn handoff(bytes: &Bytes, version: WireVersion) -> Result<Handoff, PeerMessageError> {
     let (mut handoff, rest) = split::<Handoff>(bytes)?;
-    if matches!(handoff, Handoff::Changes { .. }) && version < WireVersion::CHANGES {
+    if matches!(handoff, Handoff::Changes { .. } | Handoff::Hurry { .. }) && version < WireVersion::CHANGES {
         return Err(PeerMessageError(format!("version {version} has no such step of a hand-off")));
     }
     match handoff.versions_mut() {

@@ -243,7 +243,7 @@ fn take(donor: &mut Donor, step: &Step) {
     match *step {
         Step::Write(first, count, len) => donor.write(first..first + count, len),
         Step::Maintain => while donor.engine().maintain(&|_| ()).unwrap() {},
-        Step::Image => drop(donor.engine().refresh_images(0).unwrap()),
+        Step::Image => donor.engine().refresh_images(0).unwrap(),
         Step::Checkpoint => donor.checkpoint(),
         Step::Restart => {
             donor.checkpoint();

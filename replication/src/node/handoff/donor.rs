@@ -4,10 +4,10 @@
 //! in a cycle.
 
 use super::message::{Handoff, Versions, VersionsWriter};
+use super::pace::Pace;
 use super::parts::{Answer, Asked, PartReader};
-use super::{Channel, END, MAX_ANSWERS, Node};
+use super::{Channel, MAX_ANSWERS, Node};
 use crate::paxos::ReplicaId;
-use crate::wire::WireVersion;
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
@@ -50,8 +50,7 @@ struct Given {
     /// Only what was written up to here is given: the cut itself is that of another donor, if it is older than this one.
     floor: Instance,
     parts: VecDeque<Awaited>,
-    /// Tick in which it was pinned.
-    since: u64,
+    pace: Pace,
     heard: u64,
     /// Tick in which something was last asked for, and not only that the cut be held.
     taken: u64,
@@ -59,7 +58,7 @@ struct Given {
 
 impl Given {
     fn new(cut: PinnedCut, floor: Instance, now: u64) -> Given {
-        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), since: now, heard: now, taken: now }
+        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), pace: Pace::new(now), heard: now, taken: now }
     }
 }
 
@@ -137,6 +136,12 @@ impl Donor {
             bytes,
             takes_changes,
         })
+    }
+
+    pub(super) fn hurry(&mut self, peer: ReplicaId, instance: Instance, now: u64) {
+        if let Some(given) = self.given.get_mut(&peer).filter(|given| given.cut.instance() == instance) {
+            given.pace.hurry(now);
+        }
     }
 
     pub(super) fn done(&mut self, peer: ReplicaId, instance: Instance) {
@@ -286,7 +291,7 @@ impl Node {
         }
         for peer in self.handoffs.donor.in_turn() {
             let bytes = self.courtesy.part_len(self.options.handoff.part);
-            let takes_changes = self.sessions.get(&peer).is_some_and(|session| session.version >= WireVersion::CHANGES);
+            let takes_changes = self.knows_changes(peer);
             let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes, takes_changes));
             let Some(asked) = next.flatten() else { continue };
             if !self.handoffs.donor.reader.as_mut().is_some_and(|reader| reader.begin(&asked)) {
@@ -296,13 +301,13 @@ impl Node {
         Ok(())
     }
 
-    /// Whether a hand-off that has come to this part would be over before it need be. Segments are asked for in the order of their numbers.
+    /// Whether a part has time. A peer that can't hurry it is taken to be in a hurry.
     fn is_early(&self, asked: &Asked) -> bool {
-        let Some(given) = self.handoffs.donor.given.get(&asked.peer) else { return false };
-        let (done, all) =
-            (u64::from(asked.segment) * END + u64::from(asked.from), self.engine.segment_count() as u64 * END);
-        let ticks = self.now.saturating_sub(given.since);
-        u128::from(ticks) * u128::from(all) < u128::from(self.options.handoff.spread) * u128::from(done)
+        let given = self.handoffs.donor.given.get(&asked.peer).filter(|_| asked.takes_changes);
+        given.is_some_and(|given| {
+            let (place, segments) = ((asked.segment, asked.from), self.engine.segment_count());
+            given.pace.is_early(place, segments, self.options.handoff.spread, self.now)
+        })
     }
 
     fn give_part(&mut self, asked: &Asked, answer: Result<Answer, Fault>) -> Result<(), Fault> {

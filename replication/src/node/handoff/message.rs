@@ -107,6 +107,11 @@ pub enum Handoff {
         /// What else there is to say of it.
         rest: Rest,
     },
+    /// From version 2 on: for the next ticks, the hand-off is not to be drawn out.
+    Hurry {
+        /// Of which cut.
+        instance: Instance,
+    },
 }
 
 impl Handoff {
@@ -251,7 +256,7 @@ pub(in crate::node) fn samples() -> Vec<Handoff> {
     ]
 }
 
-/// The step that came with version 2.
+/// A part that names only changes.
 #[cfg(test)]
 pub(in crate::node) fn sample_of_changes() -> Handoff {
     let mut versions = VersionsWriter::default();

@@ -3,7 +3,7 @@
 use super::{PeerMessage, StateDigest, Transfer};
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
-use crate::node::handoff::message::{sample_of_changes, samples as handoffs};
+use crate::node::handoff::message::{Handoff, sample_of_changes, samples as handoffs};
 use crate::node::sync_parts::{SyncPart, tests::sync};
 use crate::paxos::{Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber};
 use crate::status::{Condition, ReplicaStatus, Role};
@@ -93,9 +93,10 @@ fn every_message_is_written_and_read_as_version_1_has_it() {
 }
 
 /// What came with version 2.
-fn later_samples() -> [PeerMessage; 2] {
+fn later_samples() -> [PeerMessage; 3] {
     let part = PeerMessage::SyncPart(SyncPart { before: 300, is_last: true, envelope: sync(1, &[2, 0]) });
-    [part, PeerMessage::Handoff(sample_of_changes())]
+    let hurry = Handoff::Hurry { instance: Instance::new(70_000).unwrap() };
+    [part, PeerMessage::Handoff(sample_of_changes()), PeerMessage::Handoff(hurry)]
 }
 
 #[test]

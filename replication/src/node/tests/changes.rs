@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::handoff::{report, write};
+use crate::node::Touches;
 use crate::node::handoff::message::{Handoff, changes_removing};
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
@@ -109,8 +110,17 @@ fn a_donor_that_removes_a_key_of_another_segment_or_too_many_is_left() {
     }
 }
 
+/// What goes on beside a hand-off.
+#[derive(Clone, Copy, PartialEq)]
+enum Beside {
+    Nothing,
+    Writes,
+    /// And at the replica that comes back, a read that needs all keys.
+    Range,
+}
+
 /// Ticks of a hand-off of 900 KB that may be drawn out to so many, at 32 KiB a tick and giver.
-fn ticks_of_a_handoff(spread: u64, has_clients: bool) -> usize {
+fn ticks_of_a_handoff(spread: u64, beside: Beside) -> usize {
     let mut cluster = missed(2);
     execute(&mut cluster, put(keys(100..1100), 900));
     cluster.run(30);
@@ -119,11 +129,13 @@ fn ticks_of_a_handoff(spread: u64, has_clients: bool) -> usize {
         (options.part, options.per_tick, options.spread) = (16 << 10, 32 << 10, spread);
     }
     let mut ticks = (0..1000).map(|tick| {
-        if has_clients {
+        if beside != Beside::Nothing {
             [1, 2].into_iter().for_each(|number| drop(cluster.write(number, "meanwhile")));
         }
-        if tick == 20 {
-            cluster.heal();
+        match tick {
+            20 => cluster.heal(),
+            22 if beside == Beside::Range => drop(cluster.ask(3, vec![Touches::Everything])),
+            _ => {}
         }
         cluster.tick();
         tick >= 20 && cluster.node(3).handoff().is_some_and(|report| report.is_done)
@@ -132,8 +144,9 @@ fn ticks_of_a_handoff(spread: u64, has_clients: bool) -> usize {
 }
 
 #[test]
-fn a_short_handoff_takes_its_time_beside_clients_and_a_long_one_has_none() {
-    let cases = [(0, true), (3, true), (300, true), (300, false)];
-    let [at_once, long, short, alone] = cases.map(|(spread, has_clients)| ticks_of_a_handoff(spread, has_clients));
-    assert!(long <= at_once + 5 && alone <= at_once + 5 && short > 2 * at_once, "{at_once} {long} {short} {alone}");
+fn a_short_handoff_takes_its_time_beside_clients_unless_somebody_waits_for_all_of_it() {
+    let cases = [(0, Beside::Writes), (300, Beside::Writes), (300, Beside::Nothing), (300, Beside::Range)];
+    let ticks @ [at_once, drawn_out, alone, awaited] = cases.map(|(spread, beside)| ticks_of_a_handoff(spread, beside));
+    assert!((2 * at_once..300).contains(&drawn_out) && alone <= at_once + 5, "{ticks:?}");
+    assert!(awaited <= at_once + 25 && awaited + 10 < drawn_out, "{ticks:?}");
 }

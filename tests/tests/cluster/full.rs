@@ -3,6 +3,8 @@
 
 use crate::SMALL;
 use crate::load::Load;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Cluster, Watchdog, seed};
@@ -31,6 +33,16 @@ fn need_room(cluster: &Cluster) {
         reply.starts_with(b"-DISKFULL") || says() > before
     });
     assert!(needed.is_some(), "there is room");
+}
+
+/// Whether this is what `GET k` is to say.
+fn serves(answer: &str) -> bool {
+    answer == "$1\\r\\nv\\r\\n"
+}
+
+/// Whether a read was refused since the log has no room for what is decided. `Wire::say` escapes the apostrophe.
+fn lacks_room(answer: &str) -> bool {
+    answer.starts_with("-TRYAGAIN this replica\\'s disk is full: it has not heard")
 }
 
 /// Who leads in the next seconds, as each of these sees it.
@@ -104,9 +116,7 @@ fn full_disks_at_all_replicas_refuse_writes_and_reads_go_on() {
         for _ in 0..5 {
             std::thread::sleep(Duration::from_millis(300));
             let read = || REPLICAS.map(|replica| cluster.wire(replica).say("GET k"));
-            let serves = |answer: &str| answer == "$1\\r\\nv\\r\\n";
             // A log that ended a little before the others' has no room for what these have decided.
-            let lacks_room = |answer: &str| answer.contains("this replica's disk is full: it has not heard");
             let is_right = |answers: &[String; 3]| {
                 let served = answers.iter().filter(|answer| serves(answer)).count();
                 served >= 2 && answers.iter().all(|answer| serves(answer) || lacks_room(answer))
@@ -117,5 +127,30 @@ fn full_disks_at_all_replicas_refuse_writes_and_reads_go_on() {
         progress.wait_for(&REPLICAS, 50);
     });
     load.check(&cluster);
+    cluster.finish();
+}
+
+#[test]
+fn a_log_that_was_full_before_the_others_refuses_reads_and_theirs_go_on() {
+    let test = "a_log_that_was_full_before_the_others_refuses_reads_and_theirs_go_on";
+    let _watchdog = Watchdog::minutes(5, test);
+    let disks: Option<Vec<SmallDisk>> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
+    let Some(disks) = disks else { return };
+    let cluster = Cluster::start_on(&options(), |_, replica| disks[replica - 1].path("data"));
+    assert_eq!(cluster.wire(FULL).say("SET k v"), "+OK\\r\\n");
+    let read = |replica| cluster.wire(replica).say("GET k");
+    // It does not compress, so that a few fill a log file.
+    let mut value = vec![0; 200_000];
+    StdRng::seed_from_u64(seed(test)).fill_bytes(&mut value);
+    let write = || cluster.wire(others(FULL)[0]).call(&[b"SET", b"more", &value]).escape_ascii().to_string();
+    let is_behind = || write().starts_with("+OK") && lacks_room(&read(FULL));
+    disks[FULL - 1].put("ballast", usize::MAX);
+    wait_until("one log to end", is_behind, || format!("{} {}", write(), read(FULL)));
+    others(FULL).iter().for_each(|replica| disks[replica - 1].put("ballast", usize::MAX));
+    wait_until("writes to be refused", || write().starts_with("-DISKFULL "), write);
+    let is_right = || lacks_room(&read(FULL)) && others(FULL).into_iter().all(|replica| serves(&read(replica)));
+    wait_until("reads at full disks", is_right, || format!("{:?}", REPLICAS.map(read)));
+    disks.iter().for_each(|disk| disk.remove("ballast"));
+    wait_until("reads at all", || REPLICAS.into_iter().all(|replica| serves(&read(replica))), || read(FULL));
     cluster.finish();
 }

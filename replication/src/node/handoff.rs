@@ -28,9 +28,9 @@ mod meanwhile;
 pub mod message;
 mod open;
 mod options;
-mod pace;
 mod parts;
 mod receiver;
+mod spread;
 
 use super::message::PeerMessage;
 use super::{Channel, Node};
@@ -346,7 +346,9 @@ impl Node {
             },
             Handoff::Keys { instance, hashes, versions } => self.take_keys(from, instance, &hashes, &versions)?,
             Handoff::Range { instance, part } => self.range_arrived(from, instance, &part, None)?,
-            Handoff::Changes { instance, part, rest } => self.range_arrived(from, instance, &part, Some(&rest))?,
+            Handoff::Changes { instance, part, removals } => {
+                self.range_arrived(from, instance, &part, Some(&removals))?
+            }
         }
         Ok(())
     }

@@ -4,8 +4,8 @@
 //! in a cycle.
 
 use super::message::{Handoff, Versions, VersionsWriter};
-use super::pace::Pace;
 use super::parts::{Answer, Asked, PartReader};
+use super::spread::Spread;
 use super::{Channel, MAX_ANSWERS, Node};
 use crate::paxos::ReplicaId;
 use skink_engine::engine::PinnedCut;
@@ -50,7 +50,7 @@ struct Given {
     /// Only what was written up to here is given: the cut itself is that of another donor, if it is older than this one.
     floor: Instance,
     parts: VecDeque<Awaited>,
-    pace: Pace,
+    spread: Spread,
     heard: u64,
     /// Tick in which something was last asked for, and not only that the cut be held.
     taken: u64,
@@ -58,7 +58,7 @@ struct Given {
 
 impl Given {
     fn new(cut: PinnedCut, floor: Instance, now: u64) -> Given {
-        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), pace: Pace::new(now), heard: now, taken: now }
+        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), spread: Spread::new(now), heard: now, taken: now }
     }
 }
 
@@ -140,7 +140,7 @@ impl Donor {
 
     pub(super) fn hurry(&mut self, peer: ReplicaId, instance: Instance, now: u64) {
         if let Some(given) = self.given.get_mut(&peer).filter(|given| given.cut.instance() == instance) {
-            given.pace.hurry(now);
+            given.spread.hurry(now);
         }
     }
 
@@ -306,7 +306,7 @@ impl Node {
         let given = self.handoffs.donor.given.get(&asked.peer).filter(|_| asked.takes_changes);
         given.is_some_and(|given| {
             let (place, segments) = ((asked.segment, asked.from), self.engine.segment_count());
-            given.pace.is_early(place, segments, self.options.handoff.spread, self.now)
+            given.spread.is_early(place, segments, self.options.handoff.spread, self.now)
         })
     }
 
@@ -318,9 +318,11 @@ impl Node {
             Err(Fault::Refused(_)) => None,
             Err(fault) => return self.damage_matters_here(peer, Err(fault)),
         };
-        if let Some(Answer { part, rest, looks }) = answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from)) {
+        if let Some(Answer { part, removals, looks }) =
+            answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from))
+        {
             let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
-            let removed: usize = rest.iter().flat_map(|rest| &rest.removed).map(|key| key.len()).sum();
+            let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.len()).sum();
             let bytes = part.versions.len() + removed + looks * look;
             if self.is_early(asked) { self.courtesy.give_early(bytes) } else { self.courtesy.give(bytes) }
         }
@@ -328,13 +330,13 @@ impl Node {
         let given = self.handoffs.donor.given.get_mut(&peer);
         let Some(given) = given.filter(|given| Arc::ptr_eq(&given.cut, &asked.cut)) else { return Ok(()) };
         given.parts.retain(|part| (part.segment, part.from) != (asked.segment, asked.from));
-        let Some(Answer { part, rest, .. }) = answer else {
+        let Some(Answer { part, removals, .. }) = answer else {
             self.handoffs.donor.given.remove(&peer);
             return Ok(());
         };
         let channel = if part.to > u64::from(part.from) { Channel::Payload } else { Channel::Control };
-        let handoff = match rest {
-            Some(rest) => Handoff::Changes { instance, part, rest },
+        let handoff = match removals {
+            Some(removals) => Handoff::Changes { instance, part, removals },
             None => Handoff::Range { instance, part },
         };
         self.hand(peer, channel, handoff);

@@ -104,8 +104,8 @@ pub enum Handoff {
         instance: Instance,
         /// What was written; no key is named as kept.
         part: Part,
-        /// What else there is to say of it.
-        rest: Rest,
+        /// What is gone, and how much is left.
+        removals: Removals,
     },
     /// From version 2 on: for the next ticks, the hand-off is not to be drawn out.
     Hurry {
@@ -152,9 +152,9 @@ pub struct Part {
     pub(super) versions: Versions,
 }
 
-/// What a part that names only changes has besides.
+/// What a part that names only changes says in place of the keys that it has kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rest {
+pub struct Removals {
     /// Keys that were removed after the base.
     pub(super) removed: Vec<Bytes>,
     /// How many keys the part has, changed or not, about.
@@ -263,14 +263,14 @@ pub(in crate::node) fn sample_of_changes() -> Handoff {
     versions.add(&Version { key: b"key", value: b"value", revision: Revision::from_raw(1 << 20), expires_at_ms: 300 });
     let (instance, versions) = (Instance::new(70_000).unwrap_or_default(), versions.finish());
     let part = Part { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), left_out: vec![5], versions };
-    Handoff::Changes { instance, part, rest: Rest { removed: vec!["gone".into(), Bytes::new()], keys: 300 } }
+    Handoff::Changes { instance, part, removals: Removals { removed: vec!["gone".into(), Bytes::new()], keys: 300 } }
 }
 
 /// All of a segment is as it was, but for these keys.
 #[cfg(test)]
 pub(in crate::node) fn changes_removing(instance: Instance, segment: u16, removed: Vec<Bytes>) -> Handoff {
     let part = Part { segment, to: 1 << 32, ..Part::default() };
-    Handoff::Changes { instance, part, rest: Rest { removed, keys: 0 } }
+    Handoff::Changes { instance, part, removals: Removals { removed, keys: 0 } }
 }
 
 #[cfg(test)]

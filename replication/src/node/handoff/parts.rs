@@ -7,7 +7,7 @@
 //! Each of those records may have to come from the disk. On the node's thread, its own clients would wait for all of them, and its
 //! peers for its heartbeats.
 
-use super::message::{Part, Rest, VersionsWriter};
+use super::message::{Part, Removals, VersionsWriter};
 use crate::paxos::ReplicaId;
 use crate::replica::spawn;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub(super) struct Asked {
 pub(super) struct Answer {
     pub(super) part: Part,
     /// If it names only changes.
-    pub(super) rest: Option<Rest>,
+    pub(super) removals: Option<Removals>,
     /// Keys that were looked at, and of which no version is given.
     pub(super) looks: usize,
 }
@@ -92,9 +92,9 @@ impl Asked {
             looks += if among == Among::All { 0 } else { LOOKS_OF_A_SIFTING };
         }
         let keys_before = |digest: u64| ((u128::from(cut.key_count(id)) * u128::from(digest)) >> 32) as u64;
-        let rest = Rest { removed, keys: keys_before(part.to) - keys_before(from.into()) };
+        let removals = Removals { removed, keys: keys_before(part.to) - keys_before(from.into()) };
         part.versions = versions.finish();
-        Ok(Answer { part, rest: (among != Among::All).then_some(rest), looks })
+        Ok(Answer { part, removals: (among != Among::All).then_some(removals), looks })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The receiving end: what comes is checked, and put in place.
 
-use super::message::{Handoff, Part, Rest, Versions};
+use super::message::{Handoff, Part, Removals, Versions};
 use super::open::OnTheWay;
 use super::{Channel, END, FORESEEN, Node};
 use crate::paxos::ReplicaId;
@@ -176,17 +176,17 @@ impl Node {
         Ok(())
     }
 
-    /// A part of a segment, from the donor or from one that helps it; with a `rest` it names only changes. The time that it takes counts.
+    /// A part of a segment, from the donor or from one that helps it; with `removals` it names only changes. The time that it takes counts.
     pub(super) fn range_arrived(
         &mut self,
         from: ReplicaId,
         instance: Instance,
         part: &Part,
-        rest: Option<&Rest>,
+        removals: Option<&Removals>,
     ) -> Result<(), Fault> {
         let clock = Arc::clone(&self.engine.environment().clock);
         let (started, taking) = (clock.elapsed(), self.options.handoff.taking);
-        self.take_range(from, instance, part, rest)?;
+        self.take_range(from, instance, part, removals)?;
         if let Some(open) = self.handoffs.open() {
             // No more than some ticks make up for: a donor that is asked for nothing seems to be gone.
             let spent = open.spent + clock.elapsed().saturating_sub(started);
@@ -200,7 +200,7 @@ impl Node {
         from: ReplicaId,
         instance: Instance,
         part: &Part,
-        rest: Option<&Rest>,
+        removals: Option<&Removals>,
     ) -> Result<(), Fault> {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
@@ -225,7 +225,7 @@ impl Node {
         let count = self.engine.segment_count() as u16;
         let is_in = |hash: KeyHash| hash.segment(count) == segment && digests.contains(&u64::from(hash.digest()));
         let left_out: FxHashSet<KeyHash> = part.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
-        let removed = rest.map_or(&[][..], |rest| &rest.removed);
+        let removed = removals.map_or(&[][..], |removals| &removals.removed);
         let mut named = removed.iter().map(|key| self.engine.hash(key)).chain(left_out.iter().copied());
         if removed.len() > MAX_REMOVED || !named.all(is_in) {
             self.distrust(from);
@@ -238,8 +238,10 @@ impl Node {
             }
             return Ok(());
         };
-        let settled = match rest {
-            Some(rest) => Some(Settled { gone: self.still_here(removed, floor)?, end: digests.end, keys: rest.keys }),
+        let settled = match removals {
+            Some(removals) => {
+                Some(Settled { gone: self.still_here(removed, floor)?, end: digests.end, keys: removals.keys })
+            }
             None => self.compare(segment, digests, came, &part.kept, &left_out)?,
         };
         let Some(Settled { gone, end, keys }) = settled else { return Ok(()) };

@@ -12,27 +12,27 @@ const HURRY_AGAIN: u64 = 5;
 const HURRY_LASTS: u64 = 4 * HURRY_AGAIN;
 
 /// How much time a giver has.
-pub(super) struct Pace {
+pub(super) struct Spread {
     /// The tick in which its cut was pinned.
     since: u64,
     /// The first one in which it is in no hurry.
     calm: u64,
 }
 
-impl Pace {
-    pub(super) fn new(now: u64) -> Pace {
-        Pace { since: now, calm: now }
+impl Spread {
+    pub(super) fn new(now: u64) -> Spread {
+        Spread { since: now, calm: now }
     }
 
     pub(super) fn hurry(&mut self, now: u64) {
         self.calm = now + HURRY_LASTS;
     }
 
-    /// Whether a hand-off that has come to a digest of a segment would be over in less than `spread` ticks. Segments are asked for in the order of their numbers.
-    pub(super) fn is_early(&self, (segment, digest): (u16, u32), segments: usize, spread: u64, now: u64) -> bool {
+    /// Whether a hand-off that has come to a digest of a segment would be over in less than `allowed` ticks. Segments are asked for in the order of their numbers.
+    pub(super) fn is_early(&self, (segment, digest): (u16, u32), segments: usize, allowed: u64, now: u64) -> bool {
         let (done, all) = (u64::from(segment) * END + u64::from(digest), segments as u64 * END);
         let ticks = now.saturating_sub(self.since);
-        now >= self.calm && u128::from(ticks) * u128::from(all) < u128::from(spread) * u128::from(done)
+        now >= self.calm && u128::from(ticks) * u128::from(all) < u128::from(allowed) * u128::from(done)
     }
 }
 
@@ -60,16 +60,16 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::{HURRY_LASTS, Pace};
+    use super::{HURRY_LASTS, Spread};
 
     #[test]
     fn a_part_is_early_until_its_share_of_the_time_is_over_and_not_in_a_hurry() {
-        let mut pace = Pace::new(1000);
-        let first_late = |pace: &Pace, place| (0..).find(|ticks| !pace.is_early(place, 4, 400, 1000 + ticks));
+        let mut spread = Spread::new(1000);
+        let first_late = |spread: &Spread, place| (0..).find(|ticks| !spread.is_early(place, 4, 400, 1000 + ticks));
         let places = [(0, 0), (0, 1 << 31), (2, 0), (3, u32::MAX)];
-        assert_eq!(places.map(|place| first_late(&pace, place)), [0, 50, 200, 400].map(Some));
-        pace.hurry(1010);
-        let are_early = [HURRY_LASTS - 1, HURRY_LASTS].map(|ticks| pace.is_early((3, 0), 4, 400, 1010 + ticks));
+        assert_eq!(places.map(|place| first_late(&spread, place)), [0, 50, 200, 400].map(Some));
+        spread.hurry(1010);
+        let are_early = [HURRY_LASTS - 1, HURRY_LASTS].map(|ticks| spread.is_early((3, 0), 4, 400, 1010 + ticks));
         assert_eq!(are_early, [false, true]);
     }
 }

@@ -117,6 +117,10 @@ enum Beside {
     Writes,
     /// And at the replica that comes back, a read that needs all keys.
     Range,
+    /// And at another one, a command that removes all keys.
+    Flush,
+    /// And the donor is killed.
+    Kill,
 }
 
 /// Ticks of a hand-off of 900 KB that may be drawn out to so many, at 32 KiB a tick and giver.
@@ -130,11 +134,17 @@ fn ticks_of_a_handoff(spread: u64, beside: Beside) -> usize {
     }
     let mut ticks = (0..1000).map(|tick| {
         if beside != Beside::Nothing {
-            [1, 2].into_iter().for_each(|number| drop(cluster.write(number, "meanwhile")));
+            let running: Vec<u8> = [1, 2].into_iter().filter(|number| cluster.runs(*number)).collect();
+            running.into_iter().for_each(|number| drop(cluster.write(number, "meanwhile")));
         }
         match tick {
             20 => cluster.heal(),
             22 if beside == Beside::Range => drop(cluster.ask(3, vec![Touches::Everything])),
+            25 if beside == Beside::Flush => drop(cluster.execute(1, Command::Flush)),
+            25 if beside == Beside::Kill => {
+                let donor = report(&mut cluster, 3).donor;
+                cluster.kill(donor.get());
+            }
             _ => {}
         }
         cluster.tick();
@@ -149,4 +159,16 @@ fn a_short_handoff_takes_its_time_beside_clients_unless_somebody_waits_for_all_o
     let ticks @ [at_once, drawn_out, alone, awaited] = cases.map(|(spread, beside)| ticks_of_a_handoff(spread, beside));
     assert!((2 * at_once..300).contains(&drawn_out) && alone <= at_once + 5, "{ticks:?}");
     assert!(awaited <= at_once + 25 && awaited + 10 < drawn_out, "{ticks:?}");
+}
+
+#[test]
+fn a_handoff_is_not_drawn_out_where_a_command_touches_everything() {
+    let ticks @ [at_once, hurried] = [0, 300].map(|spread| ticks_of_a_handoff(spread, Beside::Flush));
+    assert!(hurried <= at_once + 15, "{ticks:?}");
+}
+
+#[test]
+fn a_second_donor_does_not_draw_it_out_again() {
+    let ticks @ [at_once, hurried] = [0, 300].map(|spread| ticks_of_a_handoff(spread, Beside::Kill));
+    assert!(hurried <= at_once + 15, "{ticks:?}");
 }

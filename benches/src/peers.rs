@@ -18,11 +18,10 @@
 pub mod bare;
 pub mod etcd_server;
 mod fjall;
+mod foreign;
 mod lmdb;
 mod redb;
 pub mod redis_server;
-#[cfg(feature = "rocksdb")]
-mod rocksdb;
 pub mod server;
 mod skink;
 mod sled;
@@ -101,7 +100,7 @@ pub const ENGINES: &[Engine] = &[
     Engine { name: "fjall", open: fjall::open },
     Engine { name: "lmdb", open: lmdb::open },
     #[cfg(feature = "rocksdb")]
-    Engine { name: "rocksdb", open: rocksdb::open },
+    Engine { name: "rocksdb", open: foreign::rocksdb::open },
 ];
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ const MAX_LINES: usize = 500;
 const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "tests", "benches"];
 const INNER_LAYERS: usize = 5;
 
-/// Files with unsafe blocks: each says at its top why.
-const UNSAFE_FILES: [&str; 3] = ["benches/src/peers/lmdb.rs", "benches/src/peers/rocksdb.rs", "engine/src/env/map.rs"];
+/// Files with unsafe blocks, one of a crate at most: each says at its top why.
+const UNSAFE_FILES: [&str; 2] = ["benches/src/peers/foreign.rs", "engine/src/env/map.rs"];
 
 // Words that this file is about, and must not contain itself.
 const UNSAFE: &str = concat!("un", "safe");

@@ -1,9 +1,9 @@
 //! LMDB through heed: a copy-on-write B-tree in a mapped file.
-#![allow(unsafe_code, reason = "heed's `open` and `flags` are unsafe functions; LMDB has no other entrance")]
 
+use super::foreign::open_lmdb;
 use super::{Embedded, EngineError, Options};
 use heed::types::Bytes;
-use heed::{Database, Env, EnvFlags, EnvOpenOptions, WithTls};
+use heed::{Database, Env, EnvOpenOptions, WithTls};
 use std::fs;
 use std::path::Path;
 
@@ -30,14 +30,7 @@ fn open_in(folder: &Path, options: &Options) -> Result<Lmdb, heed::Error> {
     let map_bytes = usize::try_from(map_bytes.next_multiple_of(1 << 20)).unwrap_or(usize::MAX);
     let mut open_options = EnvOpenOptions::new();
     open_options.map_size(map_bytes).max_readers(READERS);
-    if !options.durable {
-        // SAFETY: the dangers of these flags are a database that is damaged by a system crash, after which
-        // these folders are thrown away, and stray writes into the map, which safe code can't make.
-        unsafe { open_options.flags(EnvFlags::NO_SYNC | EnvFlags::WRITE_MAP) };
-    }
-    // SAFETY: nobody else opens or changes the files while this process has them mapped: the folder is a
-    // temporary one of this run, and a child that opened it has ended before.
-    let environment = unsafe { open_options.open(folder)? };
+    let environment = open_lmdb(open_options, folder, options.durable)?;
     let mut transaction = environment.write_txn()?;
     let database = environment.create_database(&mut transaction, None)?;
     transaction.commit()?;

@@ -122,6 +122,11 @@ impl LogFiles {
         Ok(Some(OpenFile { file, header, first, len, window: RefCell::default() }))
     }
 
+    /// For `map_err`. The path is put together only then: that takes longer than to read a head.
+    fn unreadable(&self, open: &OpenFile) -> impl FnOnce(std::io::Error) -> Fault {
+        move |error| Fault::io("reading", &self.path_of(open.first))(error)
+    }
+
     fn read_at(&self, open: &OpenFile, position: LogPosition, bytes: &mut [u8]) -> Result<bool, Fault> {
         let offset = position.since(open.first);
         if offset + bytes.len() as u64 > self.options.file_len {
@@ -131,7 +136,7 @@ impl LogFiles {
             return Ok(false);
         }
         let window = &mut *open.window.borrow_mut();
-        window.read(open, offset, bytes).map_err(Fault::io("reading", &self.path_of(open.first)))?;
+        window.read(open, offset, bytes).map_err(self.unreadable(open))?;
         Ok(true)
     }
 
@@ -161,7 +166,7 @@ impl LogFiles {
         if offset + HEAD_LEN as u64 > open.len {
             return Ok(false);
         }
-        open.file.read_exact_at(&mut bytes, offset).map_err(Fault::io("reading", &self.path_of(open.first)))?;
+        open.file.read_exact_at(&mut bytes, offset).map_err(self.unreadable(open))?;
         // Most blocks of a file that was prepared are empty.
         let is_empty = bytes[..8] == [0; 8];
         Ok(!is_empty && self.head_of(open, position, &bytes).is_some_and(|head| head.write_start == position))

@@ -173,26 +173,38 @@ fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there
     (acknowledged.next_back().unwrap_or(is_there), refused.map_or(submitted, |first| first - 1))
 }
 
+/// Three lives on one disk, each checked by a start; after how many of them something that had no answer was not there.
+fn lives(seed: u64) -> u64 {
+    let mut random = StdRng::seed_from_u64(seed);
+    let (environment, disk, _) = environment(seed, MAX_FILE_LEN);
+    let (mut is_there, mut lost) = (0, 0);
+    for _ in 0..3 {
+        let (least, most) = life(&environment, &disk, &mut random, is_there);
+        let replica = start(&environment).unwrap();
+        until("it is not up to date", || replica.is_current());
+        is_there = executed(&replica);
+        assert!((least..=most).contains(&is_there), "seed {seed}: {is_there} are there of {least} to {most}");
+        lost += u64::from(is_there < most);
+        replica.stop();
+        replica.wait().unwrap();
+        let report = verify(&environment, root()).unwrap();
+        assert!(report.is_clean(), "seed {seed}: {:?}", report.damage);
+    }
+    lost
+}
+
 #[test]
 fn what_was_acknowledged_is_there_after_any_fault_and_what_was_refused_is_not() {
-    let mut lost = 0;
-    for seed in 0..300 {
-        let mut random = StdRng::seed_from_u64(seed);
-        let (environment, disk, _) = environment(seed, MAX_FILE_LEN);
-        let mut is_there = 0;
-        for _ in 0..3 {
-            let (least, most) = life(&environment, &disk, &mut random, is_there);
-            let replica = start(&environment).unwrap();
-            until("it is not up to date", || replica.is_current());
-            is_there = executed(&replica);
-            assert!((least..=most).contains(&is_there), "seed {seed}: {is_there} are there of {least} to {most}");
-            lost += u64::from(is_there < most);
-            replica.stop();
-            replica.wait().unwrap();
-            let report = verify(&environment, root()).unwrap();
-            assert!(report.is_clean(), "seed {seed}: {:?}", report.damage);
+    // Most of a life is waiting.
+    const THREADS: usize = 6;
+    let lost = AtomicU64::new(0);
+    std::thread::scope(|scope| {
+        for first in 0..THREADS as u64 {
+            let lost = &lost;
+            scope.spawn(move || lost.fetch_add((first..300).step_by(THREADS).map(lives).sum(), Ordering::Relaxed));
         }
-    }
+    });
+    let lost = lost.into_inner();
     assert!(lost > 20, "the faults took nothing away: {lost}");
 }
 

@@ -300,17 +300,17 @@ impl World {
 
     /// Grows a file; refused where the disk is full.
     fn grow(&mut self, id: FileId, len: u64) -> io::Result<()> {
-        let (used, capacity, max) = (self.used(), self.faults.capacity, self.max_file_len as u64);
-        let content = self.file(id)?;
-        if len > content.len {
-            if len > max {
-                return Err(io::Error::from(io::ErrorKind::FileTooLarge));
-            }
-            if used.saturating_add(len - content.len) > capacity {
-                return Err(io::Error::from(io::ErrorKind::StorageFull));
-            }
-            content.len = len;
+        let more = len.saturating_sub(self.file(id)?.len);
+        if more == 0 {
+            return Ok(());
         }
+        if len > self.max_file_len as u64 {
+            return Err(io::Error::from(io::ErrorKind::FileTooLarge));
+        }
+        if more > self.free() {
+            return Err(io::Error::from(io::ErrorKind::StorageFull));
+        }
+        self.file(id)?.len = len;
         Ok(())
     }
 }

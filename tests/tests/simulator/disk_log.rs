@@ -110,9 +110,11 @@ impl DiskLog {
             // What was left out takes along what was there of it; what a configuration before had, the log has still.
             let has_begun = matches!(self.entries.get(&frame.base), Some(Slot::StopSign(_)));
             let is_kept = has_begun || frame.base <= self.checkpoint;
-            self.entries.retain(|instance, _| is_kept || *instance > frame.base);
+            if !is_kept {
+                self.entries = self.entries.split_off(&frame.base.next());
+            }
             if let Some(suffix) = frame.suffix {
-                self.entries.retain(|instance, _| *instance <= suffix.after);
+                self.entries.split_off(&suffix.after.next());
                 let mut instance = suffix.after;
                 for entry in suffix.entries {
                     instance = instance.next();

@@ -145,25 +145,23 @@ const SHOWN: [Rule; 11] = [
     Rule::IndexFromStart,
 ];
 
+/// Asserts that it shows soon; or, for the table, prints when it does.
+fn notice(rules: &[Rule], mistake: Option<Mistake>) {
+    let most = number("SKINK_SIM_RULES");
+    let (line, caught) = campaign::catch(rules, mistake, most.unwrap_or(SOON));
+    println!("{line}");
+    assert!(caught.is_some() || most.is_some(), "{line}");
+}
+
 #[test]
-fn mistakes_and_rules_that_are_switched_off_are_noticed() {
-    if let Some(most) = number("SKINK_SIM_RULES") {
-        for mistake in Mistake::ALL {
-            println!("{}", campaign::catch(&[], Some(mistake), most).0);
-        }
-        for rule in Rule::ALL {
-            println!("{}", campaign::catch(&[*rule], None, most).0);
-        }
-        return;
-    }
-    for mistake in Mistake::ALL {
-        let (line, caught) = campaign::catch(&[], Some(mistake), SOON);
-        assert!(caught.is_some(), "{line}");
-    }
-    for rule in SHOWN {
-        let (line, caught) = campaign::catch(&[rule], None, SOON);
-        assert!(caught.is_some(), "{line}");
-    }
+fn mistakes_are_noticed() {
+    Mistake::ALL.into_iter().for_each(|mistake| notice(&[], Some(mistake)));
+}
+
+#[test]
+fn rules_that_are_switched_off_are_noticed() {
+    let rules: &[Rule] = if number("SKINK_SIM_RULES").is_some() { Rule::ALL } else { &SHOWN };
+    rules.iter().for_each(|rule| notice(&[*rule], None));
 }
 
 /// `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`: all that goes wrong in these runs, where one is not enough to see what it is.

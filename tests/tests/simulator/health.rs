@@ -8,6 +8,10 @@ use skink_engine::env::sim::Faults;
 const MIN_PACE: u64 = 20;
 /// Times that a member is asked for one more.
 const TRIES: u32 = 5;
+/// Ticks in which everything must come to an end. With parts of one version a hand-off takes some seconds.
+const LAST_TICKS: u64 = 1500;
+/// Ticks for one old payload where givers have a byte in a tick: they owe four for it, have room in the fifth, and one is for the way.
+const STINGY_TICKS: u64 = 6;
 
 impl World {
     fn heal(&mut self) -> Result<(), String> {
@@ -104,8 +108,7 @@ impl World {
             return Err(format!("STUCK: {pace} operations are answered in a second in which all is well"));
         }
         self.clients.have_stopped = true;
-        // With parts of one version a hand-off takes some seconds.
-        for _ in 0..1500 {
+        for _ in 0..LAST_TICKS + self.ticks_of_a_stingy_replay() {
             if self.is_at_rest() {
                 break;
             }
@@ -113,6 +116,14 @@ impl World {
         }
         self.check_rest()?;
         self.check_end()
+    }
+
+    /// How long the plan itself holds back whoever is furthest behind; not at all, unless givers have a byte in a tick.
+    fn ticks_of_a_stingy_replay(&self) -> u64 {
+        let is_stingy = self.plan.node_options(0).handoff.per_tick == 1;
+        let running = self.members().into_iter().filter_map(|at| self.machines[at].process.as_ref());
+        let lags = running.map(|process| self.reference.last().get().saturating_sub(process.node.executed().get()));
+        lags.max().filter(|_| is_stingy).map_or(0, |lag| lag * STINGY_TICKS)
     }
 
     fn is_at_rest(&self) -> bool {

@@ -13,8 +13,8 @@ use super::message::PeerMessage;
 use super::{Channel, Node, Output};
 use crate::header::BatchId;
 use crate::paxos::{
-    Ballot, ChangeError, CheckpointFacts, Configuration, Event, MembershipChange, Protocol, ReplicaId, Request, Start,
-    StopSign,
+    Ballot, ChangeError, CheckpointFacts, Configuration, Event, MembershipChange, Protocol, ReplicaId, Request, Rule,
+    Start, StopSign,
 };
 use rustc_hash::FxHashMap;
 use skink_engine::error::Fault;
@@ -212,7 +212,8 @@ impl Node {
     /// The last entry of a configuration was executed.
     pub(super) fn stop_sign_passed(&mut self, at: Instance, stop_sign: &StopSign) -> Result<(), Fault> {
         if stop_sign.configuration > self.configuration().id() {
-            let Some(next) = Configuration::after(stop_sign, at) else {
+            let start = if self.options.order.rules.hold(Rule::ContinueInstances) { at } else { Instance::ZERO };
+            let Some(next) = Configuration::after(stop_sign, start) else {
                 return Err(Fault::Refused(format!("the members after instance {at} can't be")));
             };
             self.go_over(next, None);

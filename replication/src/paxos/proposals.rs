@@ -46,7 +46,8 @@ impl Protocol {
             // Many keys may have a short payload.
             let headers = state.max_encoded_len(state.decided().min(state.open_from()));
             let is_long = headers > 0 && headers + entry.max_encoded_len() > self.options.max_cycle_bytes;
-            if undecided >= self.options.max_undecided || is_full || is_long && entry.key_count() > 0 {
+            let is_busy = undecided >= self.options.max_undecided || is_full || is_long && entry.key_count() > 0;
+            if is_busy && self.options.rules.hold(Rule::CapUndecided) {
                 return Err(Refusal::Busy);
             }
         }

@@ -18,6 +18,8 @@ macro_rules! rules {
 }
 
 rules! {
+    /// 1: what is asked for from below the base begins with a gap.
+    MarkGap,
     /// 2: entries, promise, accepted round and decided index of a cycle are one frame.
     OneFrame,
     /// 3: an installed checkpoint raises the promise to the one in its manifest.
@@ -70,6 +72,8 @@ rules! {
     OnePromise,
     /// 9: the leader proposes only headers whose payload it has.
     ProposeOwn,
+    /// 10: no more is proposed while so much is undecided.
+    CapUndecided,
     /// 10: what the object says is taken before more is proposed, where it began anew with a follower.
     TakeBetween,
     /// 11: a leader answers a PrepareReq above its ballot with a higher ballot.
@@ -92,6 +96,8 @@ rules! {
     Barrier,
     /// 14: a candidate that hears of a barrier does not count the promise of the disk before it.
     VoidPromise,
+    /// 15: the instances of a configuration go on from the stop sign before it.
+    ContinueInstances,
     /// Reads: leadership is confirmed after the read arrived.
     ConfirmLeadership,
     /// Reads: the index isn't below what the leader had accepted when it became leader.
@@ -114,13 +120,13 @@ impl Rules {
 
     /// Whether a rule holds.
     #[cfg(any(test, feature = "testing"))]
-    pub(super) fn hold(self, rule: Rule) -> bool {
+    pub(crate) fn hold(self, rule: Rule) -> bool {
         self.off & 1 << rule as u64 == 0
     }
 
     /// Whether a rule holds.
     #[cfg(not(any(test, feature = "testing")))]
-    pub(super) fn hold(self, _: Rule) -> bool {
+    pub(crate) fn hold(self, _: Rule) -> bool {
         true
     }
 }

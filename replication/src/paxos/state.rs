@@ -267,6 +267,10 @@ impl LogState {
         self.kept.push_back(Kept { entry, cycle, payload_bytes, keys });
     }
 
+    pub(super) fn rules(&self) -> Rules {
+        self.rules
+    }
+
     /// Drops what is after this length.
     pub(super) fn cut(&mut self, len: usize) {
         assert!((self.base..=self.entries_len()).contains(&len), "the log is cut where it is kept");

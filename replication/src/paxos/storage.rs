@@ -3,6 +3,7 @@
 use super::configuration::{Ballot, Configuration, ReplicaId};
 use super::entry::{Entry, Slot};
 use super::frame::StopSign;
+use super::rules::Rule;
 use super::state::LogState;
 use omnipaxos::ClusterConfig;
 use omnipaxos::ballot_leader_election::Ballot as ObjectBallot;
@@ -153,7 +154,7 @@ impl Storage<Slot> for LogHandle {
     fn get_suffix(&self, from: usize) -> StorageResult<Vec<Slot>> {
         let state = self.lock();
         let start = sync_start(&state, from.max(state.base()), self.max_sync_bytes);
-        let gap = (from < start).then_some(Slot::Gap(start));
+        let gap = (from < start && state.rules().hold(Rule::MarkGap)).then_some(Slot::Gap(start));
         Ok(gap.into_iter().chain(state.entries_from(start).cloned().map(Slot::Entry)).collect())
     }
 

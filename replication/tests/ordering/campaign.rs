@@ -23,7 +23,9 @@ pub const FIRST_WITH_SPLITS: u64 = 1001;
 pub fn plan_of_seed(seed: u64, rules: Rules) -> Plan {
     let members = if seed % 3 == 2 { 5 } else { 3 };
     let gate = if seed % 5 < 2 { Gate::Strict } else { Gate::Eager };
-    Plan { members, gate, rules, seed, faulty_ms: 12_000, has_splits: members == 5 && seed >= FIRST_WITH_SPLITS }
+    let has_splits = members == 5 && seed >= FIRST_WITH_SPLITS;
+    let (is_crowded, keeps_sessions) = (seed % 7 < 2, seed % 11 < 6);
+    Plan { members, gate, rules, seed, faulty_ms: 12_000, has_splits, is_crowded, keeps_sessions }
 }
 
 /// A run; a panic is what it says.
@@ -57,9 +59,9 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// After how many seeds the lack of rules shows: as a line of a table, and the seed.
-pub fn catch(rules: &[Rule], most: u64) -> (String, Option<u64>) {
-    let caught = (1..=most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
+/// With which of so many seeds the lack of rules shows first: as a line of a table, and the seed.
+pub fn catch(rules: &[Rule], first: u64, most: u64) -> (String, Option<u64>) {
+    let caught = (first..first + most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
     let names: Vec<String> = rules.iter().map(|rule| format!("{rule:?}")).collect();
     let names = names.join(", ");
     match caught {

@@ -5,3 +5,4 @@ pub mod agreement;
 pub mod durable_log;
 pub mod promises;
 pub mod reads;
+pub mod streams;

@@ -2,8 +2,12 @@
 
 use crate::disk::replica;
 use crate::replica::{Replica, Running};
-use crate::world::{Next, World};
-use skink_replication::paxos::{Barrier, Entry, Event, Leadership};
+use crate::world::{Next, Side, World};
+use skink_replication::paxos::{Barrier, Entry, Event};
+
+/// How often two rivals may take over from each other in 24 election timeouts. Each outbids the other once in five of them, and there are
+/// elections besides: some 15 were seen. Rivals that outbid each other at once get to 80.
+const MAX_TAKEOVERS: u64 = 36;
 
 impl World {
     pub fn start(&mut self, at: usize) -> Result<(), String> {
@@ -162,6 +166,12 @@ impl World {
                     self.plan_at(self.now + 1, Next::Connect(a.min(b), a.max(b)));
                 }
             }
+            // The order has not asked for it: a replica may want one for its state's sake, or get a late answer.
+            95..=99 if a != b => {
+                if let Some(checkpoint) = self.replicas[b].disk.checkpoint {
+                    self.plan_in(1, Next::Side { from: b, to: a, message: Side::Checkpoint(checkpoint) });
+                }
+            }
             _ => {}
         }
         Ok(())
@@ -183,26 +193,44 @@ impl World {
             self.plan_at(self.now + 1, Next::Start(a));
             (0..self.plan.members).for_each(|b| self.network.link(a, b).blocked_until = 0);
         }
-        self.reconnect_all();
+        self.connect_all(!self.plan.keeps_sessions);
     }
 
-    fn reconnect_all(&mut self) {
+    /// Everybody gets a session with everybody: a new one in any case, or where there is none.
+    fn connect_all(&mut self, is_anew: bool) {
         for a in 0..self.plan.members {
             for b in a + 1..self.plan.members {
-                self.cut(a, b);
+                if is_anew {
+                    self.cut(a, b);
+                }
                 self.plan_at(self.now + 30, Next::Connect(a, b));
             }
         }
     }
 
+    /// The leader can't talk to one that wants to lead, while all else is well: the two must leave each other time to decide.
+    fn part_rivals(&mut self) -> Result<(), String> {
+        let Some(leader) = self.replicas.iter().position(Replica::leads) else { return Ok(()) };
+        let rival = (leader + 1) % self.plan.members;
+        self.cut(leader, rival);
+        self.run_until(self.now + 50)?;
+        self.replicas[rival].running.iter_mut().for_each(|running| running.protocol.campaign());
+        let (before, takeovers) = (self.agreement.len(), self.takeovers);
+        self.run_until(self.now + 2400)?;
+        let (executed, takeovers) = (self.agreement.len() - before, self.takeovers - takeovers);
+        if executed < 20 {
+            return Err(format!("STUCK: {executed} are executed between rivals"));
+        }
+        if takeovers > MAX_TAKEOVERS {
+            return Err(format!("UNREST: rivals take over {takeovers} times"));
+        }
+        self.connect_all(false);
+        self.run_until(self.now + 500)
+    }
+
     /// The leader's log writes stall while all is well: the others must go on without it.
     fn stall_leader(&mut self) -> Result<(), String> {
-        let leads = |replica: &Replica| {
-            replica.running.as_ref().is_some_and(|it| it.protocol.leadership() == Leadership::Leads)
-        };
-        let Some(leader) = self.replicas.iter().position(leads).filter(|_| self.plan.seed % 4 == 1) else {
-            return Ok(());
-        };
+        let Some(leader) = self.replicas.iter().position(Replica::leads) else { return Ok(()) };
         self.replicas[leader].slow_until = self.now + 2500;
         let before = self.agreement.len();
         self.run_until(self.now + 2400)?;
@@ -230,7 +258,11 @@ impl World {
         if self.unrest > unrest {
             return Err(format!("UNREST: {} Prepares while all is well", self.unrest - unrest));
         }
-        self.stall_leader()?;
+        match self.plan.seed % 4 {
+            1 => self.stall_leader()?,
+            3 => self.part_rivals()?,
+            _ => {}
+        }
         // The last messages are lost. Nothing follows that would tell.
         self.has_load = false;
         for _ in 0..1000 {
@@ -238,7 +270,15 @@ impl World {
                 self.run_until(self.now + 1)?;
             }
         }
-        self.reconnect_all();
+        if self.plan.keeps_sessions {
+            self.check_end()?;
+        }
+        self.connect_all(true);
+        self.check_end()
+    }
+
+    /// Without load, everything comes to an end everywhere.
+    fn check_end(&mut self) -> Result<(), String> {
         self.run_until(self.now + 2000)?;
         if !self.pending.is_empty() {
             return Err(format!("STUCK: batches {:?} are never executed", self.pending));

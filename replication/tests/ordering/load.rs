@@ -1,9 +1,8 @@
 //! What proxies and clients do: batches with their payloads, proposals, repeats, reads; and checkpoints now and then.
 
-use crate::replica::Replica;
 use crate::world::{Next, Side, World};
 use skink_replication::header::{BatchId, Content, Digests, Header, KeyDigests};
-use skink_replication::paxos::{Event, Leadership};
+use skink_replication::paxos::Event;
 use std::sync::Arc;
 
 impl World {
@@ -37,11 +36,18 @@ impl World {
         self.propose(at)
     }
 
+    /// An event between two proposals that are said again, all in one cycle.
+    pub fn among_proposals(&mut self, at: usize, event: Event) -> Result<(), String> {
+        let Some(again) = self.pending.first().map(|sequence| header(*sequence)) else { return self.event(at, event) };
+        for event in [Event::Proposed { header: again.clone() }, event] {
+            self.replicas[at].event(event, true);
+        }
+        self.event(at, Event::Proposed { header: again })
+    }
+
     /// The proxy of an unanswered batch tries a replica.
     fn propose(&mut self, at: usize) -> Result<(), String> {
-        let is_leader =
-            |it: &Replica| it.running.as_ref().is_some_and(|it| it.protocol.leadership() == Leadership::Leads);
-        if self.pending.is_empty() || !is_leader(&self.replicas[at]) && !self.random.percent(5) {
+        if self.pending.is_empty() || !self.replicas[at].leads() && !self.random.percent(5) {
             return Ok(());
         }
         for _ in 0..self.random.between(1, 3) {

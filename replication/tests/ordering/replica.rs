@@ -6,7 +6,7 @@ use crate::random::Random;
 use skink_engine::position::Instance;
 use skink_replication::header::BatchId;
 use skink_replication::paxos::{
-    Configuration, Delivered, DeliveredContent, Effect, Entry, Event, Options, Protocol, Start,
+    Configuration, Delivered, DeliveredContent, Effect, Entry, Event, Leadership, Options, Protocol, Start,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -66,8 +66,7 @@ impl Replica {
         };
         let checkpoint = self.disk.checkpoint;
         let mut protocol = Protocol::start(replica(self.index), start, state, options);
-        // Whatever its role: a node does so only while it catches up.
-        protocol.learn_ahead(self.life % 2 == 1);
+        protocol.learn_ahead(self.learns_ahead());
         self.running = Some(Running {
             protocol,
             executed: checkpoint.map_or(Instance::ZERO, |it| it.instance),
@@ -79,6 +78,15 @@ impl Replica {
             takes_checkpoint: false,
         });
         Ok(())
+    }
+
+    /// Whether it may execute what its own disk lacks. Whatever its role: a node does so only while it catches up.
+    fn learns_ahead(&self) -> bool {
+        self.life % 2 == 1
+    }
+
+    pub fn leads(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.protocol.leadership() == Leadership::Leads)
     }
 
     pub fn crash(&mut self, random: &mut Random) -> Result<(), String> {
@@ -151,6 +159,10 @@ impl Replica {
     }
 
     pub fn execute(&mut self, instance: Instance, entry: &Entry) -> Result<(), String> {
+        // Rule 7.
+        if !self.learns_ahead() && !self.disk.log.has_entry(instance, entry) {
+            return Err(format!("EARLY: {} executes {instance}, which its disk lacks", self.index));
+        }
         let Some(running) = &mut self.running else { return Ok(()) };
         running.delivered.pop_front();
         if instance != running.executed.next() {

@@ -1,6 +1,6 @@
 //! A cluster in one thread, under a virtual clock: what happens when, and the checkers that look on.
 
-use crate::checkers::{agreement::Agreement, promises::check_sent, reads::Reads};
+use crate::checkers::{agreement::Agreement, promises::check_sent, reads::Reads, streams::Streams};
 use crate::disk::{Checkpoint, replica};
 use crate::network::{Item, Network, decode};
 use crate::random::Random;
@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use skink_engine::position::Instance;
 use skink_replication::header::BatchId;
 use skink_replication::paxos::{
-    Configuration, Effect, Event, Gate, Heartbeat, Message, Options, Request, Rules, SessionNumber, Ticks,
+    Configuration, Effect, Event, Gate, Heartbeat, Leadership, Message, Options, Request, Rules, SessionNumber, Ticks,
 };
 use skink_replication::wire::WireVersion;
 use std::cmp::Reverse;
@@ -19,6 +19,9 @@ use std::fmt::Write as _;
 const TICK: u64 = 10;
 
 const TICKS: Ticks = Ticks { election: 10, resend: 15, retry: 5, probe: 8, stall: 15 };
+
+/// Entries that a leader may have undecided.
+const MAX_UNDECIDED: usize = 30;
 
 /// How a run is.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +34,10 @@ pub struct Plan {
     pub faulty_ms: u64,
     /// Whether disks are lost while others are cut off, or have lost theirs.
     pub has_splits: bool,
+    /// Whether a leader has proposals in the same cycle as the messages with which a follower begins anew, before and after them.
+    pub is_crowded: bool,
+    /// Whether the sessions that are open when the faults end stay: new ones would get most things going again.
+    pub keeps_sessions: bool,
 }
 
 /// What is to happen.
@@ -100,11 +107,14 @@ pub struct World {
     pub network: Network,
     pub agreement: Agreement,
     pub reads: Reads,
+    streams: Streams,
     /// Batches that were not executed anywhere yet.
     pub pending: Vec<u64>,
     pub sequence: u64,
     /// Prepares that were sent.
     pub unrest: u64,
+    /// Times that somebody has begun to lead.
+    pub takeovers: u64,
     pub takes_checkpoints: bool,
     pub has_faults: bool,
     pub has_load: bool,
@@ -124,9 +134,11 @@ impl World {
             network: Network::new(plan.members),
             agreement: Agreement::default(),
             reads: Reads::default(),
+            streams: Streams::default(),
             pending: Vec::new(),
             sequence: 0,
             unrest: 0,
+            takeovers: 0,
             takes_checkpoints: true,
             has_faults: true,
             has_load: true,
@@ -151,7 +163,7 @@ impl World {
             ticks: Ticks { resend: [15, 2, 6][(self.plan.seed / 2 % 3) as usize], ..TICKS },
             gate: self.plan.gate,
             kept_entries: (self.plan.seed % 3) as usize * 3,
-            max_undecided: 30,
+            max_undecided: MAX_UNDECIDED,
             rules: self.plan.rules,
             ..Options::default()
         }
@@ -248,7 +260,9 @@ impl World {
 
     fn deliver(&mut self, from: usize, to: usize, bytes: &[u8]) -> Result<(), String> {
         let envelope = decode(bytes)?;
-        self.event(to, Event::Received { peer: replica(from), envelope })
+        let begins_anew = matches!(envelope.message, Message::PrepareRequest { .. } | Message::Promise { .. });
+        let received = Event::Received { peer: replica(from), envelope };
+        if self.plan.is_crowded && begins_anew { self.among_proposals(to, received) } else { self.event(to, received) }
     }
 
     fn side(&mut self, from: usize, to: usize, message: Side) -> Result<(), String> {
@@ -297,6 +311,7 @@ impl World {
                 Effect::Send { peer, envelope } => {
                     self.unrest += u64::from(matches!(envelope.message, Message::Prepare { .. }));
                     check_sent(&envelope.message, &self.replicas[at].disk)?;
+                    self.streams.sent(at, &envelope, MAX_UNDECIDED as u64)?;
                     let (to, session) = (usize::from(peer.get()) - 1, envelope.session.get());
                     let item = Item::Message(envelope.encode(WireVersion::NEWEST));
                     let arrival = self.network.send(at, to, session, item, self.now, &mut self.random);
@@ -334,6 +349,7 @@ impl World {
                 Effect::Forgot { peer } if self.plan.rules == Rules::default() => {
                     return Err(format!("O2: {at} says that {peer} has forgotten something"));
                 }
+                Effect::LeadershipChanged(Leadership::Leads) => self.takeovers += 1,
                 Effect::Forgot { .. }
                 | Effect::Refuse { .. }
                 | Effect::RefuseRead { .. }

@@ -35,7 +35,7 @@ mod stops;
 mod watch;
 mod world;
 
-use campaign::{Recoveries, number, one_run};
+use campaign::{Done, Recoveries, number, one_run};
 use mistakes::Mistake;
 use plan::{FIRST_STORM, Plan};
 use skink_replication::paxos::{Rule, Rules};
@@ -91,12 +91,22 @@ fn whole_replicas_keep_their_promises() {
     let (mut runs, mut operations, mut changes, mut lies, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
     let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
     let is_fixed = seconds.is_none();
-    let fixed = (first..first + FIXED_SEEDS).chain(SELDOM).chain(FOUND).chain(FIRST_STORM..FIRST_STORM + 6);
-    let seeds: Box<dyn Iterator<Item = u64>> = if seconds.is_some() { Box::new(first..) } else { Box::new(fixed) };
-    for seed in seeds.take_while(|_| seconds.is_none_or(|seconds| started.elapsed() < seconds)) {
+    let run = |seed: u64| {
         let again =
             format!("reproduce: SKINK_SIM_SEED={seed} cargo test -p skink-tests --test simulator whole_replicas");
-        let done = one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\n{again}"));
+        (seed, one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\n{again}")))
+    };
+    let all: Vec<(u64, Done)> = match seconds {
+        Some(seconds) => (first..).take_while(|_| started.elapsed() < seconds).map(run).collect(),
+        // They take longer than all other tests here: two at a time.
+        None => std::thread::scope(|scope| {
+            let fixed = (1..=FIXED_SEEDS).chain(SELDOM).chain(FOUND).chain(FIRST_STORM..FIRST_STORM + 6);
+            let half = |skipped| fixed.clone().skip(skipped).step_by(2).map(&run);
+            let halves = [half(0), half(1)].map(|half| scope.spawn(|| half.collect::<Vec<_>>()));
+            halves.into_iter().flat_map(|half| half.join().unwrap()).collect()
+        }),
+    };
+    for (seed, done) in all {
         runs += 1;
         operations += done.operations;
         changes += done.changes;
@@ -142,7 +152,8 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// Mistakes and rules whose lack shows within so many seeds. `docs/simulator.md` has all of them, and after how many each.
 const SOON: u64 = 60;
-const SHOWN: [Rule; 11] = [
+const SHOWN: [Rule; 13] = [
+    Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
     Rule::GapInPromise,
@@ -153,6 +164,7 @@ const SHOWN: [Rule; 11] = [
     Rule::KeepPayloads,
     Rule::DurableBeforeSend,
     Rule::Barrier,
+    Rule::ContinueInstances,
     Rule::IndexFromStart,
 ];
 

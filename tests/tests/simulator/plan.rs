@@ -4,7 +4,7 @@ use crate::mistakes::Mistake;
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::position::Instance;
 use skink_replication::node::{HandoffOptions, NodeOptions};
-use skink_replication::paxos::{self, Configuration, Gate, ReplicaId, Rules, Ticks};
+use skink_replication::paxos::{self, Configuration, Gate, ReplicaId, Rule, Rules, Ticks};
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::scheduler::Kind;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub struct Plan {
 impl Plan {
     /// Seeds differ in the size of the cluster, in the gate, in how much is going on and how wild it is.
     pub fn of_seed(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Plan {
-        // The tables of what is noticed are of runs with several members, which stay.
+        // The tables of what is noticed are of runs with several members, which stay but for the rule that is about changes.
         let is_usual = mistake.is_none() && rules == Rules::default();
         let members = match seed % 10 {
             7 if is_usual => 1,
@@ -61,7 +61,8 @@ impl Plan {
         };
         let is_storm = seed >= FIRST_STORM;
         let has_changes = if is_storm { !seed.is_multiple_of(3) } else { seed.is_multiple_of(6) };
-        let spares = if has_changes && is_usual { 2 } else { 0 };
+        let is_about_changes = rules == Rules::without(&[Rule::ContinueInstances]);
+        let spares = if has_changes && (is_usual || is_about_changes) { 2 } else { 0 };
         let has_lies = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
         let pauses = match (is_storm, spares) {
             (false, _) => [60, 150, 400, 1000],

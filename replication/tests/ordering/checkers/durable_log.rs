@@ -54,13 +54,18 @@ impl DurableLog {
     /// Whether the entry is there, and its payload.
     pub fn holds(&self, instance: Instance, entry: &Entry) -> bool {
         let is_complete = entry.payload().is_none_or(|id| self.has_payload(&id));
-        is_complete && self.entries.get(&instance) == Some(entry)
+        is_complete && self.has_entry(instance, entry)
+    }
+
+    /// Whether the entry is there, with its payload or without.
+    pub fn has_entry(&self, instance: Instance, entry: &Entry) -> bool {
+        self.entries.get(&instance) == Some(entry)
     }
 
     /// Why not, in a word.
     pub fn describe(&self, instance: Instance, entry: &Entry) -> String {
         let is_complete = entry.payload().is_none_or(|id| self.has_payload(&id));
-        format!("payload {is_complete}, entry {:?}", self.entries.get(&instance) == Some(entry))
+        format!("payload {is_complete}, entry {}", self.has_entry(instance, entry))
     }
 
     /// The last entry.

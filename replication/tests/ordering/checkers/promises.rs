@@ -1,4 +1,5 @@
-//! O2: what a peer will rely on is on the sender's disk when it leaves.
+//! O2: what a peer will rely on is on the sender's disk when it leaves. And who has what was decided in a ballot gives no vote to a
+//! lower one (rule 3).
 
 use crate::disk::Disk;
 use skink_replication::paxos::Message;
@@ -6,6 +7,11 @@ use skink_replication::paxos::Message;
 pub fn check_sent(message: &Message, disk: &Disk) -> Result<(), String> {
     let log = &disk.log;
     let covered = disk.checkpoint.map(|checkpoint| checkpoint.instance);
+    if let Message::Promise { ballot, .. } | Message::Accepted { ballot, .. } = message
+        && let Some(checkpoint) = disk.checkpoint.filter(|checkpoint| checkpoint.promise > *ballot)
+    {
+        return Err(format!("VOTE: for {ballot}, with a checkpoint from {}", checkpoint.promise));
+    }
     match message {
         Message::Prepare { ballot, .. } | Message::Promise { ballot, .. } | Message::AcceptSync { ballot, .. } => {
             let raised = disk.checkpoint.map_or(log.promise, |checkpoint| checkpoint.promise.max(log.promise));

@@ -33,9 +33,11 @@ fn build() -> PathBuf {
             cargo.env_remove(name);
         }
     }
-    // With the features that the whole workspace asks of others' crates, most of them are built already. `testing` is not among them.
+    // Beside a test, cargo gives all crates the features that the tests have built them with, so that only the shell is left to build.
+    // `testing` is among them: it adds switches and constructors, of which the binary uses none.
     let output = cargo
-        .args(["build", "--workspace", "--bin", "skink", "--message-format", "json", "--profile", profile])
+        .args(["build", "--workspace", "--bin", "skink", "--test", "tidy"])
+        .args(["--message-format", "json", "--profile", profile])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())
@@ -45,7 +47,7 @@ fn build() -> PathBuf {
     let messages = String::from_utf8_lossy(&output.stdout);
     let executable = messages.lines().rev().find_map(|line| {
         let (_, rest) = line.split_once("\"executable\":\"")?;
-        rest.split_once('"').map(|(path, _)| PathBuf::from(path))
+        rest.split_once('"').map(|(path, _)| PathBuf::from(path)).filter(|path| path.ends_with("skink"))
     });
     executable.expect("cargo tells where the binary is")
 }

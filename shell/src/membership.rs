@@ -41,6 +41,9 @@ pub enum ReplicaError {
     /// There is nothing to replace.
     #[error("replica {0} is no member: add it with `skink replica add {0}=HOST:PORT`")]
     NoMember(ReplicaId),
+    /// The server that was asked is no member.
+    #[error("the server that was asked, replica {0}, was removed from the cluster: ask another one")]
+    Removed(u64),
     /// It went while it was waited for.
     #[error("replica {0} was removed meanwhile")]
     Gone(ReplicaId),
@@ -119,7 +122,13 @@ fn change(client: &mut Client, request: &[&[u8]]) -> Result<(), ReplicaError> {
 }
 
 fn find(client: &mut Client, replica: ReplicaId) -> Result<Option<ReplicaRow>, ReplicaError> {
-    Ok(replicas::ask(client)?.into_iter().find(|row| row.replica == u64::from(replica.get())))
+    let rows = replicas::ask(client)?;
+    // A member sees itself at least.
+    let sees_none = rows.iter().all(|row| !row.is_member() || row.state == UNREACHABLE);
+    if let Some(removed) = rows.iter().rfind(|row| sees_none && !row.is_member()) {
+        return Err(ReplicaError::Removed(removed.replica));
+    }
+    Ok(rows.into_iter().find(|row| row.replica == u64::from(replica.get())))
 }
 
 /// A line for people.

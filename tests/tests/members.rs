@@ -55,6 +55,9 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     for gone in [4, 5, leader] {
         let answer = cluster.server(gone).wire().say("SET k v");
         assert!(answer.contains("was removed from the cluster"), "{gone}: {answer}");
+        cluster.until("it sees nobody", |cluster| others.iter().all(|it| cluster.state(gone, *it) == "unreachable"));
+        let refused = cluster.refused(gone, &["replace", &others[0].to_string()]);
+        assert!(refused.contains("was removed from the cluster: ask another one"), "{gone}: {refused}");
     }
     std::thread::sleep(Duration::from_millis(500));
     let acknowledged = load.stop();

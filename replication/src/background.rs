@@ -205,19 +205,25 @@ impl Worker {
                     if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
                         self.abandon(&cut);
                     } else {
-                        self.checkpoint(&cut, replies)?;
+                        allow_full(self.checkpoint(&cut, replies))?;
                     }
                 }
                 Some(BackgroundJob::LastCheckpoint(_)) if engine.lent_count() > 0 => {
                     let segments = engine.lent_count();
-                    tracing::info!(
+                    tracing::warn!(
                         segments,
-                        "a stop does not wait for the backup: the next start goes on from its checkpoint and the log"
+                        "a stop does not wait for the backup: the newest checkpoint lacks acknowledged writes, if there were any since; the \
+                         next start goes on from it and the log"
                     );
+                }
+                // One that was under way has it all.
+                Some(BackgroundJob::LastCheckpoint(cut)) if cut.instance <= engine.last_checkpoint() => {
+                    self.abandon(&cut)
                 }
                 Some(BackgroundJob::LastCheckpoint(cut)) => {
                     engine.hurry();
                     engine.refresh_images(LAST_IMAGE_TAIL)?;
+                    // Also a full disk is a fault here: whoever stops a server may count on its newest checkpoint to have all.
                     self.checkpoint(&cut, Vec::new())?;
                 }
                 None if self.shared.must_stop.load(Ordering::Acquire) => {
@@ -298,7 +304,7 @@ impl Worker {
             replies.into_iter().for_each(|reply| reply(Err(why.clone())));
             self.common.wants_checkpoint.store(false, Ordering::Relaxed);
             self.abandon(cut);
-            return allow_full(brought).map(drop);
+            return brought;
         }
         let engine = &self.shared.engine;
         let result = engine.checkpoint(cut, false);
@@ -330,10 +336,7 @@ impl Worker {
         }
         self.common.wants_checkpoint.store(false, Ordering::Relaxed);
         let _ = self.shared.push(Job::CheckpointDone(result.as_ref().ok().copied()));
-        match result {
-            Err(fault) if !fault.is_transient() => Err(fault),
-            _ => Ok(()),
-        }
+        result.map(drop)
     }
 
     fn abandon(&self, cut: &Cut) {

@@ -300,6 +300,7 @@ impl Node {
             }
             PeerMessage::SyncPart(part) => self.sync_part_arrived(peer, session, part, body.len()),
             PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
+            PeerMessage::Digest(digest) if self.digests.has_cut_with(peer) => self.digest_heard(peer, digest),
             // Who is no member is on its way in or out; what it wants comes again if it is still there.
             _ if !self.configuration().has_member(peer) => {}
             PeerMessage::Propose(headers) => self.proposed(headers),

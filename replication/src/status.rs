@@ -47,7 +47,7 @@ pub enum Condition {
     Installing,
     /// It waits for room on its disk.
     DiskFull,
-    /// It can't reach a majority.
+    /// It can't reach a majority, or who leads it.
     NoMajority,
     /// The replica that was asked has no session with it.
     Unreachable,

@@ -80,6 +80,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("aof_enabled", "1".to_string()),
                 ("last_checkpoint_instance", replica.last_checkpoint().to_string()),
                 ("instance", count(&statistics.instance)),
+                ("writes_refused_for_disk_space", u8::from(replica.admit(false).is_err()).to_string()),
                 ("writes_wait_for_disk_space", u8::from(replica.is_stalled()).to_string()),
             ],
         ),

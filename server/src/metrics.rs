@@ -169,6 +169,12 @@ fn state(page: &mut Page, server: &ServerContext) {
     page.gauge("skink_segments", "Segments.", engine.segment_count());
     page.gauge("skink_segments_installed", "Segments that were read since the start.", engine.installed_count());
     page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", engine.lent_count());
+    let refuses = u8::from(server.replica.admit(false).is_err());
+    page.gauge(
+        "skink_writes_refused_for_disk_space",
+        "1 while writes are refused for want of room on the disk.",
+        refuses,
+    );
     let waits = u8::from(server.replica.is_stalled());
     page.gauge("skink_writes_wait_for_disk_space", "1 while accepted commands wait for room on the disk.", waits);
     if let Ok(free) = engine.environment().disk.free_bytes(&server.config.data) {

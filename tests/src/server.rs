@@ -152,8 +152,16 @@ impl Server {
     /// # Panics
     /// It does not end.
     pub fn terminate(&mut self) -> ExitStatus {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("a child can be signalled");
+        self.ask_to_stop();
         self.wait_for_end()
+    }
+
+    /// Sends SIGTERM.
+    ///
+    /// # Panics
+    /// It has ended.
+    pub fn ask_to_stop(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("a child can be signalled");
     }
 
     /// Stops it as SIGSTOP does: it keeps its sockets, and does nothing.

@@ -38,7 +38,7 @@ const PASSING_REFUSALS: [&str; 10] = [
     "NOREPLICAS",
     "ERR the replicas have too much to do",
     "ERR this replica is catching up",
-    "ERR the replica got the state from another one",
+    "ERR this replica needs the state from another one",
     "ERR the command was executed, and its reply is lost",
 ];
 

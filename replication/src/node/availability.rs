@@ -29,7 +29,12 @@ impl Node {
     pub fn is_ready(&self) -> bool {
         let answers = match self.own_status().condition {
             Condition::Serving => true,
-            Condition::CatchingUp => self.options.recovery.executes_ahead() && self.is_led() && !self.needs_all(),
+            Condition::CatchingUp => {
+                self.options.recovery.executes_ahead()
+                    && self.is_led()
+                    && !self.needs_all()
+                    && !self.members.have_changed()
+            }
             // Reads go on where nobody else has anything that they must see.
             Condition::DiskFull => self.protocol.is_alone(),
             _ => false,
@@ -67,10 +72,11 @@ impl Node {
             return Some(Refusal::NoMajority(self.removed_text()));
         }
         if self.down.is_some() {
-            return Some(Refusal::NoMajority(
-                "no majority of the replicas can be reached; nothing of this request has happened, try again later"
-                    .into(),
-            ));
+            let what = match self.reaches_majority() && !self.reaches_leader() {
+                true => "no leader can be reached from this replica",
+                false => "no majority of the replicas can be reached",
+            };
+            return Some(Refusal::NoMajority(format!("{what}; nothing of this request has happened, try again later")));
         }
         if self.batches.incarnation().is_none() {
             return Some(Refusal::NoMajority(
@@ -126,11 +132,14 @@ impl Node {
             self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::CatchingUp(why))));
         }
         let (batches, reads) = (batches.unknown, reads.without_index);
-        if batches.is_empty() && reads.is_empty() {
+        // While some are given up no write is taken, and so none could wait in vain any more.
+        let is_cut_off = self.statuses.is_cut_off(self.now) && (self.leads() || !self.reaches_leader());
+        let is_lost_since = is_cut_off && self.down.is_none() && self.batches.is_any_given_up();
+        if batches.is_empty() && reads.is_empty() && !is_lost_since {
             return;
         }
         if reads.is_empty() && self.down.is_none() && self.hears_majority() {
-            return self.tell_of_overload(batches, ms);
+            return self.tell_of_hindrance(batches, ms);
         }
         let why = format!("no majority of the replicas answered within {ms} ms");
         let unknown = format!("{why}; the command may still be executed, now or later");
@@ -151,32 +160,51 @@ impl Node {
         }
     }
 
-    /// Whether there is a leader, and a majority said a moment ago that it is there.
+    /// Whether the leader is reached, and a majority of those who have a vote said a moment ago that it is there.
     fn hears_majority(&self) -> bool {
-        let is_heard = |member: &&ReplicaId| **member == self.own || self.statuses.says(**member).is_some();
+        let is_heard = |member: ReplicaId| self.statuses.has_vote(member) && self.statuses.says(member).is_some();
         let configuration = self.configuration();
-        self.leader().is_some() && configuration.members().iter().filter(is_heard).count() >= configuration.majority()
+        let heard = configuration.members().iter().filter(|member| **member == self.own || is_heard(**member));
+        !self.is_looking() && heard.count() >= configuration.majority()
     }
 
-    /// All are there, and the order is not as fast as what clients want.
-    fn tell_of_overload(&mut self, batches: Vec<BatchReply>, ms: u128) {
-        tracing::warn!(batches = batches.len(), "overload: commands got no place in the order within {ms} ms");
+    /// Why writes are not seen to get their places, though a majority is there.
+    fn hindrance(&self) -> String {
+        if self.own_status().condition == Condition::DiskFull {
+            return "this replica's disk is full".into();
+        }
+        if self.transfers.is_receiving() || self.members.have_changed() {
+            return "this replica needs the state from another one first".into();
+        }
+        let configuration = self.configuration();
+        let voters = configuration.members().iter().filter(|it| **it == self.own || self.statuses.has_vote(**it));
+        let (full, others): (Vec<ReplicaId>, Vec<_>) =
+            voters.partition(|member| self.statuses.of(**member).condition == Condition::DiskFull);
+        match full.first().filter(|_| others.len() < configuration.majority()) {
+            Some(full) => format!("the disk of replica {full} is full, and there is no majority without it"),
+            None => "the replicas have too much to do".into(),
+        }
+    }
+
+    /// A majority is there, and the order is not as fast as what clients want.
+    fn tell_of_hindrance(&mut self, batches: Vec<BatchReply>, ms: u128) {
+        let why = self.hindrance();
+        tracing::warn!(batches = batches.len(), "{why}: commands got no place in the order within {ms} ms");
         for reply in batches {
-            let why = format!(
-                "the replicas have too much to do: they have not ordered the command within {ms} ms; it may still be executed"
-            );
+            let why = format!("{why}: the command was not seen to be ordered within {ms} ms; it may still be executed");
             self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why))));
         }
     }
 
     /// Why a write is not taken: what is handed in while others have waited in vain would only wait behind them, and take memory.
     pub(super) fn write_refusal(&self) -> Option<Refusal> {
-        let overload = || {
-            let why = "the replicas have too much to do: commands of before are not executed yet; nothing of this request has happened, try \
-                       again later";
-            self.batches.are_given_up().then(|| Refusal::CatchingUp(why.into()))
+        let hindered = || {
+            Refusal::CatchingUp(format!(
+                "{}: commands of before are not executed yet; nothing of this request has happened, try again later",
+                self.hindrance()
+            ))
         };
-        self.refusal().or_else(overload)
+        self.refusal().or_else(|| self.batches.are_given_up().then(hindered))
     }
 
     /// The same where there is nobody else. It waits for its disk as long as that takes, and so do its clients, unless the disk

@@ -218,10 +218,14 @@ impl OwnBatches {
         late
     }
 
-    /// Whether there are some whose clients were told that nobody knows what becomes of them, or many that nobody waits for: their proxies
-    /// count them no more.
+    /// Whether there are some whose clients were told that nobody knows what becomes of them.
+    pub(super) fn is_any_given_up(&self) -> bool {
+        self.outstanding.values().any(|outstanding| outstanding.is_given_up)
+    }
+
+    /// The same, or many that nobody waits for: their proxies count them no more.
     pub(super) fn are_given_up(&self) -> bool {
-        self.outstanding.values().any(|outstanding| outstanding.is_given_up) || self.unawaited().1 >= MAX_UNAWAITED
+        self.is_any_given_up() || self.unawaited().1 >= MAX_UNAWAITED
     }
 
     /// Batches that nobody waits for, and their bytes.

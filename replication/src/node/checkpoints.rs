@@ -59,6 +59,8 @@ pub(super) struct Checkpoints {
     under_way: usize,
     /// Bytes of the ordering frames that these are going to let go of.
     cut_frame_bytes: u64,
+    /// Whether the last one that came to its end did not become durable.
+    has_failed: bool,
     /// The last cut.
     last: Instance,
     /// The last one that the others have made too, as far as is known: what is behind it was not compared (S3).
@@ -80,6 +82,7 @@ impl Checkpoints {
             unreached: 0,
             under_way: 0,
             cut_frame_bytes: 0,
+            has_failed: false,
             last,
             last_of_all: last,
             log_position,
@@ -158,7 +161,8 @@ impl Node {
             self.courtesy.hurry();
         }
         let state = &self.checkpoints;
-        let has_news = self.executed() > if self.protocol.is_alone() { state.last } else { state.last_of_all };
+        let last = if self.protocol.is_alone() { state.last } else { state.last_of_all };
+        let has_news = self.executed() > last || state.has_failed && !state.is_under_way();
         if self.has_long_log() && self.may_cut_alone() {
             // Nothing gets a place before there is another cut, and so no marker.
             return self.cut_alone();
@@ -168,6 +172,9 @@ impl Node {
         let is_due = has_news && self.is_interval_over(intervals) && !self.is_full();
         if self.leads() && is_due && state.wanted.is_empty() && state.markers.is_empty() {
             self.checkpoints.wanted.push(Box::new(|_| ()));
+        } else if !self.leads() && is_due && state.has_failed {
+            // The leader's has not failed, and it may have nothing new for long.
+            self.cut_if_possible();
         }
         self.propose_marker();
     }
@@ -341,18 +348,30 @@ impl Node {
     }
 
     /// A cut of what is executed, for a stop in order: the next start has little to execute again. `None` in the middle
-    /// of a batch that waits for room.
+    /// of a batch that waits for room, of a hand-off, or of anything else out of order. People are told what is left out.
     pub fn last_cut(&mut self) -> Option<Cut> {
         let instance = self.executed();
         let is_here = instance >= self.configuration().start();
-        let has_news = instance > self.checkpoints.last || !self.has_saved_all();
+        // Not by the last cut, which may have failed, or may yet.
+        let has_news = instance > self.engine.last_checkpoint() || !self.has_saved_all();
         let is_needed = is_here && has_news && self.execution.is_in_order();
+        let checkpoint = if is_needed { instance } else { self.engine.last_checkpoint() };
+        let decided = instance.get() + self.lag();
+        if checkpoint.get() < decided {
+            tracing::warn!(
+                %checkpoint,
+                decided,
+                "the newest checkpoint lacks acknowledged writes, as the replica stops before it has caught up; the next start goes on \
+                 with them, a restore of that checkpoint would not have them"
+            );
+        }
         is_needed.then(|| self.cut_here(instance))
     }
 
     /// A checkpoint was made durable, or not.
     pub fn checkpoint_done(&mut self, info: Option<&CheckpointInfo>) {
         self.checkpoints.under_way = self.checkpoints.under_way.saturating_sub(1);
+        self.checkpoints.has_failed = info.is_none();
         if !self.checkpoints.is_under_way() {
             self.checkpoints.cut_frame_bytes = 0;
         }

@@ -9,7 +9,7 @@
 
 use super::message::{PeerMessage, StateDigest};
 use super::{Channel, Node};
-use crate::paxos::ReplicaId;
+use crate::paxos::{Configuration, ReplicaId};
 use skink_engine::catalog::Catalog;
 use skink_engine::error::Fault;
 use skink_engine::manifest::Manifest;
@@ -33,6 +33,8 @@ pub(super) struct StateDigests {
     own: BTreeMap<Instance, u64>,
     peers: BTreeMap<Instance, BTreeMap<ReplicaId, u64>>,
     has_news: bool,
+    /// The members before the last stop sign, and its instance. The cut there is theirs: one that comes in has only a copy.
+    ended: Option<(Configuration, Instance)>,
     /// Where and from whose digests the own one differs, and whether it was that of a majority when it was said.
     told: BTreeSet<(Instance, ReplicaId, bool)>,
 }
@@ -42,6 +44,16 @@ impl StateDigests {
     pub(super) fn at(manifest: &Manifest) -> StateDigests {
         let own = (manifest.instance > Instance::ZERO).then(|| (manifest.instance, manifest.digest()));
         StateDigests { own: own.into_iter().collect(), ..StateDigests::default() }
+    }
+
+    /// A stop sign is executed.
+    pub(super) fn note_end(&mut self, configuration: Configuration, at: Instance) {
+        self.ended = Some((configuration, at));
+    }
+
+    /// Whether a peer was a member before the last stop sign.
+    pub(super) fn has_cut_with(&self, peer: ReplicaId) -> bool {
+        self.ended.as_ref().is_some_and(|(configuration, _)| configuration.has_member(peer))
     }
 
     /// Whether it was not known.
@@ -102,13 +114,14 @@ impl Node {
             return Ok(());
         }
         let configuration = self.protocol.configuration();
-        let majority = configuration.majority();
-        let StateDigests { own, peers, told, .. } = &mut self.digests;
+        let StateDigests { own, peers, told, ended, .. } = &mut self.digests;
         told.retain(|(instance, ..)| own.contains_key(instance));
         // What other members said, who were more, may be a majority of these.
         for (instance, own) in own.range(configuration.start()..) {
             let Some(peers) = peers.get_mut(instance) else { continue };
-            peers.retain(|peer, _| configuration.has_member(*peer));
+            let voters = ended.as_ref().filter(|(_, at)| at == instance).map_or(configuration, |(before, _)| before);
+            let majority = voters.majority();
+            peers.retain(|peer, _| voters.has_member(*peer));
             let mut votes: BTreeMap<u64, usize> = BTreeMap::from([(*own, 1)]);
             peers.values().for_each(|digest| *votes.entry(*digest).or_default() += 1);
             let right = votes.iter().find(|(_, count)| **count >= majority).map(|(digest, _)| *digest);

@@ -76,6 +76,11 @@ impl Members {
         self.ahead.contains_key(&peer)
     }
 
+    /// Whether any peer does: nothing is ordered for this replica before it has gone over, too.
+    pub(super) fn have_changed(&self) -> bool {
+        !self.ahead.is_empty()
+    }
+
     pub(super) fn earlier_payload(&self, id: &BatchId) -> Option<LogPosition> {
         self.earlier_payloads.get(id).copied()
     }
@@ -106,12 +111,21 @@ impl Node {
         if self.is_removed() {
             return !self.awaited().is_empty();
         }
-        // One that was removed, or has lost its disk, talks too.
-        let has_vote = |member: ReplicaId| self.sessions.contains_key(&member) && self.statuses.has_vote(member);
-        let is_reached = |member: ReplicaId| member == self.own || has_vote(member);
+        !self.reaches_majority() || !self.reaches_leader()
+    }
+
+    pub(super) fn reaches_majority(&self) -> bool {
         let configuration = self.configuration();
-        let reached = configuration.members().iter().filter(|member| is_reached(**member)).count();
-        reached < configuration.majority() || !self.leader().is_some_and(is_reached)
+        configuration.members().iter().filter(|member| self.reaches(**member)).count() >= configuration.majority()
+    }
+
+    pub(super) fn reaches_leader(&self) -> bool {
+        self.leader().is_some_and(|leader| self.reaches(leader))
+    }
+
+    /// One that was removed, or has lost its disk, talks too, and does not count.
+    fn reaches(&self, member: ReplicaId) -> bool {
+        member == self.own || self.sessions.contains_key(&member) && self.statuses.has_vote(member)
     }
 
     // ---- changes ----
@@ -126,7 +140,7 @@ impl Node {
         }
         if let Err(error) = change.stop_sign(self.configuration()) {
             let is_behind = "the members have changed, and this replica has not got there yet: use another one";
-            return reply(Err(if self.members.ahead.is_empty() { error.to_string() } else { is_behind.into() }));
+            return reply(Err(if self.members.have_changed() { is_behind.into() } else { error.to_string() }));
         }
         self.members.pending = Some(Pending { change, reply, since: self.now });
         self.hand_in_change();
@@ -175,7 +189,9 @@ impl Node {
         change.check_reach(&next, has_vote)?;
         let is_whole = |member| match member == self.own {
             true => self.is_up_to_date() && self.has_saved_all(),
-            false => self.statuses.has_all(member, Instance::ZERO),
+            // One that goes is a loss, also if it has yet to say that it has got to the last change.
+            false if member == change.replica() => self.statuses.has_all(member, Instance::ZERO),
+            false => self.statuses.has_all(member, self.configuration().start()),
         };
         if let Err(error) = change.check_state(&next, is_whole) {
             return if self.members.puts_off(self.now) { Ok(()) } else { Err(error) };
@@ -216,6 +232,7 @@ impl Node {
             let Some(next) = Configuration::after(stop_sign, start) else {
                 return Err(Fault::Refused(format!("the members after instance {at} can't be")));
             };
+            self.digests.note_end(self.protocol.configuration().clone(), at);
             self.go_over(next, None);
         }
         // A start may find several configurations in the log: only the last one can have a checkpoint.
@@ -394,7 +411,7 @@ impl Node {
         let start = self.configuration().start();
         let (at_least, peers): (Instance, Vec<ReplicaId>) = if self.lacks_start() {
             (start, self.sessions.keys().copied().collect())
-        } else if !self.members.ahead.is_empty() {
+        } else if self.members.have_changed() {
             if self.members.progress.0 != self.executed() {
                 self.members.progress = (self.executed(), self.now);
             }

@@ -14,7 +14,7 @@ const SAY: u64 = 10;
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 /// Time in which a peer that is well has said so again.
 const MOMENT: Duration = Duration::from_millis(500);
-/// Ticks without a majority after which a replica says so, whether anybody asks it for something or not.
+/// Ticks without a majority, or without its leader, after which a replica says so, whether anybody asks it for something or not.
 const ALONE: u64 = 100;
 /// Ticks after which it is said that too few replicas have a vote.
 const VOTELESS: u64 = 500;
@@ -31,6 +31,8 @@ pub(super) struct PeerStatuses {
     garbled: BTreeMap<ReplicaId, PeerMessageError>,
     /// Since when too few others are there for a majority.
     alone_since: Option<u64>,
+    /// Since when enough are, and none of them leads, though one has said that it serves.
+    leaderless_since: Option<u64>,
     /// Since when all are there, and too few of them have a vote.
     voteless_since: Option<u64>,
     /// Whether a leader has told what is decided, since there were enough.
@@ -70,7 +72,8 @@ impl PeerStatuses {
         } else if now.saturating_sub(*self.voteless_since.get_or_insert(now)) == VOTELESS {
             tracing::error!(
                 "too many of the replicas have lost their disks: nothing can be decided any more. Begin a new cluster: restore a backup, or \
-                 the newest checkpoint of a replica that still has its disk, for each of them"
+                 the newest checkpoint of a replica that still has its disk, for each of them. Stop that one with SIGTERM first, when its lag \
+                 is 0: its checkpoints of before lack the last writes"
             );
         }
     }
@@ -82,6 +85,11 @@ impl PeerStatuses {
 
     fn is_alone(&self, now: u64) -> bool {
         self.alone_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
+    }
+
+    /// The same, or nobody who leads can be reached: nothing is ordered for this replica either way.
+    pub(super) fn is_cut_off(&self, now: u64) -> bool {
+        self.is_alone(now) || self.leaderless_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
     }
 
     /// Whether a peer said in this session that it is there.
@@ -185,8 +193,10 @@ impl Node {
         self.compare_clocks();
         self.note_waits();
         let configuration = self.configuration();
-        let others = self.sessions.keys().filter(|peer| configuration.has_member(**peer)).count();
-        let (is_alone, has_leader) = (1 + others < configuration.majority(), self.known_decided().is_some());
+        let (is_alone, has_leader) = (!self.reaches_majority(), self.known_decided().is_some());
+        // Where the others can't be used either, this one is as good as any: who comes back is to leave it to it to lead.
+        let do_others_go_on = self.statuses.leaderless_since.is_some() || self.does_another_serve();
+        let is_leaderless = !is_alone && !self.reaches_leader() && do_others_go_on;
         let has_vote = |member: &&ReplicaId| match **member == self.own {
             true => !self.protocol.is_silent(),
             false => self.statuses.has_vote(**member),
@@ -194,9 +204,12 @@ impl Node {
         let (members, voters) = (configuration.members(), configuration.members().iter().filter(has_vote).count());
         let are_there = |member: &ReplicaId| *member == self.own || self.statuses.is_there(*member);
         let is_voteless = voters < configuration.majority() && members.iter().all(are_there);
+        // Who has just come back hears at once that this one serves again, and so leaves it to it to lead.
+        let has_company_again = self.statuses.is_alone(self.now) && !is_alone;
         self.statuses.note_company(self.now, is_alone, has_leader);
+        self.statuses.leaderless_since = is_leaderless.then(|| self.statuses.leaderless_since.unwrap_or(self.now));
         self.statuses.note_votes(self.now, is_voteless);
-        if self.now.is_multiple_of(SAY) {
+        if self.now.is_multiple_of(SAY) || has_company_again {
             let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
             self.say_status(&peers);
         }
@@ -230,17 +243,21 @@ impl Node {
         let known = decided.max(self.statuses.decided());
         let condition = if self.is_removed() {
             Condition::Removed
-        } else if self.lacks_room() || self.protocol.is_alone() && self.engine.is_disk_full() {
+        } else if self.lacks_room()
+            || self.protocol.is_alone() && self.engine.is_disk_full()
+            || self.lacks_room_for_checkpoint()
+        {
             Condition::DiskFull
         } else if self.statuses.is_voteless(self.now) {
             Condition::NoMajority
         } else if self.transfers.is_receiving() || self.protocol.is_silent() || self.lacks_start() {
             Condition::Installing
-        } else if self.down.is_some() || self.statuses.is_alone(self.now) {
+        } else if self.down.is_some() || self.statuses.is_cut_off(self.now) {
             Condition::NoMajority
         } else if self.handoffs.is_open()
             // It can't know yet what it has missed.
             || !self.statuses.has_met_leader
+            || self.members.have_changed()
             // It refuses requests until it has the state up to where it came in.
             || self.batches.incarnation().is_none()
             || known.get().saturating_sub(executed.get()) > SMALL_BACKLOG

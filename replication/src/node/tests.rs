@@ -2,6 +2,7 @@
 
 mod ahead;
 mod alone;
+mod availability;
 mod behind;
 mod changes;
 mod checkpoints;

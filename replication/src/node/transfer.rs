@@ -98,6 +98,8 @@ pub(super) struct Transfers {
     ended: BTreeMap<ReplicaId, Ended>,
     /// Of the last one that came here, and when it began.
     report: Option<(TransferReport, Duration)>,
+    /// The instance of the last one that was offered, and the tick, if there was no room for it.
+    too_large: Option<(Instance, u64)>,
 }
 
 impl Transfers {
@@ -313,6 +315,13 @@ impl Node {
         (report.installation.is_some() || self.transfers.is_receiving()).then_some(report)
     }
 
+    /// Whether it needs a checkpoint, and has no room for it. That is offered again after a pause.
+    pub(super) fn lacks_room_for_checkpoint(&self) -> bool {
+        self.transfers
+            .too_large
+            .is_some_and(|(instance, at)| self.executed() < instance && self.now < at + 2 * MAX_PAUSE)
+    }
+
     fn receiving_of(&mut self, from: ReplicaId, instance: Instance) -> Option<&mut Receiving> {
         self.transfers.receiving.as_mut().filter(|it| it.from == from && it.manifest.instance == instance)
     }
@@ -342,7 +351,9 @@ impl Node {
             self.decline_transfer(from, manifest.instance);
             return Ok(());
         }
-        match self.engine.begin_incoming(manifest.clone()) {
+        let incoming = self.engine.begin_incoming(manifest.clone());
+        self.transfers.too_large = matches!(incoming, Err(Fault::Full { .. })).then_some((manifest.instance, self.now));
+        match incoming {
             Ok(incoming) => {
                 tracing::info!(peer = %from, instance = manifest.instance.get(), "getting a checkpoint");
                 let bytes = (0, manifest.files().map(|(_, cut)| cut.length).fold(0, u64::saturating_add));
@@ -431,9 +442,9 @@ impl Node {
         self.check_ids()?;
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
-        let why = "the replica got the state from another one: the command may have been executed, its reply is lost";
+        let why = "the command was executed, and its reply is lost, as the replica got the state from another one";
         for reply in self.batches.executed_elsewhere(|id| ids.is_over(id)) {
-            self.outputs.push(Output::Answer(reply, Err(Refusal::NoMajority(why.into()))));
+            self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why.into()))));
         }
         let is_known = facts.incarnations.iter().any(|(replica, incarnation)| {
             *replica == self.own && Some(*incarnation) == self.protocol.incarnation(self.own)

@@ -32,7 +32,7 @@ pub(super) struct Unfit {
     doubtful_until: u64,
     /// Ticks for which it came back, and nobody led.
     leaderless_return: u64,
-    /// What was found, and at which tick first.
+    /// What was found, and since which tick the others can do without this replica.
     damage: Option<(Fault, u64)>,
 }
 
@@ -115,7 +115,7 @@ impl Node {
         }
     }
 
-    fn does_another_serve(&self) -> bool {
+    pub(super) fn does_another_serve(&self) -> bool {
         let serves = |member: &ReplicaId| *member != self.own && self.statuses.serves_now(*member);
         self.configuration().members().iter().any(serves)
     }
@@ -134,9 +134,13 @@ impl Node {
 
     /// Stops a replica whose state is damaged as soon as the others can do without it.
     pub(super) fn leave_if_damaged(&mut self) -> Result<(), Fault> {
-        let Some((_, since)) = self.unfit.damage else { return Ok(()) };
         let before = self.configuration().members().iter().filter(|member| **member < self.own).count() as u64;
-        if self.now.saturating_sub(since) < before * TURN || !self.are_most_others(&[Condition::Serving]) {
+        let is_needed = self.unfit.damage.is_some() && !self.are_most_others(&[Condition::Serving]);
+        let Some((_, since)) = &mut self.unfit.damage else { return Ok(()) };
+        if is_needed {
+            *since = self.now;
+        }
+        if is_needed || self.now.saturating_sub(*since) < before * TURN {
             return Ok(());
         }
         tracing::error!(

@@ -60,10 +60,7 @@ impl Alone {
             }
         }
         let Some(Turn { mut runner, fault }) = self.turn.lock().take() else { unreachable!("it is taken out once") };
-        let result = fault.map_or(Ok(()), Err);
-        if result.is_ok() {
-            runner.leave_last_checkpoint();
-        }
+        let result = fault.map_or_else(|| runner.leave_last_checkpoint(), Err);
         runner.end(result, background_thread)
     }
 

@@ -91,6 +91,8 @@ pub(super) struct Runner {
     pub(super) background: Handle,
     pub(super) log_preparation: Option<LogPreparation>,
     pub(super) sessions: BTreeMap<ReplicaId, (SessionNumber, WireVersion)>,
+    /// Peers that were refused for an old disk, and what their later one is known by: they come again and again, and it is said once.
+    refused: BTreeMap<ReplicaId, u64>,
     events: Vec<TransportEvent>,
     next_tick: Instant,
     status_due: Instant,
@@ -119,6 +121,7 @@ impl Runner {
             background,
             log_preparation: Some(log_preparation),
             sessions: BTreeMap::new(),
+            refused: BTreeMap::new(),
             events,
             next_tick: Instant::now(),
             status_due: Instant::now(),
@@ -147,6 +150,10 @@ impl Runner {
             // The others need not find out by themselves, while a checkpoint is waited for here.
             self.end_sessions(&format!("it stops: {fault}"));
         }
+        if result.is_ok() {
+            // Where connections end, the others look for a new leader at once; the last checkpoint may take seconds.
+            drop(self.transport);
+        }
         self.shared.end(&result, &self.background);
         let background = background_thread
             .join()
@@ -165,8 +172,7 @@ impl Runner {
                 self.next_tick = self.next_tick.max(Instant::now());
             }
         }
-        self.leave_last_checkpoint();
-        Ok(())
+        self.leave_last_checkpoint()
     }
 
     /// Does what has gathered.
@@ -179,16 +185,23 @@ impl Runner {
     }
 
     /// After a stop in order.
-    pub(super) fn leave_last_checkpoint(&mut self) {
+    ///
+    /// # Errors
+    /// There can be none, as the disk is full.
+    pub(super) fn leave_last_checkpoint(&mut self) -> Result<(), Fault> {
         if self.shared.must_stop.load(Ordering::Acquire) {
-            return;
+            return Ok(());
         }
-        if let Some(cut) = self.node.last_cut() {
+        let cut = self.node.last_cut();
+        let waits = cut.is_none() && self.node.is_full();
+        if let Some(cut) = cut {
             self.background.push(BackgroundJob::LastCheckpoint(cut));
         }
         self.node.shut_down();
         self.send();
         self.shared.close();
+        let why = "the disk is full: commands that were accepted wait for room, and are in no checkpoint; free some space, and start again";
+        if waits { Err(Fault::Refused(why.into())) } else { Ok(()) }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -358,7 +371,9 @@ impl Runner {
                         "replica {peer} comes with a disk from before it lost one (known is {known}): \
                          start it with an empty data directory"
                     );
-                    tracing::error!("{text}");
+                    if self.refused.insert(peer, known) != Some(known) {
+                        tracing::error!("{text}");
+                    }
                     if let Some((session, _)) = self.sessions.get(&peer) {
                         self.transport.refuse_peer(peer, *session, text);
                     }

@@ -143,7 +143,11 @@ impl Host {
         incarnation: u64,
         version: WireVersion,
     ) {
-        self.troubles.forget(peer);
         self.events.push(TransportEvent::Connected { peer, session, incarnation, version });
+    }
+
+    /// A session with a peer has lasted: what goes wrong from now on is news. One that is refused as soon as it is open changes nothing.
+    pub(super) fn was_well(&mut self, peer: ReplicaId) {
+        self.troubles.forget(peer);
     }
 }

@@ -109,6 +109,7 @@ impl Peer {
             host.events.push(TransportEvent::Disconnected { peer: self.id, session: session.number() });
             if now.saturating_duration_since(session.opened()) >= GOOD {
                 self.backoff.succeeded();
+                host.was_well(self.id);
             }
         }
         self.backoff.failed(host, now);

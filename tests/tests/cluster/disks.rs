@@ -118,6 +118,31 @@ fn an_older_copy_of_a_data_directory_is_found_out() {
 }
 
 #[test]
+fn a_disk_that_was_replaced_and_comes_back_is_refused_and_that_is_said_once() {
+    let _watchdog = Watchdog::minutes(5, "a_disk_that_was_replaced_and_comes_back_is_refused_and_that_is_said_once");
+    let mut cluster = Cluster::start(SMALL);
+    let leader = cluster.leader();
+    let lost = leader % 3 + 1;
+    let (data, aside) = (cluster.server(lost).data().to_owned(), cluster.folder().join("aside"));
+    cluster.kill9(lost);
+    std::fs::rename(&data, &aside).unwrap();
+    cluster.restart(lost);
+    wait_until_back(&cluster, lost);
+    cluster.kill9(lost);
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&aside, &data).unwrap();
+    let said = |cluster: &Cluster, what: &str| cluster.server(leader).log().matches(what).count();
+    let gone = format!("disconnected peer={lost}");
+    let before = said(&cluster, &gone);
+    cluster.restart(lost);
+    // The first of these may be for the kill.
+    wait_until("it has come twice", || said(&cluster, &gone) >= before + 3, || cluster.server(leader).log());
+    // The second one is of the transport, where that replica is the one that dials.
+    let (refusals, of_connections) = (said(&cluster, "from before it lost one"), said(&cluster, " was refused: "));
+    assert!(of_connections <= 1 && refusals == 1 + of_connections, "{}", cluster.server(leader).log());
+}
+
+#[test]
 fn all_disks_can_be_replaced_one_after_the_other() {
     let test = "all_disks_can_be_replaced_one_after_the_other";
     let _watchdog = Watchdog::minutes(5, test);
@@ -154,7 +179,7 @@ fn a_replica_without_its_disk_makes_no_majority() {
         // With nobody but one that is behind, it must not begin anew.
         cluster.restart(lost);
         for replica in [behind, lost] {
-            for words in ["GET counter", "SET k v"] {
+            for words in ["SET k v", "SET k v", "GET counter"] {
                 let reply = cluster.wire(replica).say(words);
                 assert!(reply.starts_with("-CLUSTERDOWN "), "{words} at replica {replica}: {reply}");
             }

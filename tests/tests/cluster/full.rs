@@ -97,6 +97,26 @@ fn a_full_disk_at_one_replica_stops_nobody_else() {
 }
 
 #[test]
+fn a_stop_while_commands_wait_for_room_says_so_by_its_exit_code() {
+    let _watchdog = Watchdog::minutes(5, "a_stop_while_commands_wait_for_room_says_so_by_its_exit_code");
+    let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
+    let mut cluster = Cluster::start_on(&options(), |folder, replica| match replica {
+        FULL => disk.path("data"),
+        _ => folder.join(format!("data-{replica}")),
+    });
+    cluster.make_leader(FULL + 1);
+    assert_eq!(cluster.wire(FULL).say("SET k v"), "+OK\\r\\n");
+    assert_eq!(cluster.info(FULL, "writes_refused_for_disk_space").as_deref(), Some("0"));
+    disk.put("ballast", usize::MAX);
+    cluster.wait_for_info(FULL, "writes_refused_for_disk_space", |refuses| refuses == "1");
+    need_room(&cluster);
+    assert_eq!(cluster.server_mut(FULL).terminate().code(), Some(3), "{}", cluster.server(FULL).log());
+    disk.remove("ballast");
+    cluster.restart(FULL);
+    cluster.finish();
+}
+
+#[test]
 fn full_disks_at_all_replicas_refuse_writes_and_reads_go_on() {
     let test = "full_disks_at_all_replicas_refuse_writes_and_reads_go_on";
     let _watchdog = Watchdog::minutes(5, test);

@@ -6,6 +6,7 @@ use skink_tests::cluster::{others, wait_until};
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog, tools};
+use std::time::Duration;
 
 /// The replica whose disk stalls.
 const STALLED: usize = 2;
@@ -60,4 +61,33 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         assert!(cluster.server(STALLED).log().contains("this replica stood still"));
     }
     cluster.finish();
+}
+
+/// The others find a new leader at once where connections end, and would else wait for an election timeout.
+#[test]
+fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
+    let _watchdog = Watchdog::minutes(2, "a_replica_that_stops_leaves_the_others_before_its_last_checkpoint");
+    let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
+    // What it says to people must not wait for that disk.
+    let log = tempfile::NamedTempFile::new().unwrap();
+    std::os::unix::fs::symlink(log.path(), disk.path("data.log")).unwrap();
+    let mut cluster = Cluster::start_on(SMALL, |folder, replica| match replica {
+        STALLED => disk.path("data"),
+        _ => folder.join(format!("data-{replica}")),
+    });
+    cluster.make_leader(STALLED);
+    assert_eq!(cluster.wire(STALLED).say("SET k v"), "+OK\\r\\n");
+    // The log has its seal by then: only the checkpoint is left to wait for the disk.
+    std::thread::sleep(Duration::from_secs(1));
+    if !disk.stall(true) {
+        return tools::forbidden("a file system can't be told to stall here");
+    }
+    cluster.server(STALLED).ask_to_stop();
+    // A port that is open, and where nobody accepts, lets only so many connect without waiting.
+    let is_gone = || std::net::TcpStream::connect(cluster.addresses().peer(STALLED)).is_err();
+    let has_left = (0..40).inspect(|_| std::thread::sleep(Duration::from_millis(700))).any(|_| is_gone());
+    let is_at_work = cluster.server_mut(STALLED).is_alive();
+    assert!(disk.stall(false));
+    assert!(has_left && is_at_work, "{}", cluster.server(STALLED).log());
+    assert!(cluster.server_mut(STALLED).wait_for_end().success());
 }

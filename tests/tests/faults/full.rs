@@ -63,6 +63,23 @@ fn writes_are_refused_where_the_log_has_no_room_though_the_disk_says_that_it_has
     assert_eq!(set(1), b"+OK\r\n");
 }
 
+/// Whoever stops a server is told to copy its newest checkpoint, which must then have all.
+#[test]
+fn a_stop_says_by_its_exit_code_that_its_checkpoint_failed() {
+    let _watchdog = Watchdog::minutes(5, "a_stop_says_by_its_exit_code_that_its_checkpoint_failed");
+    let Some(disk) = SmallDisk::mount_of_few_files(200) else { return };
+    let options = ["--log-file-mb", "2", "--max-value-mb", "1", "--segments", "4"];
+    let mut server = Server::on(&disk.path("data"), &options);
+    assert_eq!(server.wire().say("SET k v"), "+OK\\r\\n");
+    let names = (0..).map(|number| disk.path(&format!("in the way {number}")));
+    let in_the_way: Vec<_> = names.take_while(|path| File::create(path).is_ok()).collect();
+    assert_eq!(server.terminate().code(), Some(3), "{}", server.log());
+    in_the_way.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    server.restart();
+    assert_eq!(server.wire().say("GET k"), "$1\\r\\nv\\r\\n");
+    server.stop();
+}
+
 #[test]
 fn so_does_one_whose_workers_execute() {
     refuses_writes("so_does_one_whose_workers_execute", &[OPTIONS, &["--workers", "3"]].concat());

@@ -75,7 +75,8 @@ fn write(writer: usize, clients: &Clients, is_over: &AtomicBool, done: &AtomicUs
             }
             // The replica was killed or removed, or finds no majority: another one may do better.
             Ok(reply) => {
-                assert!(reply.starts_with(b"-CLUSTERDOWN") || reply.starts_with(b"-ERR the server is"), "{reply:?}");
+                let usual = ["-CLUSTERDOWN", "-ERR the server is", "-ERR the command was executed"];
+                assert!(usual.iter().any(|it| reply.starts_with(it.as_bytes())), "{}", reply.escape_ascii());
                 wire = None;
             }
             Err(_) => wire = None,

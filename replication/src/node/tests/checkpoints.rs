@@ -193,3 +193,70 @@ fn ticks_free_the_entries_that_a_checkpoint_took_the_place_of() {
     cluster.run(20);
     assert!((1..=3).all(|number| !cluster.node(number).protocol.free_dropped(1)));
 }
+
+/// A checkpoint of something new fails, as on a disk that is full for a while. Nothing is written afterwards.
+fn after_a_failure(members: u8) -> (Cluster, u8) {
+    let mut cluster = Cluster::new(members);
+    cluster.put(1, "acknowledged");
+    let leader = cluster.leader().unwrap();
+    cluster.slow_down();
+    cluster.node(leader).checkpoint(Box::new(|_| ()));
+    cluster.until("all have cut", |cluster| cluster.turns.len() == usize::from(members));
+    cluster.fail_checkpoints_of(leader);
+    assert!(cluster.node(leader).engine.last_checkpoint() < cluster.node(leader).executed());
+    (cluster, leader)
+}
+
+#[test]
+fn a_stop_takes_a_checkpoint_where_the_last_one_failed() {
+    for members in [1, 3] {
+        let (mut cluster, leader) = after_a_failure(members);
+        let node = cluster.node(leader);
+        assert_eq!(node.last_cut().map(|cut| cut.instance), Some(node.executed()));
+    }
+}
+
+#[test]
+fn a_stop_does_not_count_on_a_checkpoint_that_is_under_way() {
+    let mut cluster = Cluster::new(1);
+    cluster.put(1, "acknowledged");
+    cluster.slow_down();
+    cluster.node(1).checkpoint(Box::new(|_| ()));
+    cluster.until("it has cut", |cluster| cluster.turns.len() == 1);
+    let last = cluster.node(1).last_cut().unwrap();
+    cluster.speed_up();
+    assert_eq!(cluster.node(1).engine.checkpoint(&last, false).unwrap().instance, last.instance, "once more");
+    assert!(cluster.node(1).last_cut().is_none());
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.is_there(1, &["acknowledged".into()]);
+}
+
+#[test]
+fn a_follower_whose_checkpoint_alone_failed_takes_one_by_itself() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "acknowledged");
+    let leader = cluster.leader().unwrap();
+    let (follower, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.slow_down();
+    cluster.node(leader).checkpoint(Box::new(|_| ()));
+    cluster.until("all have cut", |cluster| cluster.turns.len() == 3);
+    cluster.fail_checkpoints_of(follower);
+    let executed = cluster.node(other).engine.last_checkpoint();
+    assert!(cluster.node(follower).engine.last_checkpoint() < executed);
+    cluster.until("there is one", |cluster| cluster.node(follower).engine.last_checkpoint() == executed);
+}
+
+#[test]
+fn a_checkpoint_that_failed_is_taken_again_after_an_interval() {
+    for members in [1, 3] {
+        let (mut cluster, leader) = after_a_failure(members);
+        let executed = cluster.node(leader).executed();
+        cluster.run(400);
+        assert!(cluster.node(leader).engine.last_checkpoint() < executed);
+        cluster.until("there is one", |cluster| cluster.node(leader).engine.last_checkpoint() >= executed);
+        let taken = cluster.turns.len();
+        cluster.run(1200);
+        assert_eq!(cluster.turns.len(), taken, "and no other one");
+    }
+}

@@ -1,5 +1,6 @@
 //! The cluster: nodes, the sessions between them, and who is cut off or off.
 
+mod checkpoints;
 mod clients;
 mod machines;
 
@@ -10,7 +11,7 @@ use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::engine::{CheckpointInfo, Cut, EngineOptions, Identity};
+use skink_engine::engine::{Cut, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::error::Fault;
@@ -47,6 +48,8 @@ pub(super) struct Machine {
 pub(super) struct Cluster {
     pub(super) machines: BTreeMap<ReplicaId, Machine>,
     cut_off: BTreeSet<ReplicaId>,
+    /// Two that don't reach each other, the lower number first.
+    pub(super) apart: Option<(u8, u8)>,
     /// Of pairs, the lower number first.
     sessions: BTreeMap<(ReplicaId, ReplicaId), SessionNumber>,
     /// When the two of a pair were members to each other last.
@@ -123,6 +126,7 @@ impl Cluster {
         let mut cluster = Cluster {
             machines: BTreeMap::new(),
             cut_off: BTreeSet::new(),
+            apart: None,
             sessions: BTreeMap::new(),
             known: BTreeMap::new(),
             last_session: 0,
@@ -193,7 +197,7 @@ impl Cluster {
         let all: Vec<ReplicaId> = self.machines.keys().copied().collect();
         for (at, a) in all.iter().copied().enumerate() {
             for b in all[at + 1..].iter().copied() {
-                let is_reached = |one| !self.cut_off.contains(&one);
+                let is_reached = |one| !self.cut_off.contains(&one) && self.apart != Some((a.get(), b.get()));
                 let sees = |one, other| {
                     let node = self.machines.get(&one).and_then(|machine| machine.node.as_ref());
                     node.is_some_and(|node| {
@@ -389,35 +393,6 @@ impl Cluster {
             }
         }
         has_moved
-    }
-
-    fn save(&mut self, own: ReplicaId, cut: &Cut) -> CheckpointInfo {
-        let node = self.node(own.get());
-        let info = node.engine.checkpoint(cut, false).unwrap();
-        node.checkpoint_done(Some(&info));
-        info
-    }
-
-    /// From now on checkpoints take for ever.
-    pub(super) fn slow_down(&mut self) {
-        self.slow = Some(Vec::new());
-    }
-
-    /// Those that are under way are done, and others as ever.
-    pub(super) fn speed_up(&mut self) {
-        for (own, cut) in self.slow.take().into_iter().flatten() {
-            self.save(own, &cut);
-        }
-    }
-
-    /// Of those that are under way, each replica's first is done.
-    pub(super) fn finish_first_checkpoints(&mut self) {
-        let (slow, mut seen) = (self.slow.take().unwrap(), BTreeSet::new());
-        let (first, rest): (Vec<_>, Vec<_>) = slow.into_iter().partition(|(own, _)| seen.insert(*own));
-        self.slow = Some(rest);
-        for (own, cut) in first {
-            self.save(own, &cut);
-        }
     }
 
     pub(super) fn run(&mut self, ticks: usize) {

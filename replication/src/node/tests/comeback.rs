@@ -1,11 +1,12 @@
 //! Replicas that come back together, or while others fail.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
 use super::hindered::serves;
 use crate::node::Fallback;
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
+use crate::status::{Condition, ReplicaStatus};
 use skink_engine::position::Instance;
 use std::time::Duration;
 
@@ -154,6 +155,41 @@ fn who_comes_back_while_nobody_leads_leaves_it_to_who_served() {
         cluster.until("somebody leads", |cluster| cluster.leader().is_some());
         assert_eq!(cluster.leader(), Some(3 - leader), "after {ticks} ticks");
     }
+}
+
+/// The one that is left has said for long that there is no majority. That is over as soon as this one is there, before anybody leads.
+#[test]
+fn who_comes_back_to_one_that_was_alone_is_handed_the_state_and_does_not_lead() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.put(1, "quiet");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(3);
+    write(&mut cluster, &busy(1000));
+    cluster.check_equal(&[1, 2]);
+    let leader = cluster.leader().unwrap();
+    cluster.kill(leader);
+    cluster.run(150);
+    cluster.start(3);
+    cluster.until("it serves", |cluster| cluster.serves(3));
+    assert_eq!((cluster.leader(), cluster.node(3).handoff().is_some()), (Some(3 - leader), true));
+}
+
+/// Who comes back may read a long log, and do nothing else meanwhile.
+#[test]
+fn who_has_no_leader_as_the_other_one_is_not_there_yet_goes_on_saying_that_it_serves() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "quiet");
+    cluster.check_equal(&[1, 2, 3]);
+    let leader = cluster.leader().unwrap();
+    let (left, back) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(leader);
+    let node = cluster.node(left);
+    let catches_up = ReplicaStatus { condition: Condition::CatchingUp, ..node.own_status() };
+    for _ in 0..150 {
+        node.status_heard(id(back), catches_up, node.machine_ms());
+        node.tick().unwrap();
+    }
+    assert_eq!((node.is_looking(), node.own_status().condition), (true, Condition::Serving));
 }
 
 /// Little was written, so next to nothing is sent: it is the walk over all keys that takes the donors' time.

@@ -157,6 +157,19 @@ fn two_of_five_that_are_wrong_alike_stop_nobody_when_they_are_removed() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
+/// Two of three are right. They are no majority of four; and of two, one of them is gone.
+#[test]
+fn who_differs_where_the_members_change_is_outvoted_by_those_of_before() {
+    for change in [super::members::add(4), super::members::remove(2)] {
+        let mut cluster = cluster(3);
+        cluster.faults.insert(id(3), None);
+        spoil(&mut cluster, 3);
+        cluster.begin_change(1, change);
+        assert_stopped(&mut cluster, 3);
+        assert_eq!(cluster.node(1).executed(), cluster.node(1).configuration().start(), "before anything else");
+    }
+}
+
 /// As the digests that a message carries.
 fn digests(bodies: &[Bytes]) -> Vec<StateDigest> {
     let decoded = bodies.iter().filter_map(|body| PeerMessage::decode(body, WireVersion::new(body[0])).ok());

@@ -162,6 +162,27 @@ fn a_donor_whose_state_is_damaged_leaves_it_to_another_one_and_stops_when_it_is_
     cluster.check_equal(&[3 - donor, 3]);
 }
 
+/// Both have waited for the third one for longer than they give way to each other.
+#[test]
+fn of_two_that_are_damaged_one_stays() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "before");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.cut_off(3);
+    for number in [1, 2] {
+        cluster.node(number).met_damage(skink_engine::error::Fault::Refused("damaged".into()));
+    }
+    cluster.run(500);
+    let serving = cluster.node(1).own_status();
+    // Neither hears that the other one goes.
+    let leaves = [1, 2].map(|number| {
+        let node = cluster.node(number);
+        node.status_heard(id(3), serving, node.machine_ms());
+        node.tick().is_err()
+    });
+    assert_eq!(leaves, [true, false]);
+}
+
 /// Without sessions nothing more would be handed over, and nothing else makes room.
 #[test]
 fn a_full_disk_does_not_end_the_sessions_that_hand_over_the_state() {

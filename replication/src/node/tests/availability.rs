@@ -1,0 +1,163 @@
+//! What clients hear, and what a replica says of itself, where nothing can be ordered for them: the cause, and not that there is too much to do.
+
+use super::cluster::{Answer, Cluster, id};
+use super::handoff::{busy, missed, slow};
+use super::logged::Logged;
+use super::members::{add, cluster, remove};
+use crate::batch::{BatchOutcome, Refusal};
+use crate::status::Condition;
+use skink_engine::command::{Command, Put, PutMode};
+
+/// Three with some keys: who leads, and the two others.
+fn three() -> (Cluster, [u8; 3]) {
+    let (mut cluster, _) = cluster(3);
+    cluster.check_equal(&[1, 2, 3]);
+    let leader = cluster.leader().unwrap();
+    (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
+}
+
+fn refusal(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Refusal {
+    cluster.until("a write is answered", |_| answer.lock().is_some());
+    answer.lock().take().unwrap().unwrap_err()
+}
+
+fn refused_write(cluster: &mut Cluster, number: u8) -> Refusal {
+    let answer = cluster.write(number, "refused");
+    refusal(cluster, &answer)
+}
+
+fn condition(cluster: &mut Cluster, number: u8) -> Condition {
+    cluster.node(number).own_status().condition
+}
+
+fn takes_writes_again(cluster: &mut Cluster, number: u8) {
+    cluster.until("writes are taken again", |cluster| cluster.node(number).write_refusal().is_none());
+    cluster.put(number, "again");
+}
+
+#[test]
+fn beside_a_replica_without_its_disk_there_is_no_majority_also_for_who_only_writes() {
+    let (mut cluster, [leader, left, lost]) = three();
+    cluster.kill(leader);
+    cluster.start_empty(lost, left);
+    cluster.run(150);
+    assert_eq!((condition(&mut cluster, left), cluster.node(left).is_ready()), (Condition::NoMajority, false));
+    for _ in 0..2 {
+        let refusal = refused_write(&mut cluster, left);
+        assert!(matches!(refusal, Refusal::NoMajority(_)), "{refusal:?}");
+    }
+    cluster.heal();
+    takes_writes_again(&mut cluster, left);
+}
+
+#[test]
+fn who_reaches_a_majority_and_not_its_leader_says_so() {
+    let (mut cluster, [leader, apart, third]) = three();
+    cluster.apart = Some((leader.min(apart), leader.max(apart)));
+    cluster.run(150);
+    assert_eq!((cluster.leader(), cluster.node(apart).is_ready()), (Some(leader), false));
+    assert!(matches!(refused_write(&mut cluster, apart), Refusal::NoMajority(_)));
+    let refusal = refused_write(&mut cluster, apart);
+    assert!(matches!(&refusal, Refusal::NoMajority(why) if why.contains("no leader can be reached")), "{refusal:?}");
+    cluster.put(third, "meanwhile");
+    cluster.run(20);
+    let (logged, _guard) = Logged::start();
+    assert!(cluster.node(apart).last_cut().is_none(), "its checkpoint has all that it has executed");
+    assert_eq!(logged.count(&["WARN", "the newest checkpoint lacks acknowledged writes"]), 1);
+    cluster.apart = None;
+    takes_writes_again(&mut cluster, apart);
+    cluster.until("it is ready", |cluster| cluster.node(apart).is_ready());
+}
+
+#[test]
+fn a_full_disk_that_is_needed_for_a_majority_is_named_and_so_is_the_loss_of_that_majority() {
+    let (mut cluster, [leader, full, away]) = three();
+    cluster.kill(away);
+    cluster.leave_free(full, 0);
+    let stuck = (0..10_000_u32).find_map(|number| {
+        let value: Vec<u8> = (0..1000).map(|_| rand::random()).collect();
+        let answer = cluster.execute(leader, Command::Put(Put::new(PutMode::Upsert, number.to_string(), value)));
+        cluster.until("a write is answered", |_| answer.lock().is_some());
+        answer.lock().take().unwrap().err()
+    });
+    for refusal in [stuck.unwrap(), refused_write(&mut cluster, leader)] {
+        assert!(refusal.to_string().contains(&format!("the disk of replica {full} is full")), "{refusal:?}");
+    }
+    // No write is taken that could wait in vain, and so find that out.
+    cluster.kill(full);
+    cluster.run(50);
+    assert!(!cluster.node(leader).is_down(), "not for a moment without a session");
+    cluster.run(100);
+    let refusal = refused_write(&mut cluster, leader);
+    assert!(matches!(refusal, Refusal::NoMajority(_)), "{refusal:?}");
+}
+
+/// Of four, one was away when another one was removed, and is back.
+fn missed_a_change(prepare: impl Fn(&Cluster, u8)) -> (Cluster, u8, u8) {
+    let (mut cluster, _) = cluster(4);
+    cluster.check_equal(&[1, 2, 3, 4]);
+    let leader = cluster.leader().unwrap();
+    let (away, removed) = (leader % 4 + 1, (leader + 1) % 4 + 1);
+    cluster.cut_off(away);
+    assert_eq!(cluster.change(leader, remove(removed)), Ok(()));
+    prepare(&cluster, away);
+    cluster.heal();
+    cluster.run(40);
+    assert_eq!(cluster.node(away).configuration().id(), 1);
+    (cluster, leader, away)
+}
+
+#[test]
+fn who_has_missed_a_change_of_members_does_not_serve_and_the_next_change_waits_for_it() {
+    let (mut cluster, leader, away) = missed_a_change(|_, _| ());
+    assert_eq!((condition(&mut cluster, away), cluster.node(away).is_ready()), (Condition::CatchingUp, false));
+    let added = cluster.begin_change(leader, add(5));
+    cluster.until("it has gone over", |cluster| {
+        assert_eq!(cluster.node(leader).configuration().id(), 2, "two of four are no majority");
+        cluster.node(away).configuration().id() == 2
+    });
+    cluster.until("the change is answered", |_| added.lock().is_some());
+    cluster.put(leader, "after");
+}
+
+#[test]
+fn who_has_no_room_for_a_checkpoint_says_that_its_disk_is_full() {
+    let (mut cluster, _, away) = missed_a_change(|cluster, away| cluster.leave_free(away, 1 << 20));
+    cluster.until("it says so", |cluster| condition(cluster, away) == Condition::DiskFull);
+    for _ in 0..2000 {
+        cluster.tick();
+        assert_eq!(condition(&mut cluster, away), Condition::DiskFull);
+    }
+    cluster.leave_free(away, 1 << 30);
+    cluster.until("it serves", |cluster| cluster.serves(away));
+}
+
+#[test]
+fn a_write_that_is_in_a_checkpoint_from_elsewhere_was_executed() {
+    let (mut cluster, _) = cluster(4);
+    cluster.check_equal(&[1, 2, 3, 4]);
+    let leader = cluster.leader().unwrap();
+    let (away, removed) = (leader % 4 + 1, (leader + 1) % 4 + 1);
+    let answer = cluster.write(away, "ordered");
+    cluster.cycle(id(away));
+    cluster.cycle(id(leader));
+    cluster.cut_off(away);
+    assert_eq!(cluster.change(leader, remove(removed)), Ok(()));
+    cluster.has(leader, &["ordered".into()]);
+    cluster.heal();
+    let refusal = refusal(&mut cluster, &answer);
+    assert!(matches!(&refusal, Refusal::Late(why) if why.contains("the command was executed")), "{refusal:?}");
+}
+
+/// Who stops the last replica for its checkpoint must not take an old one for all that there is.
+#[test]
+fn a_stop_in_the_middle_of_a_hand_off_says_what_its_checkpoint_lacks() {
+    let mut cluster = missed(&busy(900));
+    slow(&mut cluster);
+    cluster.until("some is handed over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    let (logged, _guard) = Logged::start();
+    cluster.node(1).last_cut();
+    assert_eq!(logged.count(&["WARN", "the newest checkpoint"]), 0);
+    assert!(cluster.node(3).last_cut().is_none());
+    assert_eq!(logged.count(&["WARN", "the newest checkpoint lacks acknowledged writes"]), 1, "{:?}", logged.lines());
+}

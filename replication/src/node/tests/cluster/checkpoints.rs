@@ -1,0 +1,47 @@
+//! What becomes of cuts: they are made durable at once, late, or never.
+
+use super::Cluster;
+use crate::paxos::ReplicaId;
+use skink_engine::engine::{CheckpointInfo, Cut};
+use std::collections::BTreeSet;
+
+impl Cluster {
+    pub(super) fn save(&mut self, own: ReplicaId, cut: &Cut) -> CheckpointInfo {
+        let node = self.node(own.get());
+        let info = node.engine.checkpoint(cut, false).unwrap();
+        node.checkpoint_done(Some(&info));
+        info
+    }
+
+    /// From now on checkpoints take for ever.
+    pub(in crate::node::tests) fn slow_down(&mut self) {
+        self.slow = Some(Vec::new());
+    }
+
+    /// Those that are under way are done, and others as ever.
+    pub(in crate::node::tests) fn speed_up(&mut self) {
+        for (own, cut) in self.slow.take().into_iter().flatten() {
+            self.save(own, &cut);
+        }
+    }
+
+    /// Of those that are under way, each replica's first is done.
+    pub(in crate::node::tests) fn finish_first_checkpoints(&mut self) {
+        let (slow, mut seen) = (self.slow.take().unwrap(), BTreeSet::new());
+        let (first, rest): (Vec<_>, Vec<_>) = slow.into_iter().partition(|(own, _)| seen.insert(*own));
+        self.slow = Some(rest);
+        for (own, cut) in first {
+            self.save(own, &cut);
+        }
+    }
+
+    /// Of those that are under way, one replica's fail and the others' are done; later ones are as ever.
+    pub(in crate::node::tests) fn fail_checkpoints_of(&mut self, number: u8) {
+        let failed: Vec<_> = self.slow.as_mut().unwrap().extract_if(.., |(own, _)| own.get() == number).collect();
+        for (_, cut) in failed {
+            self.node(number).engine.abandon(&cut);
+            self.node(number).checkpoint_done(None);
+        }
+        self.speed_up();
+    }
+}

@@ -24,6 +24,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// No disk sees so many starts in a run. A real new disk's number is a time, and so above all starts that were counted on the old one.
+const MAX_STARTS: u64 = 1000;
+
 pub fn root() -> &'static Path {
     Path::new("/data")
 }
@@ -176,10 +179,10 @@ impl Machine {
     pub fn lose_disk(&mut self, plan: &Plan, configuration: Option<Configuration>) {
         assert!(self.process.is_none(), "disks are changed while nothing runs");
         // Each time that a replica goes, its disk counts for one less.
-        self.incarnation += 1 + configuration.as_ref().map_or(0, |it| u64::from(it.id()) - 1);
+        self.incarnation += MAX_STARTS + 1 + configuration.as_ref().map_or(0, |it| u64::from(it.id()) - 1);
         self.configuration = configuration;
         (self.is_founder, self.is_damaged, self.has_forgotten, self.lies_since) = (false, false, false, None);
-        let seed = plan.seed.wrapping_mul(37).wrapping_add(self.incarnation << 8 | self.index as u64);
+        let seed = plan.seed.wrapping_mul(37).wrapping_add((self.incarnation % MAX_STARTS) << 8 | self.index as u64);
         self.disk = SimDisk::new(seed, MAX_FILE_LEN);
         self.log = DiskLog::default();
         self.verified = Instance::ZERO;

@@ -1,6 +1,6 @@
 //! Random histories of commands: evaluate and the model come to the same replies and the same state.
 
-use crate::command::{Access, Command, Footprint, Range, RangeQuery, Reply};
+use crate::command::{Access, Command, Footprint, Pattern, Range, RangeQuery, Reply};
 use crate::evaluate::{Context, Effect, Outcome};
 use crate::testing::model::{self, Model};
 use crate::testing::state::{MapState, scan_all};
@@ -107,6 +107,21 @@ proptest! {
     fn patterns_match_as_in_the_model(pattern in strategies::pattern(), key in strategies::key()) {
         prop_assert_eq!(pattern.matches(&key), model::matches(&pattern, &key));
         prop_assert!(!pattern.matches(&key) || key.starts_with(&pattern.literal_prefix()));
+    }
+}
+
+/// Random patterns seldom have a class with an escape and a range in it: here is every short one.
+#[test]
+fn every_short_class_matches_as_in_the_model() {
+    let mut texts = vec![b"[".to_vec()];
+    for _ in 0..5 {
+        texts = texts.iter().flat_map(|text| b"\\]^-ac".map(|byte| [text.as_slice(), &[byte]].concat())).collect();
+        for text in &texts {
+            let pattern = Pattern::Glob(text.clone().into());
+            for key in b"\\]^-abcd".chunks(1) {
+                assert_eq!(pattern.matches(key), model::matches(&pattern, key), "{pattern:?} and {key:?}");
+            }
+        }
     }
 }
 

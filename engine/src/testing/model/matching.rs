@@ -93,14 +93,13 @@ fn glob(text: &[u8]) -> Vec<Element> {
     elements
 }
 
-/// The members of a class: single bytes and `a-z`, in either order.
+/// The members of a class: single bytes and `a-z`, in either order. As in Redis, an escaped byte begins no range.
 fn ranges(class: &[u8]) -> Vec<(u8, u8)> {
-    let (first, rest) = match class {
+    let (range, rest) = match class {
         [] => return vec![],
-        [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (*byte, rest),
+        [b'\\', byte, rest @ ..] => ((*byte, *byte), rest),
+        [first, b'-', last, rest @ ..] => ((*first.min(last), *first.max(last)), rest),
+        [byte, rest @ ..] => ((*byte, *byte), rest),
     };
-    match rest {
-        [b'-', last, rest @ ..] => [vec![(first.min(*last), first.max(*last))], ranges(rest)].concat(),
-        rest => [vec![(first, first)], ranges(rest)].concat(),
-    }
+    [vec![range], ranges(rest)].concat()
 }

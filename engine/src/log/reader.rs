@@ -32,6 +32,7 @@ pub struct Frame {
 }
 
 /// What a scan found.
+#[derive(Clone)]
 pub struct LogScan {
     /// Where it began.
     pub start: LogPosition,

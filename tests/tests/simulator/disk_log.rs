@@ -30,6 +30,14 @@ impl Slot {
 pub type Round = (u32, Ballot);
 pub const NO_PROMISE: Round = (0, Ballot::NONE);
 
+/// Where frames were read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    Log,
+    /// It has none of payloads.
+    Outline,
+}
+
 /// The ordering state that is durable.
 #[derive(Debug, Default)]
 pub struct DiskLog {
@@ -63,11 +71,12 @@ impl DiskLog {
         scan: &LogScan,
         start: LogPosition,
         (checkpoint, configuration): (Instance, u32),
+        source: Source,
     ) -> Result<(), String> {
         let seen = self.end;
         *self = DiskLog { start, end: scan.end, checkpoint, ..DiskLog::default() };
         self.promise.0 = configuration;
-        self.apply(&scan.frames, seen)
+        self.apply(&scan.frames, seen, source)
     }
 
     /// Reads what was written since.
@@ -76,7 +85,7 @@ impl DiskLog {
         if found.end > self.end {
             self.followed = std::mem::replace(&mut self.end, found.end);
         }
-        Ok(self.apply(&found.frames, LogPosition::ZERO))
+        Ok(self.apply(&found.frames, LogPosition::ZERO, Source::Log))
     }
 
     /// Old files may be gone.
@@ -87,14 +96,16 @@ impl DiskLog {
     }
 
     /// Frames before `seen` were checked when they were written. Of those a checkpoint keeps no payloads for entries that others have replaced since.
-    fn apply(&mut self, frames: &[Frame], seen: LogPosition) -> Result<(), String> {
+    fn apply(&mut self, frames: &[Frame], seen: LogPosition, source: Source) -> Result<(), String> {
         let decode = |frame: &Frame| OrderingFrame::decode(&frame.body).map(|decoded| (frame.position, decoded));
         let ordering = frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).map(decode);
         let mut ordering: VecDeque<_> = ordering.collect::<Result<_, _>>().map_err(|error| format!("FRAME {error}"))?;
         while let Some((position, frame)) = ordering.pop_front() {
             let later = ordering.iter().filter(|_| position < seen).filter_map(|(_, later)| later.suffix.as_ref());
             let stays = later.map(|suffix| suffix.after).min().unwrap_or(Instance::MAX);
-            o1::check_payloads(&frame, frames)?;
+            if source == Source::Log {
+                o1::check_payloads(&frame, frames)?;
+            }
             for (id, position) in &frame.payloads {
                 self.payloads.insert(*id, *position);
             }

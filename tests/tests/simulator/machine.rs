@@ -2,7 +2,7 @@
 
 use crate::campaign::Recoveries;
 use crate::clock::WallClock;
-use crate::disk_log::{DiskLog, NO_PROMISE};
+use crate::disk_log::{DiskLog, NO_PROMISE, Source};
 use crate::mistakes::{HastyDisk, Mistake};
 use crate::plan::{MAX_FILE_LEN, Plan, replica};
 use crate::process::Process;
@@ -141,7 +141,14 @@ impl Machine {
         if !self.has_forgotten {
             check_outline(&scan, &opened.log).map_err(StartError::Wrong)?;
         }
-        self.log.read(&scan, start, checkpoint).map_err(StartError::Wrong)?;
+        if opened.log.end > scan.end {
+            // A disk that lied has kept the notes of writes that it lost. The order is taken from those, and the log goes on behind them.
+            let mut noted = opened.log.clone();
+            noted.extend_back(engine.log_files(), opened.manifest.log_position)?;
+            self.log.read(&noted, start, checkpoint, Source::Outline).map_err(StartError::Wrong)?;
+        } else {
+            self.log.read(&scan, start, checkpoint, Source::Log).map_err(StartError::Wrong)?;
+        }
         self.checkpoint_changed(&engine)?;
         if !self.has_forgotten {
             crate::checkers::o2::check_kept(before, &self.log).map_err(StartError::Wrong)?;

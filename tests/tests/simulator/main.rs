@@ -55,8 +55,9 @@ const SELDOM: [u64; 7] = [34, 35, 36, 66, 70, 91, 123];
 /// in one a removal was answered by the only replica that knew of it, which then lost its disk; in one a start took the wrong place for a stop sign that was
 /// right behind its checkpoint; in one a removed replica's error did not say that the command may have been executed;
 /// in one a replica that was removed installed a checkpoint that was on its way, and took its log for damaged at the next start; in one a replay
-/// had less time than its plan made it take; in one a new disk had a lower number than a start on the old one, as no real one has.
-const FOUND: [u64; 11] = [
+/// had less time than its plan made it take; in one a new disk had a lower number than a start on the old one, as no real one has;
+/// in one a disk that lied kept the outline of writes that it lost, which the checkers did not read.
+const FOUND: [u64; 12] = [
     210,
     816,
     3240,
@@ -68,6 +69,7 @@ const FOUND: [u64; 11] = [
     FIRST_STORM + 5200,
     1_798_582_704_453,
     1_001_798_599_020_465,
+    1_798_600_000_195,
 ];
 
 /// Rules that are switched off, and the mistake that is made.

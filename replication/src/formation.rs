@@ -61,6 +61,8 @@ pub struct Label {
     pub is_made: bool,
     /// The members that the disk came in with, where it is no founder's, or began with a restored state.
     pub joined: Option<Configuration>,
+    /// Length of the cluster's log files in bytes, for a start that has to make the directory after one that did not get to it.
+    pub log_file_len: Option<u64>,
 }
 
 impl Label {
@@ -168,7 +170,7 @@ macro_rules! coded {
 
 // What was added since version 1 stands at the end, one part with each version, so that a zero behind the bytes of the one before says
 // that it is not there.
-coded!(Label: "a label", 2, Announcement: "an announcement", 5);
+coded!(Label: "a label", 3, Announcement: "an announcement", 5);
 
 /// What a new cluster is founded as, if this replica founds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -281,7 +283,7 @@ impl Formation {
     }
 
     /// Members that this replica has not heard of yet.
-    pub fn missing(&self) -> Vec<ReplicaId> {
+    fn missing(&self) -> Vec<ReplicaId> {
         let others = self.members.iter().filter(|member| **member != self.own);
         others.filter(|member| !self.empty.contains_key(member)).copied().collect()
     }
@@ -359,7 +361,7 @@ mod tests {
         assert_eq!(second.heard(replica(1), &formed(founding, &first)), Ok(Some(found.clone())));
         let label = |disk| {
             let founding = Some(founding.clone());
-            Label { own: replica(2), disk, incarnation: 1, founding, is_made: false, joined: None }
+            Label { own: replica(2), disk, incarnation: 1, founding, is_made: false, joined: None, log_file_len: None }
         };
         assert!(label(22).is_founder());
         assert!(!label(23).is_founder(), "another disk in its place");
@@ -439,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_version_2_and_those_of_version_1_are_read() {
+    fn labels_are_version_3_and_those_of_before_are_read() {
         let founding =
             Founding { cluster: 7, seed: 8, segments: 4, max_value_len: 300, disks: vec![(replica(2), 300)] };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
@@ -451,11 +453,14 @@ mod tests {
             founding: Some(founding.clone()),
             is_made: true,
             joined,
+            log_file_len: None,
         };
         let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
         assert_eq!(Label::decode(&old), Ok(label(None)));
         let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
-        assert_eq!(label(Some(joined.clone())).encode(), [&[2], &old[1..], &tail].concat());
-        assert_eq!(Label::decode(&label(Some(joined.clone())).encode()), Ok(label(Some(joined))));
+        assert_eq!(Label::decode(&[&[2], &old[1..], &tail].concat()), Ok(label(Some(joined.clone()))));
+        let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
+        assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
+        assert_eq!(Label::decode(&newest.encode()), Ok(newest));
     }
 }

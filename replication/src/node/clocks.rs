@@ -8,7 +8,7 @@
 
 use super::Node;
 use crate::paxos::ReplicaId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Clocks that differ by more make expiry times of one replica's clients those of nobody else's, in milliseconds.
 const CLOCK_SKEW_MS: u64 = 5000;
@@ -25,8 +25,8 @@ pub(super) struct Clocks {
     origins: BTreeMap<ReplicaId, i64>,
     /// Origins that are far before the known ones, and when they were first heard, by the monotonic clock.
     set_back: BTreeMap<ReplicaId, (i64, u64)>,
-    /// Whose clocks were complained of.
-    skewed: BTreeSet<ReplicaId>,
+    /// Whose clocks are far from the own one, and since when by the monotonic clock; `None` once it was complained of.
+    skewed: BTreeMap<ReplicaId, Option<u64>>,
     /// This machine's origin when they were last compared.
     own_origin: i64,
     /// The tick at which those of a majority were known.
@@ -62,7 +62,11 @@ impl Clocks {
         let differ_ms = theirs.abs_diff(own);
         if differ_ms <= CLOCK_SKEW_MS {
             self.skewed.remove(&peer);
-        } else if self.skewed.insert(peer) {
+            return;
+        }
+        // A message that has waited here looks like one of a clock that is behind.
+        let is_sure = |since: &mut u64| theirs > own || elapsed_ms >= *since + SET_BACK_MS;
+        if self.skewed.entry(peer).or_insert(Some(elapsed_ms)).take_if(is_sure).is_some() {
             tracing::warn!(%peer, differ_ms, "the clocks are far apart: let both follow the same time server");
         }
     }
@@ -167,6 +171,15 @@ mod tests {
         assert_eq!(told(one, now, now), 2);
         assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 3, "it was well in between");
         assert_eq!(logged.count(&["peer=1", "differ_ms=5001"]), 2, "{:?}", logged.lines());
+    }
+
+    /// As those that came while a start installed all segments.
+    #[test]
+    fn first_messages_that_have_waited_are_no_reason_to_warn() {
+        let (logged, _guard) = Logged::start();
+        let mut clocks = Clocks::default();
+        (1..=300).for_each(|tenth| clocks.hear(ReplicaId::FIRST, 100 * tenth, 30_000, 30_000));
+        assert_eq!(logged.count(&["WARN"]), 0);
     }
 
     #[test]

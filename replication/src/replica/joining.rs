@@ -13,7 +13,7 @@ use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::label;
 use skink_engine::position::Instance;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,6 +57,7 @@ pub(super) fn alone(
     let is_of_no_cluster =
         label.as_ref().is_some_and(|label| Label::decode(label).is_ok_and(|it| it.founding.is_none()));
     if is_of_no_cluster && !is_made {
+        drop(Directory::take(environment, root)?);
         return Err(Fault::Refused(format!(
             "a replica was started on {}, and has not met the others yet: start it with --replica and --cluster; or, as it holds no data, \
              remove the folder and begin anew",
@@ -89,6 +90,8 @@ pub(super) fn join(
     options: &ReplicaOptions,
     cluster: &ClusterOptions,
 ) -> Result<(Joined, Transport), Fault> {
+    // The wait for the others can take days. What is found here now must be what the cluster is founded on then.
+    let _held = (!is_of_a_cluster(environment, root)).then(|| Directory::take(environment, root)).transpose()?;
     let (mut label, restored) = read_label(environment, root, cluster)?;
     let max_value_len = restored.map_or(options.engine.max_value_len, |restored| restored.wish.max_value_len);
     if let Some(restored) = restored.filter(|restored| restored.wish.max_value_len > MAX_VALUE_LEN) {
@@ -107,7 +110,6 @@ pub(super) fn join(
         )));
     }
     let mut transport = bind(environment, cluster)?;
-    let mut log_file_len = options.engine.log_file_len;
     if label.founding.is_none() {
         let wish = restored.map_or_else(|| wish(environment, options), |restored| restored.wish);
         let mut formation = Formation::new(cluster.own, label.disk, members(cluster), wish);
@@ -120,7 +122,7 @@ pub(super) fn join(
         if found.log_file_len.is_none() && restored.is_none() {
             options.engine.check()?;
         }
-        log_file_len = found.log_file_len.unwrap_or(log_file_len);
+        label.log_file_len = Some(found.log_file_len.unwrap_or(options.engine.log_file_len));
         let Found { founding, configuration, .. } = found;
         let is_other = restored.is_some_and(|restored| restored.wish != Wish::of(&founding));
         label.founding = Some(founding);
@@ -145,7 +147,8 @@ pub(super) fn join(
     };
     // What is wrong with a directory is told by who opens it.
     let made = Directory::at(root).read_format(environment).ok().filter(|format| format.stage == Stage::Complete);
-    let log_file_len = made.map_or(log_file_len, |format| format.log_file_len);
+    let log_file_len =
+        made.map(|format| format.log_file_len).or(label.log_file_len).unwrap_or(options.engine.log_file_len);
     let announcement = Announcement {
         members: members(cluster),
         disk: label.disk,
@@ -205,7 +208,7 @@ fn label_of(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, F
     }
 }
 
-/// A directory's label, and what was restored there if it is not part of a cluster yet.
+/// A directory's label, and what was restored there if it is not part of a cluster yet: then it must be held.
 fn read_label(
     environment: &Environment,
     root: &Path,
@@ -213,9 +216,7 @@ fn read_label(
 ) -> Result<(Label, Option<Restored>), Fault> {
     let shown = root.display();
     let is_made = environment.disk.metadata(&root.join("FORMAT")).is_ok();
-    let Some(bytes) = label_of(environment, root)? else {
-        // Whoever has the directory, or can't, is found out before anything is put there.
-        drop(Directory::take(environment, root)?);
+    let Some(bytes) = label::read(environment, root)? else {
         let restored = is_made.then(|| restored_in(environment, root)).transpose()?;
         let disk = (environment.random)();
         let label = Label {
@@ -225,6 +226,7 @@ fn read_label(
             founding: None,
             is_made: false,
             joined: None,
+            log_file_len: None,
         };
         label::write(environment, root, &label.encode())?;
         return Ok((label, restored));
@@ -292,6 +294,7 @@ fn form(
     transport.set_discovery(formation.announcement().encode());
     let (mut asked, mut said): (Option<Instant>, Instant) = (None, Instant::now());
     let mut troubles: BTreeMap<ReplicaId, String> = BTreeMap::new();
+    let mut answered = BTreeSet::new();
     let mut events = Vec::new();
     tracing::info!(data = %root.display(), "the data directory is of no cluster yet: waiting for the other replicas");
     loop {
@@ -301,13 +304,14 @@ fn form(
         }
         if said.elapsed() >= SAY_STEP {
             said = Instant::now();
-            let missing: Vec<String> = formation.missing().iter().map(ToString::to_string).collect();
-            tracing::info!(missing = missing.join(", "), "a new cluster begins when all of its replicas are there");
+            tracing::info!("{}", what_is_awaited(&members(cluster), cluster.own, &answered, &troubles));
+            answered.clear();
         }
         transport.poll(ASK_STEP, &mut events).map_err(transport_fault)?;
         for event in events.drain(..) {
             match event {
                 TransportEvent::Discovered { peer, blob } => {
+                    answered.insert(peer);
                     let heard =
                         Announcement::decode(&blob).and_then(|announcement| formation.heard(peer, &announcement));
                     match heard {
@@ -324,5 +328,46 @@ fn form(
                 _ => {}
             }
         }
+    }
+}
+
+/// Why the wait goes on, by who has answered since that was last said, and what was wrong with their answers.
+fn what_is_awaited(
+    members: &[ReplicaId],
+    own: ReplicaId,
+    answered: &BTreeSet<ReplicaId>,
+    troubles: &BTreeMap<ReplicaId, String>,
+) -> String {
+    if let Some(trouble) = answered.iter().find_map(|peer| troubles.get(peer)) {
+        return format!("still waiting: {trouble}");
+    }
+    let missing = members.iter().filter(|member| **member != own && !answered.contains(member));
+    let missing: Vec<String> = missing.map(ToString::to_string).collect();
+    let why = match missing.is_empty() {
+        true => format!(
+            "all answer here, and replica {} must reach them, too: see its log",
+            members.first().unwrap_or(&own)
+        ),
+        false => format!("missing: {}", missing.join(", ")),
+    };
+    format!("a new cluster begins when all of its replicas are there; {why}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BTreeMap, ReplicaId, what_is_awaited};
+
+    #[test]
+    fn who_waits_says_what_for() {
+        let members @ [one, two, three] = [1, 2, 3].map(|number| ReplicaId::new(number).unwrap());
+        let troubles = BTreeMap::from([(one, "add it".to_string())]);
+        let says = |answered: &[ReplicaId], troubles| {
+            what_is_awaited(&members, two, &answered.iter().copied().collect(), troubles)
+        };
+        let none = BTreeMap::new();
+        assert!(says(&[], &none).ends_with("missing: 1, 3"));
+        assert!(says(&[one, three], &none).contains("replica 1 must reach them"));
+        assert_eq!(says(&[one, three], &troubles), "still waiting: add it");
+        assert!(says(&[three], &troubles).ends_with("missing: 1"), "what it said before it went counts no more");
     }
 }

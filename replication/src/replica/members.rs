@@ -107,6 +107,12 @@ impl Runner {
         // What was said to those who went is still on its way.
         let mut addresses = self.transport.peers();
         addresses.extend(self.addresses());
+        let own = self.shared.options.cluster.as_ref().map(|cluster| cluster.own);
+        for (member, _) in self.addresses().iter().filter(|(it, address)| address.is_empty() && Some(**it) != own) {
+            tracing::error!(
+                "replica {member} is a member, and its address is not known here: start this one with {member}=HOST:PORT in --cluster"
+            );
+        }
         self.transport.set_peers(addresses);
     }
 

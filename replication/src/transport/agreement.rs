@@ -60,13 +60,17 @@ pub(super) fn admit<Peer>(
 /// Whether this is the replica that was meant, or why not.
 pub(super) fn check_address(applicant: &Applicant, own: ReplicaId) -> Result<(), String> {
     let (from, to) = (applicant.hello.from, applicant.hello.to);
+    // First, as nobody dials its own number.
+    if from == own {
+        return Err(format!(
+            "two replicas have the number {own}: give each its own; or replica {own} has reached itself, and its address of replica \
+             {to} is wrong"
+        ));
+    }
     if to != own {
         return Err(format!(
             "this is replica {own}, not replica {to}: correct the address that replica {from} has of it"
         ));
-    }
-    if from == own {
-        return Err(format!("two replicas have the number {own}: give each its own"));
     }
     Ok(())
 }
@@ -106,7 +110,7 @@ mod tests {
         assert_eq!(check_address(&applicant(3, 2, None), replica(2)), Ok(()));
         let text = check_address(&applicant(3, 1, None), replica(2)).unwrap_err();
         assert!(text.contains("this is replica 2, not replica 1"), "{text}");
-        let text = check_address(&applicant(2, 2, None), replica(2)).unwrap_err();
+        let text = check_address(&applicant(2, 1, None), replica(2)).unwrap_err();
         assert!(text.contains("two replicas have the number 2"), "{text}");
     }
 

@@ -1,6 +1,9 @@
 //! Settings that are wrong: refused with a message that says what to do, or harmless, and never a wrong answer.
 
 use crate::SMALL;
+use skink_engine::env::Environment;
+use skink_engine::label;
+use skink_replication::formation::Label;
 use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog};
 use std::path::Path;
@@ -168,18 +171,42 @@ fn a_replica_with_other_members_waits_and_says_why() {
     let says = "that replica 4 is no member of";
     wait_until("replica 4 to say what is wrong", || log().contains(says), log);
     assert_eq!(cluster.wire(2).say("SET k v"), "+OK\\r\\n");
+    // What the directory holds now is what it would begin a cluster with.
+    let second = skink_tests::server::run(["serve", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"]);
+    let errors = || log().lines().filter(|line| line.contains("ERROR") && line.contains(says)).count();
+    wait_until("each replica to have said so", || errors() >= 3, log);
     assert!(child.try_wait().unwrap().is_none(), "it waits");
-    assert_eq!(log().matches(says).count(), 3, "once for each replica that says so: {}", log());
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(cluster.server_mut(1).is_alive());
+    assert_eq!(errors(), 3, "once for each replica that says so: {}", log());
+    assert!(second.text.contains("is in use by another skink process"), "{second:?}");
+    // A founder of which a replica is not told.
+    cluster.kill9(3);
+    let mut options = addresses.options(3, false, SMALL);
+    let list = options.iter().position(|option| option == "--cluster").unwrap() + 1;
+    options[list] = format!("1={},3={}", addresses.peer(1), addresses.peer(3));
+    let third = Server::on(cluster.server(3).data(), &options.iter().map(String::as_str).collect::<Vec<_>>());
+    wait_until("it to say what is missing", || third.log().contains("2=HOST:PORT in --cluster"), || third.log());
+    drop(third);
+    cluster.restart(3);
     cluster.finish();
 }
 
 #[test]
 fn a_replica_that_was_told_of_longer_log_files_takes_no_write_that_the_others_have_no_room_for() {
     let _watchdog = Watchdog::minutes(5, "a_replica_that_was_told_of_longer_log_files");
-    let cluster = Cluster::start_each([SMALL, SMALL, &["--log-file-mb", "16"]]);
+    let mut cluster = Cluster::start_each([SMALL, SMALL, &["--log-file-mb", "16"]]);
+    // Also where a start has ended between hearing of the cluster and making the directory.
+    cluster.kill9(3);
+    let data = cluster.server(3).data().to_path_buf();
+    let environment = Environment::real();
+    let before = Label::decode(&label::read(&environment, &data).unwrap().unwrap()).unwrap();
+    std::fs::remove_dir_all(&data).unwrap();
+    let joined = before.first_configuration();
+    let new = Label { disk: !before.disk, incarnation: environment.clock.now_ms(), is_made: false, joined, ..before };
+    label::write(&environment, &data, &new.encode()).unwrap();
+    cluster.restart(3);
+    cluster.wait_for_info(3, "replica_state", |state| state == "serving");
     let hasher = std::hash::RandomState::new();
     let noise = |number: u32| std::hash::BuildHasher::hash_one(&hasher, number).to_le_bytes();
     let bytes: Vec<u8> = (0..300_000).flat_map(noise).collect();

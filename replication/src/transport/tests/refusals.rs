@@ -98,7 +98,7 @@ fn a_replica_of_the_same_number_is_refused() {
     let addresses = BTreeMap::from([(replica(1), address(&one).to_string())]);
     other.transport.set_peers(addresses);
     other.transport.open_sessions(agreement(), 1);
-    until(&mut [&mut one, &mut other], |members| members[1].has_trouble(&["this is replica 2, not replica 1"]));
+    until(&mut [&mut one, &mut other], |members| members[1].has_trouble(&["two replicas have the number 2"]));
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod space;
 use crate::recovery::RecoveryState;
 use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
-use skink_engine::engine::{Behind, CheckpointInfo, Cut, Incoming, WriteBehind};
+use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use space::{Maintenance, SpaceWatch};
@@ -48,6 +48,7 @@ pub(crate) enum BackgroundJob {
     /// Nothing is written to the log any more.
     LastCheckpoint(Cut),
     CheckIncoming(Box<Incoming>),
+    RemoveIncoming(Box<CheckedIncoming>),
 }
 
 struct State {
@@ -198,6 +199,9 @@ impl Worker {
             match job {
                 Some(BackgroundJob::CheckIncoming(incoming)) => {
                     let _ = self.shared.push(Job::IncomingChecked(incoming.finish().map(Box::new)));
+                }
+                Some(BackgroundJob::RemoveIncoming(checked)) => {
+                    let _ = self.shared.push(Job::IncomingChecked(Err(checked.discard())));
                 }
                 Some(BackgroundJob::Checkpoint { cut, mut replies, turn }) => {
                     self.await_turn(turn)?;

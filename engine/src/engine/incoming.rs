@@ -47,6 +47,13 @@ pub struct CheckedIncoming {
     pub(super) manifest: Manifest,
 }
 
+impl CheckedIncoming {
+    /// Removes its files; answers as the check of one does that is not to be installed.
+    pub fn discard(self) -> Fault {
+        Fault::Refused(format!("the checkpoint at instance {} is not needed any more", self.manifest.instance))
+    }
+}
+
 /// Where it lies until then. One checkpoint is received at a time.
 pub(super) struct IncomingFolder {
     environment: Environment,

@@ -176,14 +176,17 @@ impl Node {
         if self.transfers.is_receiving() || self.members.have_changed() {
             return "this replica needs the state from another one first".into();
         }
+        self.full_disk_in_majority().unwrap_or_else(|| "the replicas have too much to do".into())
+    }
+
+    /// Says whose disk is full, where there is no majority without that replica.
+    pub(super) fn full_disk_in_majority(&self) -> Option<String> {
         let configuration = self.configuration();
         let voters = configuration.members().iter().filter(|it| **it == self.own || self.statuses.has_vote(**it));
         let (full, others): (Vec<ReplicaId>, Vec<_>) =
             voters.partition(|member| self.statuses.of(**member).condition == Condition::DiskFull);
-        match full.first().filter(|_| others.len() < configuration.majority()) {
-            Some(full) => format!("the disk of replica {full} is full, and there is no majority without it"),
-            None => "the replicas have too much to do".into(),
-        }
+        let full = full.first().filter(|_| others.len() < configuration.majority())?;
+        Some(format!("the disk of replica {full} is full, and there is no majority without it"))
     }
 
     /// A majority is there, and the order is not as fast as what clients want.

@@ -114,8 +114,13 @@ impl Checkpoints {
 
     /// There will be none: those who wait are told why.
     pub(super) fn refuse(&mut self, why: &str) {
-        let waiting = std::mem::take(&mut self.markers).into_values().flatten();
-        for reply in waiting.chain(std::mem::take(&mut self.wanted)) {
+        self.tell_waiting(why);
+        self.markers.clear();
+    }
+
+    /// Nobody waits any longer.
+    fn tell_waiting(&mut self, why: &str) {
+        for reply in self.markers.values_mut().chain([&mut self.wanted]).flat_map(std::mem::take) {
             reply(Err(why.into()));
         }
     }
@@ -140,14 +145,25 @@ impl Node {
     /// Nobody waits for ever where a marker gets no place, or is not got to.
     fn refuse_unreached(&mut self) {
         let waits = !self.checkpoints.wanted.is_empty() || !self.checkpoints.markers.is_empty();
-        let is_stuck = waits && (self.is_looking() || self.is_full());
-        self.checkpoints.unreached = if is_stuck { self.checkpoints.unreached + 1 } else { 0 };
-        if self.checkpoints.unreached >= self.options.ticks(self.options.request_timeout) {
-            let ms = self.options.request_timeout.as_millis();
-            self.checkpoints.refuse(&match self.is_full() {
-                true => format!("this replica's disk is full, and there was no room within {ms} ms; free some space"),
-                false => format!("no majority of the replicas answered within {ms} ms; try again later"),
-            });
+        let is_apart = waits && (self.is_looking() || self.is_full());
+        let hindrance = (!self.checkpoints.markers.is_empty()).then(|| self.full_disk_in_majority()).flatten();
+        let state = &mut self.checkpoints;
+        state.unreached = if is_apart || hindrance.is_some() { state.unreached + 1 } else { 0 };
+        if state.unreached < self.options.ticks(self.options.request_timeout) {
+            return;
+        }
+        let ms = self.options.request_timeout.as_millis();
+        match hindrance.filter(|_| !is_apart) {
+            // The marker is still on its way: with another one for each who asks they would pile up for as long as that disk is full.
+            Some(why) => self
+                .checkpoints
+                .tell_waiting(&format!("{why}: no checkpoint was ordered within {ms} ms; free some space")),
+            None if self.is_full() => self
+                .checkpoints
+                .refuse(&format!("this replica's disk is full, and there was no room within {ms} ms; free some space")),
+            None => self
+                .checkpoints
+                .refuse(&format!("no majority of the replicas answered within {ms} ms; try again later")),
         }
     }
 
@@ -279,14 +295,18 @@ impl Node {
             return;
         }
         if !self.leads() || self.engine.is_disk_full() {
-            if self.may_cut_alone() {
-                let (taken, log_position) = (self.checkpoints.taken, self.checkpoints.log_position);
-                self.cut_alone();
-                // The others' logs are looked after by the next marker, which is due as before.
-                (self.checkpoints.taken, self.checkpoints.log_position) = (taken, log_position);
-            }
+            self.cut_between_markers();
         } else if !self.is_taking_checkpoint() {
             self.checkpoint(Box::new(|_| ()));
+        }
+    }
+
+    /// A cut of this replica alone, where one can be made. The others' logs are looked after by the next marker, which is due as before.
+    pub(super) fn cut_between_markers(&mut self) {
+        if self.may_cut_alone() {
+            let (taken, log_position) = (self.checkpoints.taken, self.checkpoints.log_position);
+            self.cut_alone();
+            (self.checkpoints.taken, self.checkpoints.log_position) = (taken, log_position);
         }
     }
 

@@ -233,7 +233,7 @@ impl Node {
         self.cut_handed_over();
         self.let_go_for_room();
         self.hurry_givers();
-        let is_full = self.execution.is_full();
+        let takes_none = !self.takes_parts();
         match &mut self.handoffs.receiving {
             Receiving::Nothing => self.look_for_donor_if_behind(),
             Receiving::Asking { peer, since, .. } => {
@@ -245,7 +245,7 @@ impl Node {
             Receiving::Open(open) => {
                 open.forget_late(now);
                 open.spent = open.spent.saturating_sub(open.time_for_parts(now, self.options.handoff.taking));
-                if is_full {
+                if takes_none {
                     open.heard = now;
                 }
                 if let Some(donor) = open.donor.filter(|_| now.saturating_sub(open.heard) >= PATIENCE) {
@@ -253,11 +253,13 @@ impl Node {
                     open.donor = None;
                 }
                 // Something long is on its way, or there is no room for anything: nobody must think that nothing is needed any more.
-                let waits = now.is_multiple_of(RETRY_TICKS) && (is_full || !open.on_the_way.is_empty());
+                let waits = now.is_multiple_of(RETRY_TICKS) && (takes_none || !open.on_the_way.is_empty());
                 let givers = if waits { open.givers() } else { Vec::new() };
                 let is_due = self.handoffs.asked.is_none_or(|asked| now.saturating_sub(asked) >= RETRY_TICKS);
+                // A donor that has let go of its cut for room is not to keep a new one of which nothing is taken.
                 if open.donor.is_none()
                     && is_due
+                    && !takes_none
                     && let Some(peer) = self.next_donor()
                 {
                     self.ask_donor(peer, Why::Behind);
@@ -267,6 +269,13 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Whether parts of segments are asked for: there is room for them, and it is not that of a checkpoint which has to come anyway.
+    fn takes_parts(&self) -> bool {
+        let Receiving::Open(open) = &self.handoffs.receiving else { return false };
+        let is_in_vain = self.transfers.bring(open.floor) && !self.has_headers_up_to(open.floor);
+        !self.execution.is_full() && !is_in_vain
     }
 
     /// Something long is on its way from a peer. If it hands over a state, that may be a part of it, which is not asked for again.

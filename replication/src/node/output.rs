@@ -6,7 +6,7 @@ use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumbe
 use crate::replica::{BatchReply, CheckpointReply};
 use bytes::Bytes;
 use skink_engine::command::{Command, Footprint};
-use skink_engine::engine::{Cut, Incoming};
+use skink_engine::engine::{CheckedIncoming, Cut, Incoming};
 use skink_engine::key::KeyHash;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -164,6 +164,8 @@ pub enum Output {
     },
     /// Check a checkpoint that has arrived, then say so with [`Node::incoming_checked`](super::Node::incoming_checked).
     CheckIncoming(Box<Incoming>),
+    /// [Discard](CheckedIncoming::discard) one that is not needed any more, which can take many seconds, then say so in the same way.
+    RemoveIncoming(Box<CheckedIncoming>),
     /// Who leads has changed.
     LeadershipChanged(Leadership),
     /// The members have changed: talk to these from now on.

@@ -23,6 +23,7 @@ mod jumps;
 mod learner;
 pub(in crate::node) mod logged;
 mod members;
+mod needless;
 mod overwrites;
 mod parts;
 mod piggyback;

@@ -9,15 +9,17 @@
 //!         checks all of it in the background, then it takes the place of the state (rule 3)
 //! ```
 
+mod donor;
+
 use super::message::{PeerMessage, Transfer};
 use super::start::OrderingFacts;
 use super::{Channel, Node, Output};
 use crate::batch::Refusal;
 use crate::paxos::{Delivered, Event, ReplicaId};
 use crate::progress::Progress;
-use bytes::Bytes;
+use donor::{Donation, Ended, MAX_PAUSE};
 use skink_engine::catalog::Catalog;
-use skink_engine::engine::{CheckedIncoming, Incoming, PinnedCheckpoint};
+use skink_engine::engine::{CheckedIncoming, Incoming};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use skink_engine::manifest::Manifest;
@@ -25,16 +27,8 @@ use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Bytes of a file in one message.
-const PART: usize = 256 << 10;
 /// Ticks without anything new after which a transfer is given up.
 const PATIENCE: u64 = 500;
-
-/// Ticks after a transfer within which the next one to the same peer is not throttled: the log did not last as long as the first took.
-const AGAIN: u64 = 6000;
-/// Ticks before another one goes to a peer that did not take the last, at first and at most.
-const FIRST_PAUSE: u64 = 10;
-const MAX_PAUSE: u64 = 500;
 
 /// How far the last checkpoint from another replica has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,26 +41,6 @@ pub struct TransferReport {
     pub download: Duration,
     /// How long it took to check it and to put it in place, once that is done.
     pub installation: Option<Duration>,
-}
-
-/// A transfer to a peer.
-struct Donation {
-    checkpoint: PinnedCheckpoint,
-    files: Vec<(SegmentId, u64)>,
-    /// Which file is next, and where in it.
-    file: usize,
-    offset: u64,
-    is_throttled: bool,
-    pause: u64,
-}
-
-/// The last transfer to a peer that came to its end.
-#[derive(Clone, Copy)]
-struct Ended {
-    at: u64,
-    instance: Instance,
-    /// Ticks after which another one may be sent, if this one was in vain.
-    pause: u64,
 }
 
 /// A transfer from a peer.
@@ -85,7 +59,7 @@ struct Arrived {
     facts: OrderingFacts,
     /// What was checked; `None` while it is.
     checked: Option<Box<CheckedIncoming>>,
-    /// Only a part has come, and it was said why.
+    /// Only a part has come, and it was said why; or it is not needed any more.
     is_given_up: bool,
 }
 
@@ -147,116 +121,6 @@ impl Node {
         }
     }
 
-    // ---- donor ----
-
-    pub(super) fn begin_donation(&mut self, peer: ReplicaId) -> Result<(), Fault> {
-        // R3: who has not got everything gives nothing.
-        let has_all = !self.transfers.is_receiving() && !self.handoffs.is_open() && !self.needs_backup();
-        if self.transfers.donations.contains_key(&peer) || !has_all {
-            return Ok(());
-        }
-        // Its checkpoint is from before what it was handed over, which its log does not have.
-        if !self.has_saved_all() {
-            self.handoffs.save_now(self.now);
-            return Ok(());
-        }
-        let ended = self.transfers.ended.get(&peer).copied().filter(|ended| self.now < ended.at + AGAIN);
-        // Who asks again, and does not have what it was sent, could not take that: for want of room, perhaps.
-        let in_vain = ended.filter(|ended| self.statuses.of(peer).checkpoint < ended.instance);
-        if in_vain.is_some_and(|ended| self.now < ended.at + ended.pause) {
-            return Ok(());
-        }
-        let checkpoint = match self.engine.newest_checkpoint_at_once() {
-            Ok(Some(checkpoint)) => checkpoint,
-            // The question comes again.
-            Ok(None) => return Ok(()),
-            Err(fault @ Fault::Corrupt { .. }) => {
-                self.cannot_donate(peer, self.engine.last_checkpoint(), &fault);
-                // The state is sound, and a new cut has a new manifest.
-                self.cut_if_possible();
-                return Ok(());
-            }
-            Err(fault) => return Err(fault),
-        };
-        // Of a configuration that is over it would help nobody, nor as it was restored, with nothing of the order.
-        if checkpoint.manifest().instance < self.configuration().start() || checkpoint.manifest().ordering.is_empty() {
-            return Ok(());
-        }
-        let manifest = Bytes::from(checkpoint.manifest().encode());
-        tracing::info!(%peer, instance = checkpoint.manifest().instance.get(), "a replica gets a checkpoint from here");
-        self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::Begin { manifest }));
-        let files = checkpoint.files();
-        let is_throttled = ended.is_none() || in_vain.is_some();
-        let pause = in_vain.map_or(FIRST_PAUSE, |ended| (2 * ended.pause).min(MAX_PAUSE));
-        self.transfers.donations.insert(peer, Donation { checkpoint, files, file: 0, offset: 0, is_throttled, pause });
-        Ok(())
-    }
-
-    /// Damage is no reason to stop now, as the others need this replica: the peer asks another one, or later.
-    fn cannot_donate(&mut self, peer: ReplicaId, instance: Instance, fault: &Fault) {
-        tracing::error!(%peer, %fault, "a checkpoint can't be sent to a replica: it is damaged");
-        self.end_donation(peer, instance);
-        self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause: MAX_PAUSE });
-    }
-
-    /// A peer gets no more of the checkpoint at an instance.
-    fn end_donation(&mut self, peer: ReplicaId, instance: Instance) {
-        let donation = self.transfers.donations.get(&peer).filter(|it| it.checkpoint.manifest().instance == instance);
-        let Some(pause) = donation.map(|donation| donation.pause) else { return };
-        self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause });
-        self.transfers.donations.remove(&peer);
-        self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::End { instance }));
-    }
-
-    /// Peers that get a checkpoint from here. The first may use up a tick's room, so that is another one in each.
-    pub fn donations(&self) -> Vec<ReplicaId> {
-        let mut peers: Vec<ReplicaId> = self.transfers.donations.keys().copied().collect();
-        let first = self.now as usize % peers.len().max(1);
-        peers.rotate_left(first);
-        peers
-    }
-
-    /// Gives out about so many bytes of a peer's checkpoint: its connection has room for them. Less where the own clients wait (R4).
-    ///
-    /// # Errors
-    /// Faults of the disk.
-    pub fn donate(&mut self, peer: ReplicaId, room: usize) -> Result<(), Fault> {
-        let mut sent = 0;
-        while sent < room {
-            let Some(donation) = self.transfers.donations.get_mut(&peer) else { return Ok(()) };
-            let instance = donation.checkpoint.manifest().instance;
-            let Some((segment, length)) = donation.files.get(donation.file).copied() else {
-                self.end_donation(peer, instance);
-                return Ok(());
-            };
-            if donation.is_throttled && !self.courtesy.has_room() {
-                return Ok(());
-            }
-            let len = (length - donation.offset).min(PART as u64) as usize;
-            let offset = donation.offset;
-            let bytes = match donation.checkpoint.read(segment, offset, len) {
-                Ok(bytes) => Bytes::from(bytes),
-                Err(fault @ Fault::Corrupt { .. }) => {
-                    self.cannot_donate(peer, instance, &fault);
-                    self.met_damage(fault);
-                    return Ok(());
-                }
-                Err(fault) => return Err(fault),
-            };
-            donation.offset += len as u64;
-            if donation.offset >= length {
-                (donation.file, donation.offset) = (donation.file + 1, 0);
-            }
-            sent += len;
-            self.courtesy.give_of_checkpoint(len);
-            let part = Transfer::Part { instance, segment: segment.0, offset, bytes };
-            self.send(peer, Channel::Payload, &PeerMessage::Transfer(part));
-        }
-        Ok(())
-    }
-
-    // ---- receiver ----
-
     pub(super) fn transfer_arrived(&mut self, from: ReplicaId, transfer: Transfer) -> Result<(), Fault> {
         match transfer {
             Transfer::Begin { manifest } => self.begin_receiving(from, &manifest),
@@ -283,7 +147,7 @@ impl Node {
                 Ok(())
             }
             Transfer::Declined { instance } => {
-                self.end_donation(from, instance);
+                self.donation_declined(from, instance);
                 Ok(())
             }
         }
@@ -390,11 +254,17 @@ impl Node {
     }
 
     pub(super) fn tick_transfers(&mut self) {
-        if let Some(late) = self.transfers.receiving.as_ref().filter(|it| self.now >= it.heard + PATIENCE) {
+        let Some(receiving) = &self.transfers.receiving else { return };
+        let (from, instance) = (receiving.from, receiving.manifest.instance);
+        if instance <= self.executed() {
+            tracing::info!(%instance, "the checkpoint that is on its way is not needed any more");
+        } else if self.now >= receiving.heard + PATIENCE {
             tracing::warn!("a checkpoint stopped coming; it is asked for again");
-            self.decline_transfer(late.from, late.manifest.instance);
-            self.end_receiving(true);
+        } else {
+            return;
         }
+        self.decline_transfer(from, instance);
+        self.end_receiving(true);
     }
 
     /// Puts what has arrived in the place of the state, as soon as nothing is in the way: a start will go on in the log
@@ -410,6 +280,8 @@ impl Node {
         let instance = manifest.instance;
         // Who has learned meanwhile that it was removed knows no more what of its log a start would need behind that checkpoint.
         if instance <= self.executed() || self.is_removed() {
+            self.transfers.arrived = Some(Arrived { manifest, facts, checked: None, is_given_up: true });
+            self.outputs.push(Output::RemoveIncoming(checked));
             return Ok(());
         }
         let log_position = self.log.start_of(self.protocol.needed_by(instance));

@@ -115,6 +115,8 @@ impl Protocol {
     pub(super) fn checkpoint_installed(&mut self, checkpoint: CheckpointFacts) {
         assert!(!self.is_silent(), "O4: who has lost its disk gets its first promise from a leader, after a barrier");
         let CheckpointFacts { instance, promise } = checkpoint;
+        // Also where it is at the stop sign before these members, and so has nothing of their log.
+        self.incomplete.retain(|missing, _| *missing > instance);
         let Some(len) = self.configuration.len_at(instance).filter(|len| *len > self.checkpoint) else { return };
         let rules = self.options.rules;
         let promise = if self.configuration.has_ballot(promise) { promise } else { Ballot::NONE };
@@ -123,7 +125,6 @@ impl Protocol {
         self.installed_promise = self.installed_promise.max(promise);
         self.checkpoint = len;
         self.delivered = self.delivered.max(len);
-        self.incomplete.retain(|missing, _| *missing > instance);
         if self.object.is_none() {
             return;
         }

@@ -398,6 +398,7 @@ impl Runner {
                     self.background.push(BackgroundJob::Checkpoint { cut, replies, turn });
                 }
                 Output::CheckIncoming(incoming) => self.background.push(BackgroundJob::CheckIncoming(incoming)),
+                Output::RemoveIncoming(checked) => self.background.push(BackgroundJob::RemoveIncoming(checked)),
                 Output::LeadershipChanged(leadership) => {
                     if self.roster.is_some() {
                         tracing::info!(?leadership, "who leads has changed");

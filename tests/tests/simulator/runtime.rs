@@ -311,6 +311,7 @@ impl World {
                 }
                 self.push_job(at, Job::Checkpoint { cut, replies });
             }
+            Output::RemoveIncoming(checked) => self.input(at, Input::IncomingChecked(Err(checked.discard()))),
             Output::CheckIncoming(incoming) => self.push_job(at, Job::CheckIncoming(incoming)),
             Output::LeadershipChanged(leadership) => self.note(|| format!("{at}: {leadership:?}")),
             Output::MembersChanged(_) | Output::AnswerChange(..) if self.plan.spares == 0 => {

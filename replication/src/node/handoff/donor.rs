@@ -151,7 +151,7 @@ impl Donor {
         }
     }
 
-    pub(super) fn let_go(&mut self, peer: ReplicaId) {
+    pub(in crate::node) fn let_go(&mut self, peer: ReplicaId) {
         self.given.remove(&peer);
         self.wishes.remove(&peer);
     }

@@ -6,6 +6,7 @@ use crate::batch::Refusal;
 use crate::header::Content;
 use crate::paxos::{Delivered, DeliveredContent};
 use skink_engine::error::Fault;
+use skink_engine::position::Instance;
 
 impl Node {
     /// Ends a hand-off of which everything is here: the state is that of the cut.
@@ -13,8 +14,7 @@ impl Node {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
         let (floor, ticks) = (open.floor, now.saturating_sub(open.opened));
-        let is_covered = self.execution.covered().min(self.protocol.deliverable()) >= floor;
-        if !self.handoffs.open().is_some_and(|open| open.is_whole()) || !is_covered {
+        if !self.handoffs.open().is_some_and(|open| open.is_whole()) || !self.has_headers_up_to(floor) {
             return Ok(());
         }
         while let Some(delivered) = self.execution.take_up_to(floor) {
@@ -40,6 +40,11 @@ impl Node {
         self.is_stirred = true;
         self.handoffs.cut_due = Some(self.now + self.options.handoff.cut_after);
         Ok(())
+    }
+
+    /// Whether the order has come to a cut here. Before that, no hand-off ends.
+    pub(super) fn has_headers_up_to(&self, floor: Instance) -> bool {
+        self.execution.covered().min(self.protocol.deliverable()) >= floor
     }
 
     /// What is up to the cut needs no execution.

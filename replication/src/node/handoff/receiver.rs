@@ -41,6 +41,7 @@ impl Node {
     pub(in crate::node) fn pull(&mut self) {
         let now = self.now;
         let (has_answered, taking) = (self.execution.has_answered, self.options.handoff.taking);
+        let takes_parts = self.takes_parts();
         let Some(open) = self.handoffs.open() else { return };
         let Some(donor) = open.donor else { return };
         let instance = open.floor;
@@ -49,11 +50,9 @@ impl Node {
             asks.push((donor, Handoff::PullKeys { instance, hashes }));
         }
         // What is first asked for would wait for what nobody asked for, here and at the donor.
-        // What came would have no room.
-        let has_room = !self.execution.is_full();
         let may_begin = has_answered || now.saturating_sub(open.opened) >= FIRST_TICKS;
         let has_time = open.spent < open.time_for_parts(now, taking);
-        let window = if may_begin && has_room && has_time { open.window(now) } else { 0 };
+        let window = if may_begin && takes_parts && has_time { open.window(now) } else { 0 };
         let mut givers: Vec<_> = open.givers().into_iter().map(|giver| (0, giver)).collect();
         for (asked, (giver, _)) in &mut givers {
             *asked = open.on_the_way.values().filter(|way| way.giver == *giver).count();

@@ -7,6 +7,7 @@ use super::members::{add, cluster, remove};
 use crate::batch::{BatchOutcome, Refusal};
 use crate::status::Condition;
 use skink_engine::command::{Command, Put, PutMode};
+use std::sync::Arc;
 
 /// Three with some keys: who leads, and the two others.
 fn three() -> (Cluster, [u8; 3]) {
@@ -50,9 +51,14 @@ fn beside_a_replica_without_its_disk_there_is_no_majority_also_for_who_only_writ
     takes_writes_again(&mut cluster, left);
 }
 
+/// With one away nobody reaches all, and so could do better.
 #[test]
 fn who_reaches_a_majority_and_not_its_leader_says_so() {
-    let (mut cluster, [leader, apart, third]) = three();
+    let (mut cluster, _) = cluster(5);
+    cluster.check_equal(&[1, 2, 3, 4, 5]);
+    let leader = cluster.leader().unwrap();
+    let [apart, third, away] = [0, 1, 2].map(|step| (leader + step) % 5 + 1);
+    cluster.kill(away);
     cluster.apart = Some((leader.min(apart), leader.max(apart)));
     cluster.run(150);
     assert_eq!((cluster.leader(), cluster.node(apart).is_ready()), (Some(leader), false));
@@ -83,6 +89,12 @@ fn a_full_disk_that_is_needed_for_a_majority_is_named_and_so_is_the_loss_of_that
     for refusal in [stuck.unwrap(), refused_write(&mut cluster, leader)] {
         assert!(refusal.to_string().contains(&format!("the disk of replica {full} is full")), "{refusal:?}");
     }
+    let answer = Answer::default();
+    let told = Arc::clone(&answer);
+    cluster.node(leader).checkpoint(Box::new(move |result| *told.lock() = Some(result)));
+    cluster.until("who asks for a checkpoint is answered", |_| answer.lock().is_some());
+    let why = answer.lock().take().unwrap().unwrap_err();
+    assert!(why.contains(&format!("the disk of replica {full} is full")), "{why}");
     // No write is taken that could wait in vain, and so find that out.
     cluster.kill(full);
     cluster.run(50);

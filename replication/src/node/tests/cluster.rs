@@ -389,6 +389,7 @@ impl Cluster {
                     self.node(own.get()).incoming_checked(incoming.finish().map(Box::new)).unwrap();
                 }
                 Output::AnswerChange(reply, result) => reply(result),
+                Output::RemoveIncoming(it) => self.node(own.get()).incoming_checked(Err(it.discard())).unwrap(),
                 Output::LeadershipChanged(_) | Output::MembersChanged(_) => {}
             }
         }

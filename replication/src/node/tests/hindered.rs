@@ -10,7 +10,7 @@ use skink_engine::command::{Command, Put, PutMode, Transaction};
 use std::sync::Arc;
 
 /// One that has begun, and is slow.
-fn begun() -> Cluster {
+pub(super) fn begun() -> Cluster {
     begin(missed(&busy(900)))
 }
 

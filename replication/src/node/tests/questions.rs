@@ -147,7 +147,9 @@ fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
     allow(&mut cluster, 1 << 20);
     cluster.heal();
     cluster.leave_free(3, 1 << 20);
+    cluster.turns.clear();
     cluster.run(600);
+    assert_eq!(cluster.turns, [], "nobody takes that for damage, and cuts anew");
     let sent = logged.count(&["a checkpoint from another replica can't be taken"]);
     assert!((3..30).contains(&sent), "{sent}");
     cluster.leave_free(3, 1 << 30);
@@ -188,12 +190,18 @@ fn no_more_is_sent_of_a_checkpoint_that_has_no_room_or_comes_from_another_one() 
 
 /// Cuts off those files of a replica's checkpoint whose names end so. The state's own files keep their length.
 fn spoil_checkpoint(cluster: &mut Cluster, number: u8, end: &str) {
+    change_checkpoint(cluster, number, end, |bytes| *bytes = b"short".to_vec());
+}
+
+fn change_checkpoint(cluster: &mut Cluster, number: u8, end: &str, change: fn(&mut Vec<u8>)) {
     let engine = &cluster.node(number).engine;
     let disk = &engine.environment().disk;
     let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
     for file in disk.list(&folder).unwrap().iter().filter(|file| file.ends_with(end)) {
+        let mut bytes = disk.read(&folder.join(file), 16 << 20).unwrap();
+        change(&mut bytes);
         disk.remove_file(&folder.join(file)).unwrap();
-        disk.open(&folder.join(file), Open::CreateNew).unwrap().write_all_at(b"short", 0).unwrap();
+        disk.open(&folder.join(file), Open::CreateNew).unwrap().write_all_at(&bytes, 0).unwrap();
     }
 }
 
@@ -228,6 +236,37 @@ fn the_only_donor_takes_a_new_checkpoint_where_its_manifest_is_damaged_or_gone()
         cluster.run(1000);
         cluster.check_equal(&[1, 2, 3]);
     }
+}
+
+/// As where compaction has replaced the damaged file since. A flipped bit is seen by who gets it alone.
+#[test]
+fn the_only_donor_takes_a_new_checkpoint_where_segment_files_of_its_last_one_are_damaged() {
+    let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(5), |bytes| bytes[4200] ^= 1];
+    for change in changes {
+        let mut cluster = far_behind();
+        change_checkpoint(&mut cluster, 1, ".seg", change);
+        cluster.faults.insert(id(1), None);
+        allow(&mut cluster, 1 << 20);
+        cluster.cut_off(2);
+        cluster.start(3);
+        cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+        cluster.has(3, &busy(500));
+    }
+}
+
+#[test]
+fn a_checkpoint_that_was_sent_in_vain_is_not_sent_again_while_the_new_one_is_made() {
+    let (logged, _guard) = super::logged::Logged::start();
+    let mut cluster = far_behind();
+    change_checkpoint(&mut cluster, 1, ".seg", |bytes| bytes[4200] ^= 1);
+    allow(&mut cluster, 1 << 20);
+    cluster.cut_off(2);
+    cluster.slow_down();
+    cluster.start(3);
+    cluster.run(400);
+    assert_eq!(logged.count(&["a checkpoint from another replica can't be taken"]), 1);
+    cluster.speed_up();
+    cluster.check_equal(&[1, 3]);
 }
 
 /// The others have the headers of what was missed, and not their payloads.

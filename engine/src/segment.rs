@@ -146,6 +146,8 @@ pub(crate) struct Segment {
     tombstones_passed: AtomicU64,
     is_installed: AtomicBool,
     installation_us: AtomicU64,
+    /// The last one who would not wait long for the lock did not get it.
+    is_held_up: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -165,6 +167,7 @@ impl Segment {
             tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
             installation_us: AtomicU64::default(),
+            is_held_up: AtomicBool::default(),
             state: Mutex::new(State { phase: Phase::Waiting(cut), retired: Vec::new() }),
         };
         segment.publish(&cut);
@@ -243,7 +246,23 @@ impl Segment {
     /// Those of installing it: the segment stays waiting.
     #[inline]
     pub fn lock(&self, place: &Place) -> Result<Guard<'_>, Fault> {
-        let mut state = self.state.lock();
+        self.install(self.state.lock(), place)
+    }
+
+    /// The same, unless somebody has it for long, as one who waits for a disk that does not answer. Only the first who asks waits for that.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn lock_soon(&self, place: &Place) -> Result<Option<Guard<'_>>, Fault> {
+        let patience =
+            if self.is_held_up.load(Ordering::Relaxed) { Duration::ZERO } else { Duration::from_millis(250) };
+        let state = self.state.try_lock_for(patience);
+        self.is_held_up.store(state.is_none(), Ordering::Relaxed);
+        state.map(|state| self.install(state, place)).transpose()
+    }
+
+    #[inline]
+    fn install<'s>(&'s self, mut state: MutexGuard<'s, State>, place: &Place) -> Result<Guard<'s>, Fault> {
         if let Phase::Waiting(cut) = &state.phase {
             let began = place.environment.clock.elapsed();
             let installed = install::install(place, self.id, cut)?;

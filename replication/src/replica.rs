@@ -41,7 +41,7 @@ use crate::node::{Node, PartReader, Passes, Question};
 use crate::payload_reader::PayloadReader;
 use crate::read_ahead::ReadAhead;
 use crate::recovery::{RecoveryMode, RecoveryReport};
-use crate::status::{ClusterStatus, Told};
+use crate::status::{ClusterStatus, Condition, Told};
 use crate::transport::Waker;
 use crate::workers::Turns;
 use alone::Alone;
@@ -442,6 +442,9 @@ impl Replica {
                 own.durable = own.durable.max(own.executed);
             }
             own.decided = own.decided.max(own.executed);
+            if self.shared.queue.lock().is_closed {
+                own.condition = Condition::Stopped;
+            }
         }
         status
     }

@@ -51,10 +51,12 @@ pub enum Condition {
     NoMajority,
     /// The replica that was asked has no session with it.
     Unreachable,
-    /// It has stopped.
+    /// It was told to stop, and takes no more requests.
     Stopped,
     /// It is no member any more.
     Removed,
+    /// It served, and has done nothing for a second or more. It says so of itself alone, and never to other replicas.
+    Stalled,
 }
 
 impl fmt::Display for Condition {
@@ -68,6 +70,7 @@ impl fmt::Display for Condition {
             Condition::Unreachable => "unreachable",
             Condition::Stopped => "stopped",
             Condition::Removed => "removed",
+            Condition::Stalled => "stalled",
         })
     }
 }
@@ -114,7 +117,8 @@ pub struct ClusterStatus {
     pub leader: Option<ReplicaId>,
     /// Number of the membership, from 1.
     pub configuration: u32,
-    /// All members, ascending, and the one that says so if it is none; what others said last, at most some tenths of a second ago unless they are unreachable.
+    /// All members, ascending, and the one that says so if it is none; what others said last. That is a tenth of a second old, and
+    /// up to three of one that hangs.
     pub replicas: Vec<ReplicaStatus>,
 }
 
@@ -154,8 +158,14 @@ impl Told {
     pub(crate) fn as_of_now(&self) -> ClusterStatus {
         let mut status = self.status.clone();
         if self.at.elapsed() >= MAX_AGE {
-            let others = status.replicas.iter_mut().filter(|replica| replica.replica != status.own);
-            others.for_each(|replica| replica.condition = Condition::Unreachable);
+            for replica in &mut status.replicas {
+                match replica.condition {
+                    _ if replica.replica != status.own => replica.condition = Condition::Unreachable,
+                    // A single server executes even the longest command in one go, and there is nobody to use in its place.
+                    Condition::Serving if replica.role != Role::Single => replica.condition = Condition::Stalled,
+                    _ => {}
+                }
+            }
         }
         status
     }
@@ -182,6 +192,6 @@ mod tests {
         assert_eq!(told.as_of_now(), status);
         told.at = told.at.checked_sub(MAX_AGE).unwrap();
         let conditions: Vec<Condition> = told.as_of_now().replicas.iter().map(|replica| replica.condition).collect();
-        assert_eq!(conditions, [Condition::Serving, Condition::Unreachable]);
+        assert_eq!(conditions, [Condition::Stalled, Condition::Unreachable]);
     }
 }

@@ -58,8 +58,11 @@ pub struct ServerContext {
 }
 
 impl ServerContext {
-    /// Begins a checkpoint that nobody waits for.
-    pub fn save_in_background(&self) {
+    /// Begins a checkpoint that nobody waits for, unless a hundred such requests are open: each takes memory. Whether it did.
+    pub fn save_in_background(&self) -> bool {
+        if Arc::strong_count(&self.saving) > 100 {
+            return false;
+        }
         let saving = Arc::clone(&self.saving);
         self.replica.checkpoint(Box::new(move |result| {
             saving.store(result.is_err(), Ordering::Relaxed);
@@ -67,6 +70,7 @@ impl ServerContext {
                 tracing::warn!("the checkpoint that BGSAVE began failed: {why}");
             }
         }));
+        true
     }
 }
 

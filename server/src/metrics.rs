@@ -121,7 +121,8 @@ fn cluster(page: &mut Page, server: &ServerContext) {
     let own = status.own();
     let is_up_to_date = own.is_some_and(|own| own.condition == Condition::Serving);
     page.gauge("skink_up_to_date", "1 while nothing is left of what this replica missed.", u8::from(is_up_to_date));
-    let leads = own.is_some_and(|own| matches!(own.role, Role::Leader | Role::Single));
+    let at_work = own.filter(|own| !matches!(own.condition, Condition::Stalled | Condition::Stopped));
+    let leads = at_work.is_some_and(|own| matches!(own.role, Role::Leader | Role::Single));
     page.gauge("skink_leader", "1 at the replica that leads.", u8::from(leads));
     let others: Vec<_> = status.replicas.iter().filter(|other| other.replica != status.own).collect();
     if !others.is_empty() {

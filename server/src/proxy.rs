@@ -25,7 +25,7 @@ use askers::Askers;
 use at_once::{Taker, UnitReplies};
 use reads::{ReadQueue, Reads};
 use share::{Share, UnderWay};
-use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::command::{Command, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal};
 use skink_replication::header::{Content, Digests};
@@ -56,14 +56,9 @@ pub(crate) const MAX_CONNECTION_BYTES: usize = 4 << 20;
 /// The same bytes for all connections of an IO thread: beyond it each has one request under way.
 pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
 
-/// Bytes of a reply beyond which it counts as long as it waits.
-const LONG_REPLY: usize = 1 << 20;
-/// Bytes of replies that wait from which on long ones are lost.
-const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
-
 /// What a connection waits for.
 pub enum Delivery {
-    /// The reply to a command; a long one counts until it is taken.
+    /// The reply to a command; unless it is short, it counts until it is taken.
     Reply(Result<Reply, Refusal>, Option<Held>),
     /// A read may be executed now, as long as the view is kept.
     Pass(Result<View, Refusal>),
@@ -180,6 +175,8 @@ struct InFlight {
     payload_bytes: usize,
     /// When the first of its commands came.
     since: Instant,
+    /// When the last one did.
+    until: Instant,
 }
 
 /// A command that is in no batch yet.
@@ -225,7 +222,7 @@ pub struct Proxy {
     max_batch_len: usize,
     share: Share,
     state: RefCell<State>,
-    /// Bytes of replies that wait: of reads that were executed at once, and long ones.
+    /// Bytes of replies that wait: of reads that were executed at once, and of commands.
     held: Arc<AtomicUsize>,
     has_pending: Notify,
     outcomes: mpsc::UnboundedSender<Outcome>,
@@ -305,6 +302,7 @@ impl Proxy {
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);
             let since = state.pending.front().map_or_else(Instant::now, |first| first.since);
+            let mut until = since;
             // Both bound it: a batch fits the log, and its replies are all there at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
                 let next_len = state.pending.front().map_or(0, |next| next.local.command.size());
@@ -314,6 +312,7 @@ impl Proxy {
                 let Some(next) = state.pending.pop_front() else { break };
                 len += next_len;
                 bytes += next.bytes;
+                until = next.since;
                 commands.push(next.local);
                 owners.push((next.owner, next.place));
             }
@@ -329,7 +328,7 @@ impl Proxy {
                 && commands.iter().any(|local| local.is_ordered)
                 && payload.len() <= MAX_OWN_WRITE
                 && !matches!(content, Content::Commands { digests: Digests::Everything, .. });
-            state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since });
+            state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since, until });
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, time_ms, commands, content, payload };
             let reply = Box::new(move |outcome| drop(outcomes.send(Outcome::Batch(number, outcome))));
@@ -357,7 +356,7 @@ impl Proxy {
             Ok(replies) => {
                 self.commands.times.note(since.elapsed(), owners.len() as u64);
                 owners.iter().zip(replies).for_each(|((owner, place), reply)| {
-                    owner.fill(*place, self.delivery(reply, owner));
+                    owner.fill(*place, at_once::delivery(reply, &owner.taker, &self.held));
                 });
             }
             Err(refusal) => {
@@ -366,18 +365,6 @@ impl Proxy {
                     owner.fill(*place, Delivery::Reply(Err(refusal.clone()), None));
                 }
             }
-        }
-    }
-
-    /// A reply as it waits in a mailbox, for a client that may never take it.
-    fn delivery(&self, reply: Reply, owner: &Mailbox) -> Delivery {
-        let (bytes, others) = (reply.size(), self.held.load(Ordering::Relaxed));
-        if bytes <= LONG_REPLY {
-            Delivery::Reply(Ok(reply), None)
-        } else if others >= MAX_HELD_BYTES {
-            Delivery::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None)
-        } else {
-            Delivery::Reply(Ok(reply), Some(Held::new(&owner.taker, &self.held, bytes)))
         }
     }
 
@@ -398,7 +385,10 @@ impl Proxy {
                 }
                 () = self.has_pending.notified() => {}
                 () = tokio::time::sleep(LOOK_FOR_SLOTS), if self.may_be_parked() => {}
-                _ = looks.tick(), if self.replica.is_among_others() => self.give_up_if_it_stands_still(),
+                _ = looks.tick(), if self.replica.is_among_others() => {
+                    self.give_up_if_it_stands_still();
+                    self.give_up_overdue();
+                }
             }
             self.flush();
         }

@@ -12,6 +12,8 @@ const SERVING: &str = "serving";
 const SAVING: &str = "saving";
 /// The state of one that is no member any more.
 const REMOVED: &str = "removed";
+/// The state of one of which the server that was asked knows nothing.
+const UNREACHABLE: &str = "unreachable";
 /// The role of a replica that gives commands their places.
 const LEADER: &str = "leader";
 
@@ -50,6 +52,11 @@ impl ReplicaRow {
     /// Whether it is one of the cluster's, and not one that went and is still seen.
     pub fn is_member(&self) -> bool {
         self.state != REMOVED
+    }
+
+    /// Whether the server that tells knows nothing of it.
+    pub fn is_unreachable(&self) -> bool {
+        self.state == UNREACHABLE
     }
 
     /// Whether it leads.

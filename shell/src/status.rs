@@ -142,7 +142,7 @@ fn print(text: &str) -> Result<(), StatusError> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(StatusError::Output)
 }
 
-/// Servers that are asked in turn, until one answers.
+/// Servers that are asked in turn, until one knows of a replica that serves: one that is stalled or cut off knows nothing of the others.
 struct Servers {
     addresses: Vec<String>,
     access: Access,
@@ -155,10 +155,11 @@ impl Servers {
         // After an error it is connected to anew, and not asked first again.
         if let Some((address, mut client)) = self.connected.take()
             && let Ok(replicas) = replicas::ask(&mut client)
+            && (replicas.iter().any(ReplicaRow::is_serving) || self.addresses.len() == 1)
         {
             return Ok(self.looked(address, client, replicas));
         }
-        let mut errors = Vec::new();
+        let (mut errors, mut answers) = (Vec::new(), Vec::new());
         for address in &self.addresses {
             let mut client = match Client::connect_as(&self.access, address, TIMEOUTS) {
                 Ok(client) => client,
@@ -168,11 +169,16 @@ impl Servers {
                 }
             };
             match replicas::ask(&mut client) {
-                Ok(replicas) => return Ok(self.looked(address.clone(), client, replicas)),
+                Ok(replicas) if replicas.iter().any(ReplicaRow::is_serving) => {
+                    return Ok(self.looked(address.clone(), client, replicas));
+                }
+                Ok(replicas) => answers.push((address.clone(), client, replicas)),
                 Err(error) => errors.push(error),
             }
         }
-        Err(NobodyTells(errors))
+        let best = answers.into_iter().min_by_key(|(.., rows)| rows.iter().filter(|row| row.is_unreachable()).count());
+        let (address, client, replicas) = best.ok_or(NobodyTells(errors))?;
+        Ok(self.looked(address, client, replicas))
     }
 
     fn looked(&mut self, address: String, mut client: Client, replicas: Vec<ReplicaRow>) -> Look {

@@ -65,10 +65,13 @@ impl Engine {
         Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
     }
 
-    /// Bytes of a key's value, expired or not, which is not read; 0 where there is none, or it can't be told.
+    /// Bytes of a key's value, expired or not, which is not read; 0 where there is none, or it is damaged. Where somebody has its
+    /// segment for long, the most that it can be.
     pub fn value_len(&self, key: &[u8]) -> usize {
         let hash = self.hash(key);
-        let Ok(guard) = self.lock_segment(hash.segment(self.place.segments).index()) else { return 0 };
+        let segment = &self.segments[hash.segment(self.place.segments).index()];
+        let Ok(guard) = segment.lock_soon(&self.place) else { return 0 };
+        let Some(guard) = guard else { return self.format().shape.max_value_len as usize };
         guard.installed().newest(hash, key).ok().flatten().map_or(0, |record| record.head.value_len as usize)
     }
 

@@ -31,7 +31,12 @@ impl Replica {
 
     /// The same, if it is longer than its clients are to wait.
     pub fn keeps_clients_waiting(&self) -> Option<Duration> {
-        let patience = self.shared.options.cluster.as_ref()?.request_timeout;
+        let patience = self.request_timeout()?;
         Some(self.stands_still_for()).filter(|duration| *duration > patience)
+    }
+
+    /// How long clients are to wait; a single server lets them wait as long as it takes.
+    pub fn request_timeout(&self) -> Option<Duration> {
+        Some(self.shared.options.cluster.as_ref()?.request_timeout)
     }
 }

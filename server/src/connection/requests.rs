@@ -256,10 +256,10 @@ impl Connection {
                     self.operation = Some(operation::change_members(&self.context.server.replica, change));
                 }
             }
-            ConnectionRequest::BackgroundSave => {
-                self.context.server.save_in_background();
-                self.reply(|writer| writer.simple("Background saving started"));
-            }
+            ConnectionRequest::BackgroundSave => match self.context.server.save_in_background() {
+                true => self.reply(|writer| writer.simple("Background saving started")),
+                false => self.reply(|writer| writer.error("ERR Background save already in progress")),
+            },
             ConnectionRequest::LastSave => {
                 let seconds = information::last_save(&self.context.server);
                 self.reply(|writer| writer.integer(seconds as i64));

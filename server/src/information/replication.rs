@@ -24,7 +24,12 @@ pub(crate) fn role() -> Frame {
 
 /// Whether this replica serves, and executes or fetches what it has missed meanwhile.
 pub(super) fn is_catching_up(status: &ClusterStatus) -> bool {
-    status.own().is_some_and(|own| matches!(own.condition, Condition::CatchingUp | Condition::Installing))
+    status.own().is_some_and(|own| match own.condition {
+        Condition::CatchingUp | Condition::Installing => true,
+        // It goes on with what its own log has.
+        Condition::NoMajority => own.executed < own.decided,
+        _ => false,
+    })
 }
 
 /// The section Replication of `INFO`.
@@ -175,6 +180,11 @@ mod tests {
         let mut installing = cluster(2);
         installing.replicas[1].condition = Condition::Installing;
         assert!(is_catching_up(&installing));
+        let mut alone = cluster(2);
+        alone.replicas[1].condition = Condition::NoMajority;
+        assert!(is_catching_up(&alone));
+        alone.replicas[1].executed = alone.replicas[1].decided;
+        assert!(!is_catching_up(&alone));
     }
 
     #[test]

@@ -6,10 +6,11 @@
 //!               '--none-> again: asked anew when it is the next that its client waits for
 //! ```
 //!
-//! The next one of a connection is executed whatever waits elsewhere, or nobody would get on.
+//! The next one of a connection is executed whatever waits elsewhere, or nobody would get on. Replies to commands that went through the order
+//! count, too: what they take is known only when they are there.
 
-use super::{MAX_CONNECTION_BYTES, MAX_THREAD_BYTES};
-use skink_engine::command::{Command, Reply};
+use super::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES};
+use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::error::Fault;
 use skink_replication::node::Passes;
 use smallvec::SmallVec;
@@ -18,13 +19,19 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Bytes of replies that are made in one turn: the replica does nothing else meanwhile.
 const MAX_TURN_BYTES: usize = 16 << 20;
+/// Bytes of a reply to a command that does not count while it waits: a connection has only so many of them.
+const SHORT_REPLY: usize = 1 << 10;
+/// Bytes of a reply that is long.
+const LONG_REPLY: usize = 1 << 20;
+/// Bytes of replies that wait from which on long ones are lost, and all but short ones of a connection that holds much.
+const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
 
 /// A connection's replies, for the thread that executes its reads.
 #[derive(Debug, Default)]
 pub(super) struct Taker {
     /// How many the client has taken.
     pub(super) taken: AtomicU64,
-    /// Bytes of those that were made at once and wait.
+    /// Bytes of those that count while they wait.
     bytes: AtomicUsize,
     /// A time that the order has reached, in milliseconds since 1970: a replica that is behind has executed nothing in order up to it.
     pub(super) settled_ms: AtomicU64,
@@ -58,6 +65,19 @@ impl Drop for Held {
     fn drop(&mut self) {
         self.taker.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.thread.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// The reply to a command as it waits in a mailbox, for a client that may never take it.
+pub(super) fn delivery(reply: Reply, taker: &Arc<Taker>, thread: &Arc<AtomicUsize>) -> Delivery {
+    let bytes = reply.size();
+    if bytes <= SHORT_REPLY {
+        return Delivery::Reply(Ok(reply), None);
+    }
+    let takes_much = bytes > LONG_REPLY || taker.bytes.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES;
+    match takes_much && thread.load(Ordering::Relaxed) >= MAX_HELD_BYTES {
+        true => Delivery::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None),
+        false => Delivery::Reply(Ok(reply), Some(Held::new(taker, thread, bytes))),
     }
 }
 
@@ -103,7 +123,9 @@ pub(super) fn execute(
 
 #[cfg(test)]
 mod tests {
-    use super::{AtOnce, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, MAX_TURN_BYTES, Taker, UnitReplies};
+    use super::{
+        AtOnce, Delivery, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES, MAX_TURN_BYTES, Taker, UnitReplies,
+    };
     use skink_engine::command::{Command, Reply};
     use skink_replication::node::Passes;
     use std::sync::Arc;
@@ -143,6 +165,22 @@ mod tests {
         assert!(thread.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES);
         drop(waiting);
         assert_eq!((thread.load(Ordering::Relaxed), taker.bytes.load(Ordering::Relaxed)), (0, 0));
+    }
+
+    /// As where a value has grown between a pipeline's arrival and its execution.
+    #[test]
+    fn replies_to_commands_that_nobody_reads_are_bounded_and_who_reads_gets_its_own() {
+        let (value, thread) = (bytes::Bytes::from(vec![0; LEN / 2]), Arc::default());
+        let deliver = |taker: &Arc<Taker>| super::delivery(Reply::Bytes(value.clone()), taker, &thread);
+        let is_kept = |delivery: &Delivery| matches!(delivery, Delivery::Reply(Ok(Reply::Bytes(_)), _));
+        let takers: Vec<Arc<Taker>> = (0..40).map(|_| Arc::default()).collect();
+        let waiting: Vec<Delivery> = takers.iter().flat_map(|taker| (0..2000).map(|_| deliver(taker))).collect();
+        let kept = waiting.iter().filter(|delivery| is_kept(delivery)).count() * value.len();
+        assert!((MAX_HELD_BYTES..MAX_HELD_BYTES + 40 * MAX_CONNECTION_BYTES).contains(&kept), "{kept}");
+        assert!(thread.load(Ordering::Relaxed) >= kept, "no more is read from sockets");
+        assert!(is_kept(&deliver(&Arc::default())));
+        drop(waiting);
+        assert_eq!(thread.load(Ordering::Relaxed), 0);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use crate::SMALL;
 use crate::client::is_refused;
 use skink_tests::cluster::{others, wait_until};
+use skink_tests::server::run;
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog, tools};
@@ -24,6 +25,7 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         // As the leader, and then as one that comes back.
         cluster.make_leader(STALLED);
         assert_eq!(cluster.wire(STALLED).say("SET k before"), "+OK\\r\\n");
+        cluster.wait_for_info(STALLED, "replica_state", |state| state == "serving");
         if !disk.stall(true) {
             return tools::forbidden("a file system can't be told to stall here");
         }
@@ -43,6 +45,8 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
             let reply = cluster.wire(STALLED).say(words);
             assert!(reply.starts_with("-ERR ") && reply.contains("stood still"), "{words}: {reply}");
         }
+        let mut saver = cluster.wire(STALLED);
+        assert!((0..200).any(|_| saver.say("BGSAVE").contains("already in progress")), "they pile up");
         let mut stale = cluster.wire(STALLED);
         assert_eq!(stale.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
         for words in ["SCAN 0", "DBSIZE"] {
@@ -52,6 +56,12 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         assert_eq!(cluster.info(STALLED, "ready").as_deref(), Some("0"));
         cluster.leader_of(&others(STALLED));
         assert_eq!(cluster.wire(others(STALLED)[0]).say("SET k after"), "+OK\\r\\n");
+        cluster.wait_for_info(STALLED, "replica_state", |state| state != "serving");
+        // It takes the others for unreachable: one of them is asked.
+        let addresses = [STALLED, others(STALLED)[0]].map(|replica| cluster.addresses().client(replica));
+        let status = || run(["status", "--connect", &addresses.join(",")]).text;
+        let says = format!("2 of 3 replicas serve, says {}", addresses[1]);
+        wait_until("the status is that of the others", || status().contains(&says), status);
         assert!(disk.stall(false));
         let answers = || {
             let value = cluster.wire(STALLED).say("GET k");
@@ -87,7 +97,9 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
     let is_gone = || std::net::TcpStream::connect(cluster.addresses().peer(STALLED)).is_err();
     let has_left = (0..40).inspect(|_| std::thread::sleep(Duration::from_millis(700))).any(|_| is_gone());
     let is_at_work = cluster.server_mut(STALLED).is_alive();
+    let state = cluster.info(STALLED, "replica_state");
     assert!(disk.stall(false));
+    assert_eq!(state.as_deref(), Some("stopped"));
     assert!(has_left && is_at_work, "{}", cluster.server(STALLED).log());
     assert!(cluster.server_mut(STALLED).wait_for_end().success());
 }

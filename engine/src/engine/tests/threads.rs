@@ -66,3 +66,13 @@ fn letting_go_of_a_pin_takes_nothing_from_another_one() {
     let commands = || (1..2000).for_each(|number| read(number * 10));
     meanwhile(commands, || drop(engine.pin(Instance::ZERO, 1_000)));
 }
+
+/// Whoever talks to clients asks for it, and must be able to tell them of a disk that does not answer.
+#[test]
+fn the_length_of_a_value_does_not_wait_for_ever_for_its_segment() {
+    let (environment, ..) = crate::env::sim::environment(1, 16 << 20);
+    let (engine, _) = Engine::open(environment, std::path::Path::new("/data"), options()).unwrap();
+    put(&engine, 1, "key", "value");
+    let lengths = engine.read(b"key", 0, |_| [engine.value_len(b"key"), engine.value_len(b"key")]).unwrap();
+    assert_eq!((lengths, engine.value_len(b"key")), ([options().max_value_len as usize; 2], 5));
+}

@@ -140,6 +140,10 @@ struct Background {
     given_up_count: u64,
     /// Where the search for maintenance work goes on.
     next_segment: usize,
+    /// Segments in which that has met damage, where they stood, and when.
+    damaged: Vec<(usize, SegmentCut, std::time::Duration)>,
+    /// Damage that was met, and of which no caller was told.
+    untold: Option<Fault>,
 }
 
 /// Files that were replaced, in the order in which they were: a cut needs none that was replaced before it was taken,

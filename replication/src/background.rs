@@ -1,5 +1,6 @@
 //! The background thread: checkpoints, write-behind, compaction, images, sweeps of expired keys, scrubbing.
 
+mod damage;
 mod space;
 
 use crate::recovery::RecoveryState;
@@ -15,8 +16,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Time after which the scrubber tells again of damage that is still there.
-const TELL_AGAIN: Duration = Duration::from_secs(3600);
 /// How often it looks for work when nobody asks for any.
 const STEP: Duration = Duration::from_millis(50);
 /// Time after a start in which segments are installed for those alone who need them.
@@ -160,8 +159,8 @@ struct Worker {
     sweep_due: Instant,
     scrub_segment: usize,
     scrub_due: Instant,
-    /// What the scrubber found in which segments, and when it told of it.
-    told: HashMap<usize, (String, Instant)>,
+    /// Damage that was told of a short while ago, and when.
+    told: HashMap<String, Instant>,
     space: SpaceWatch,
     /// Segments that could not be installed when that was last tried.
     uninstallable: usize,
@@ -226,7 +225,11 @@ impl Worker {
                 }
                 Some(BackgroundJob::LastCheckpoint(cut)) => {
                     engine.hurry();
-                    engine.refresh_images(LAST_IMAGE_TAIL)?;
+                    match engine.refresh_images(LAST_IMAGE_TAIL) {
+                        // Images only save time.
+                        Err(fault @ Fault::Corrupt { .. }) => tracing::error!(%fault, "a segment is damaged"),
+                        result => result?,
+                    }
                     // Also a full disk is a fault here: whoever stops a server may count on its newest checkpoint to have all.
                     self.checkpoint(&cut, Vec::new())?;
                 }
@@ -249,7 +252,7 @@ impl Worker {
     /// Installs what nobody needs yet, so that nobody has to wait for it: after a start, and when another replica's checkpoint has taken the place of
     /// the state. Whether it got to the end: from a cold disk that can take minutes, and a job or a stop comes first.
     fn install_waiting(&mut self) -> bool {
-        let engine = &self.shared.engine;
+        let engine = Arc::clone(&self.shared.engine);
         // What a backup lends is brought one by one.
         if engine.lent_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
             return true;
@@ -261,10 +264,13 @@ impl Worker {
                 return false;
             }
             drop(state);
-            // Whoever needs what is damaged is told.
+            // The scrubber does not look at such a one.
             if let Err(fault) = engine.install_segment(segment) {
-                tracing::warn!(segment, %fault, "a segment can't be installed");
                 self.uninstallable += 1;
+                match fault {
+                    Fault::Corrupt { .. } => self.met_damage("a segment can't be installed", fault),
+                    fault => tracing::warn!(segment, %fault, "a segment can't be installed"),
+                }
             }
         }
         true
@@ -354,7 +360,10 @@ impl Worker {
 
     /// Writes some of the segments back, and does a piece of maintenance; whether there was one.
     fn tend(&mut self) -> Result<bool, Fault> {
-        let engine = &self.shared.engine;
+        let engine = &Arc::clone(&self.shared.engine);
+        if let Some(fault) = engine.take_damage() {
+            self.met_damage("a segment is damaged", fault);
+        }
         let is_up_to_date = self.is_up_to_date();
         if !is_up_to_date {
             engine.expect_lasting_load();
@@ -364,7 +373,14 @@ impl Worker {
         }
         let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
         self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
-        Ok(allow_full(engine.maintain_with(disk_is, &|_| ()))?.unwrap_or(false))
+        match engine.maintain_with(disk_is, &|_| ()) {
+            // No command has needed it, and the others may need this replica. Without a part of its backup it has no checkpoint.
+            Err(fault @ Fault::Corrupt { .. }) if engine.lent_count() == 0 => {
+                self.met_damage("a segment can't be compacted or indexed", fault);
+                Ok(true)
+            }
+            result => Ok(allow_full(result)?.unwrap_or(false)),
+        }
     }
 
     fn remove_leftovers_for_room(&self) -> Result<(), Fault> {
@@ -421,42 +437,6 @@ impl Worker {
         // Where keys come from the disk, to look would take all of it.
         self.sweep_due = begun + STEP.max(SWEEP_SHARE * begun.elapsed());
         Ok(())
-    }
-
-    /// Reads everything once in a while, so that damage is found while there are copies to repair it from.
-    fn scrub(&mut self) -> Result<(), Fault> {
-        let rate = self.shared.options.scrub_bytes_per_second;
-        if rate == 0 || Instant::now() < self.scrub_due {
-            return Ok(());
-        }
-        let engine = &self.shared.engine;
-        let segment = self.scrub_segment % engine.segment_count();
-        self.scrub_segment = segment + 1;
-        let bytes = engine.segment_cuts()[segment].length;
-        self.scrub_due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        match engine.scrub(segment) {
-            Ok(()) => drop(self.told.remove(&segment)),
-            Err(fault @ Fault::Corrupt { .. }) => {
-                self.tell_of_damage(segment, &fault);
-                let _ = self.shared.push(Job::Damaged(fault));
-            }
-            Err(fault) => return Err(fault),
-        }
-        Ok(())
-    }
-
-    /// Tells of damage that is new, or was not told of for long: a small state is read ten times a second.
-    fn tell_of_damage(&mut self, segment: usize, fault: &Fault) {
-        let text = fault.to_string();
-        if self.told.get(&segment).is_some_and(|(before, at)| *before == text && at.elapsed() < TELL_AGAIN) {
-            return;
-        }
-        let advice = match self.shared.options.cluster {
-            Some(_) => "an empty data directory gets everything from the other replicas",
-            None => "restore from a backup before it is needed",
-        };
-        tracing::error!(%fault, "the scrubber found damage: {advice}");
-        self.told.insert(segment, (text, Instant::now()));
     }
 }
 

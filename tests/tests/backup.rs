@@ -219,6 +219,11 @@ fn a_damaged_state_gives_no_backup() {
     let reply = wire.call(&[b"STATEMENT", format!("BACKUP TO '{}'", backup.display()).as_bytes()]);
     let reply = String::from_utf8_lossy(&reply);
     assert!(reply.starts_with("-ERR the backup failed: ") && reply.contains(" is damaged at offset "), "{reply}");
-    // Whatever was copied is none without a manifest.
-    assert!(!backup.join("MANIFEST").exists());
+    assert!(!backup.exists(), "what was copied takes no room, nor its name");
+    // What was there stays, also where the path leads to it only when its folders are made.
+    fs::create_dir(&backup).unwrap();
+    fs::write(backup.join("older"), "kept").unwrap();
+    let statement = format!("BACKUP TO '{}/none/../backup'", folder.path().display());
+    let reply = wire.call(&[b"STATEMENT", statement.as_bytes()]).escape_ascii().to_string();
+    assert!(reply.contains("goes up from a folder") && backup.join("older").exists(), "{reply}");
 }

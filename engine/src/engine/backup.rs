@@ -2,8 +2,9 @@
 //!
 //! A checkpoint's folder can be copied by any program. This copies less: each segment file up to the length that counts.
 
-use super::Engine;
+use super::lender::lent_len;
 use super::source::{OpenFile, copy_to_new};
+use super::{Engine, PinnedCheckpoint};
 use crate::directory::Directory;
 use crate::env::{Disk, Open};
 use crate::error::Fault;
@@ -32,11 +33,18 @@ impl Engine {
     /// comes last, so that a copy that was cut short is no backup.
     ///
     /// # Errors
-    /// The folder exists, or would be inside of a data directory; damage; faults of the disk.
+    /// The folder exists, or would be inside of a data directory; its disk has no room; damage; faults of the disk. Nothing is left then, but folders that were made above it.
     pub fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
         let disk = self.environment.disk.as_ref();
         if disk.metadata(folder).is_ok() {
-            return Err(Fault::Refused(format!("{} exists already; name a new folder", folder.display())));
+            return Err(exists(folder));
+        }
+        // Once its folders are made, it could lead anywhere.
+        if folder.ancestors().any(|above| above.ends_with("..") && disk.metadata(above).is_err()) {
+            let shown = folder.display();
+            return Err(Fault::Refused(format!(
+                "{shown} goes up from a folder that does not exist; name it without \"..\""
+            )));
         }
         if Directory::holds(disk, folder) {
             let shown = folder.display();
@@ -46,13 +54,38 @@ impl Engine {
         }
         // It stays while it is copied, which takes minutes where the state is large; later checkpoints don't wait for that.
         let source = self.newest_checkpoint()?;
-        let manifest = source.manifest();
-        disk.create_folder(folder).map_err(Fault::io("creating", folder))?;
-        let mut bytes = 0;
+        claim(disk, folder)?;
+        let copied = self.copy_checkpoint(&source, folder);
+        // It may be on the disk of the data directory, and is of no use.
+        if copied.is_err()
+            && let Err(fault) = crate::files::remove_folder(disk, folder)
+        {
+            tracing::warn!(%fault, "what there is of a backup that failed can't be removed");
+        }
+        drop(source);
+        if let Err(fault) = self.drop_unread_folders() {
+            // The backup is good all the same, and the next checkpoint tries again.
+            tracing::warn!(%fault, "the checkpoint that was copied can't be removed");
+        }
+        copied
+    }
+
+    fn copy_checkpoint(&self, source: &PinnedCheckpoint, folder: &Path) -> Result<BackupInfo, Fault> {
+        let (disk, manifest) = (self.environment.disk.as_ref(), source.manifest());
+        let bytes: u64 = manifest.files().map(|(_, cut)| cut.length).sum();
+        let free = disk.free_bytes(folder).map_err(Fault::io("looking at", folder))?;
+        let needed = manifest.files().map(|(_, cut)| lent_len(&cut)).sum::<u64>() + self.room_for_writes();
+        if free < needed {
+            return Err(Fault::Refused(format!(
+                "the disk of {} has {} MiB free, and the backup needs {} MiB; make room, or name a folder on another one",
+                folder.display(),
+                free >> 20,
+                needed.div_ceil(1 << 20)
+            )));
+        }
         for (id, cut) in manifest.files() {
             let name = Place::segment_name(id, cut.generation);
             copy_to_new(&self.place, id, &cut, &source.open(&name)?, &folder.join(&name))?;
-            bytes += cut.length;
             // Whoever reads from the backup needs it, or all of the segment. There need not be one.
             let image = Place::image_name(id, cut.generation);
             if let Ok(source) = source.open(&image) {
@@ -64,14 +97,38 @@ impl Engine {
         }
         crate::files::write_atomically(disk, &Manifest::path(folder), &manifest.encode())?;
         Directory::at(folder).sync_names_above(&self.environment)?;
-        let info = BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes };
-        drop(source);
-        if let Err(fault) = self.drop_unread_folders() {
-            // The backup is good all the same, and the next checkpoint tries again.
-            tracing::warn!(%fault, "the checkpoint that was copied can't be removed");
-        }
-        Ok(info)
+        Ok(BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes })
     }
+}
+
+fn exists(folder: &Path) -> Fault {
+    Fault::Refused(format!("{} exists already; name a new folder", folder.display()))
+}
+
+/// Makes a folder in which nothing is anybody else's, so that all may go if the backup fails. Another backup may have the same name.
+/// The sign of it is the file that becomes the manifest.
+fn claim(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
+    disk.create_folder(folder).map_err(Fault::io("creating", folder))?;
+    let has_more_than = |count| Ok(disk.list(folder).map_err(Fault::io("listing", folder))?.len() > count);
+    let sign = Manifest::path(folder).with_extension("new");
+    if has_more_than(0)? {
+        return Err(exists(folder));
+    }
+    match disk.open(&sign, Open::CreateNew) {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Err(exists(folder)),
+        Err(error) => {
+            // Only an empty one goes so.
+            let _ = disk.remove_folder(folder);
+            return Err(Fault::io("creating", &sign)(error));
+        }
+        Ok(_) => {}
+    }
+    // The other one may have come to its end meanwhile.
+    if has_more_than(1)? {
+        disk.remove_file(&sign).map_err(Fault::io("removing", &sign))?;
+        return Err(exists(folder));
+    }
+    Ok(())
 }
 
 /// Copies a segment's image, durably, and checks it. One that is damaged or can't be read is [`Fault::Corrupt`], and leaves nothing behind.

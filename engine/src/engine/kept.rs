@@ -147,8 +147,9 @@ impl Engine {
 
     fn give_up_all_but(&self, background: &mut Background, keep: usize) -> Result<(), Fault> {
         while background.checkpoints.len() > keep {
-            let old = background.checkpoints.remove(0);
-            self.give_up(background, old.folder)?;
+            // It counts as long as it has its name: on some file systems a full disk fails a rename.
+            self.give_up(background, Arc::clone(&background.checkpoints[0].folder))?;
+            background.checkpoints.remove(0);
         }
         Ok(())
     }
@@ -220,7 +221,11 @@ impl Engine {
             (Some(at), Some(old)) => {
                 background.checkpoints.remove(at);
                 // Somebody may have removed its folder.
-                if is_replacing { self.give_up(background, old) } else { Ok(()) }
+                match if is_replacing { self.give_up(background, old) } else { Ok(()) } {
+                    // Its folder is in the way of the next one now, until a start removes it.
+                    Err(Fault::Full { action, path, source }) => Err(Fault::Io { action, path, source }),
+                    result => result,
+                }
             }
             _ => files::remove_folder(disk, &replaced),
         }

@@ -25,6 +25,9 @@ const DEAD_EIGHTHS_IN_TURN: u64 = 2;
 /// Below this, space is no reason for anything, in bytes.
 const SPACE_FLOOR: u64 = 128 << 20;
 
+/// How long a segment with damage is left out, at most: on a full disk it does not grow.
+const DAMAGE_PAUSE: Duration = Duration::from_secs(300);
+
 /// Whether the disk has time for what compaction writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskIs {
@@ -52,7 +55,8 @@ impl Engine {
     /// bytes copied, to throttle.
     ///
     /// # Errors
-    /// A full disk: try again later. Damage, other faults: stop.
+    /// A full disk: try again later. Damage: that segment is left out for five minutes, or until it has grown by a quarter, as the damaged record may be dead
+    /// by then; one that is to come from a backup is not. Other faults: stop.
     pub fn maintain(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.maintain_with(DiskIs::Free, pause)
     }
@@ -78,12 +82,21 @@ impl Engine {
         if self.give_back_room(is_full)? {
             return Ok(true);
         }
-        let start = self.background.lock().next_segment;
-        let deadest = self.deadest_if_due(disk_is);
+        let (start, damaged) = {
+            let mut background = self.background.lock();
+            background.damaged.retain(|(index, then, at)| {
+                let now = self.segments[*index].cut();
+                now.generation == then.generation
+                    && now.length <= then.length + then.length / 4
+                    && self.environment.clock.elapsed() < *at + DAMAGE_PAUSE
+            });
+            (background.next_segment, background.damaged.iter().map(|(index, ..)| *index).collect::<Vec<_>>())
+        };
+        let deadest = self.deadest_if_due(disk_is, &damaged);
         for step in 0..self.segments.len() {
             let index = (start + step) % self.segments.len();
             let segment = &self.segments[index];
-            let Some(guard) = segment.lock_installed() else { continue };
+            let Some(guard) = segment.lock_installed().filter(|_| !damaged.contains(&index)) else { continue };
             let installed = guard.installed();
             let may_compact = !self.is_adopting.load(Ordering::Acquire);
             let has_no_time = disk_is == DiskIs::Behind || self.is_catching_up.load(Ordering::Relaxed);
@@ -112,28 +125,36 @@ impl Engine {
                 continue;
             }
             self.background.lock().next_segment = index + 1;
-            if compaction {
-                self.prepare_image_of_old(index)?;
-                // A replica to which a state is handed over since this began needs the tombstones that were left out.
-                let may_replace = || !self.is_adopting.load(Ordering::Acquire);
-                let keep_old = || may_replace().then(|| self.pins.need(index, segment.cut().generation));
-                let generation = self.new_generation();
-                match compact(segment, generation, &self.layout, &keep_old, pause) {
-                    Ok(Some(old)) => self.let_go(index, old)?,
-                    other => {
-                        // What was begun is of no use, and on a full disk it would be in the way.
-                        let disk = self.environment.disk.as_ref();
-                        files::remove_gently(disk, &self.place.segment_path(segment.id(), generation))?;
-                        files::remove_gently(disk, &self.place.image_path(segment.id(), generation))?;
-                        other?;
-                    }
-                }
+            let done = if compaction {
+                self.compact_segment(index, pause)
             } else {
-                self.refresh(index, awaited.as_ref())?;
+                self.refresh(index, awaited.as_ref()).map(drop)
+            };
+            if matches!(done, Err(Fault::Corrupt { .. })) {
+                self.background.lock().damaged.push((index, segment.cut(), self.environment.clock.elapsed()));
             }
-            return Ok(true);
+            return done.map(|()| true);
         }
         Ok(false)
+    }
+
+    fn compact_segment(&self, index: usize, pause: &dyn Fn(u64)) -> Result<(), Fault> {
+        let segment = &self.segments[index];
+        self.prepare_image_of_old(index)?;
+        // A replica to which a state is handed over since this began needs the tombstones that were left out.
+        let may_replace = || !self.is_adopting.load(Ordering::Acquire);
+        let keep_old = || may_replace().then(|| self.pins.need(index, segment.cut().generation));
+        let generation = self.new_generation();
+        match compact(segment, generation, &self.layout, &keep_old, pause) {
+            Ok(Some(old)) => self.let_go(index, old),
+            other => {
+                // What was begun is of no use, and on a full disk it would be in the way.
+                let disk = self.environment.disk.as_ref();
+                files::remove_gently(disk, &self.place.segment_path(segment.id(), generation))?;
+                files::remove_gently(disk, &self.place.image_path(segment.id(), generation))?;
+                other.map(drop)
+            }
+        }
     }
 
     /// Removes what flushes have left, and no checkpoint needs. Each leaves a file for every segment.
@@ -155,7 +176,7 @@ impl Engine {
     /// Keys are spread evenly, so all files would be half dead in the same moment, and all replicas would copy all they have. In its place
     /// the dead of all files together are kept at what they are where `n` files get there one after the other: `(n + 1) / 2n` of the live.
     /// Beside clients it may be more, up to as much as is live (`docs/decisions/0049-housekeeping-beside-clients.md`).
-    fn deadest_if_due(&self, disk_is: DiskIs) -> Option<usize> {
+    fn deadest_if_due(&self, disk_is: DiskIs, damaged: &[usize]) -> Option<usize> {
         let cuts = self.segment_cuts();
         let dead = |cut: &SegmentCut| cut.length.saturating_sub(cut.totals.live_bytes);
         let live = cuts.iter().map(|cut| cut.totals.live_bytes).sum::<u64>();
@@ -165,8 +186,9 @@ impl Engine {
             DiskIs::Shared => in_turn.midpoint(live),
             DiskIs::Busy | DiskIs::Behind => live,
         };
-        let is_due = cuts.iter().map(dead).sum::<u64>() > allowed;
-        (0..cuts.len()).max_by_key(|index| dead(&cuts[*index])).filter(|_| is_due)
+        let sound = || (0..cuts.len()).filter(|index| !damaged.contains(index));
+        let is_due = sound().map(|index| dead(&cuts[index])).sum::<u64>() > allowed;
+        sound().max_by_key(|index| dead(&cuts[*index])).filter(|_| is_due)
     }
 
     /// Lets go of the files of a generation that was replaced, at once if no checkpoint names them, else with the next one.
@@ -225,13 +247,14 @@ impl Engine {
 
     /// Looks for keys that have expired, from a cursor on (0 first), among some `limit` keys of segments that have keys
     /// with an expiry; answers with them and the next cursor, 0 at the end. They are removed by a
-    /// [`Sweep`](crate::command::Command::Sweep) in the order, not here (E2).
+    /// [`Sweep`](crate::command::Command::Sweep) in the order, not here (E2). What is behind damage in a segment is passed over; see
+    /// [`Engine::take_damage`].
     ///
     /// # Errors
-    /// Damage.
+    /// A failed disk.
     pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<Bytes>, u64), Fault> {
         let mut keys = Vec::new();
-        let next = super::view::scan(cursor, limit, self.segments.len(), |index, digest, limit, found| {
+        let mut look = |index: usize, digest: u32, limit, found: &mut usize| {
             let segment = &self.segments[index];
             if segment.cut().totals.expiring_records == 0 {
                 return Ok(1 << 32);
@@ -250,8 +273,22 @@ impl Engine {
                 }
                 Ok(())
             })
+        };
+        let next = super::view::scan(cursor, limit, self.segments.len(), |index, digest, limit, found| {
+            match look(index, digest, limit, found) {
+                Err(fault @ Fault::Corrupt { .. }) => {
+                    self.background.lock().untold = Some(fault);
+                    Ok(1 << 32)
+                }
+                covered => covered,
+            }
         })?;
         Ok((keys, next))
+    }
+
+    /// Damage that a look for expired keys, or compaction beside a checkpoint, has met and passed over since this was last asked.
+    pub fn take_damage(&self) -> Option<Fault> {
+        self.background.lock().untold.take()
     }
 
     /// Checks the checksums of everything in a segment up to where it stands, and its totals (S3). It holds no lock.

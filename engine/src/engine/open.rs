@@ -181,6 +181,8 @@ impl Engine {
                 given_up: given_up.into_iter().map(CheckpointFolder::new).collect(),
                 to_remove: Vec::new(),
                 next_segment: 0,
+                damaged: Vec::new(),
+                untold: None,
             }),
             last_checkpoint: AtomicU64::new(manifest.instance.get()),
             garbage: Mutex::default(),

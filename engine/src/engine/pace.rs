@@ -189,6 +189,11 @@ impl Engine {
         let has_worked = is_in_time
             && match self.maintain_with(disk_is, &|_| ()) {
                 Err(fault) if fault.is_transient() => false,
+                // The checkpoint does not need the copy.
+                Err(fault @ Fault::Corrupt { .. }) => {
+                    self.background.lock().untold = Some(fault);
+                    true
+                }
                 result => result?,
             };
         let computed = std::mem::take(&mut pace.computed);

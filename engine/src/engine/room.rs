@@ -39,8 +39,7 @@ impl Engine {
     }
 
     fn check_room_beyond(&self, bytes: u64) -> Result<(), Fault> {
-        // Deletes free nothing before a segment fits the disk once more, and need the log to go on.
-        let largest = self.segments.iter().map(|segment| segment.cut().totals.live_bytes).max().unwrap_or(0);
+        let largest = self.largest_segment();
         // A write that its segment's file could never hold would stay in the order for good, and every delete behind it.
         let most = self.place.capacity / 4 * 3;
         if largest > most {
@@ -48,9 +47,19 @@ impl Engine {
             let source = std::io::Error::new(std::io::ErrorKind::OutOfMemory, what);
             return Err(Fault::Full { action: "accepting writes in", path: self.directory.segments(), source });
         }
-        let largest = largest.min(MAX_COMPACTION_ROOM);
+        self.check_free(bytes + self.room_for_writes(), "accepting writes in")
+    }
+
+    fn largest_segment(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.cut().totals.live_bytes).max().unwrap_or(0)
+    }
+
+    /// Free bytes below which writes are refused.
+    pub(super) fn room_for_writes(&self) -> u64 {
+        // Deletes free nothing before a segment fits the disk once more, and need the log to go on.
+        let largest = self.largest_segment().min(MAX_COMPACTION_ROOM);
         let next_file = if self.log_files.has_next() { 0 } else { self.format.log_file_len };
-        self.check_free(bytes + self.room_reserve() + largest + next_file + self.lent_bytes(), "accepting writes in")
+        self.room_reserve() + largest + next_file + self.lent_bytes()
     }
 
     pub(super) fn check_free(&self, needed: u64, action: &'static str) -> Result<(), Fault> {

@@ -13,6 +13,8 @@ pub enum Touch {
     Open(Open),
     /// The file is removed.
     Remove,
+    /// Something is given this name.
+    Rename,
     /// The folder's names are read.
     List,
     /// The folder's names are made durable.
@@ -50,6 +52,7 @@ impl<F: Fn(&Path, Touch) -> io::Result<()> + Send + Sync + 'static> Disk for Wat
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        (self.look)(to, Touch::Rename)?;
         self.disk.rename(from, to)
     }
 

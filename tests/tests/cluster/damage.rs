@@ -7,6 +7,7 @@ use rand::{RngExt, SeedableRng};
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Server, Watchdog, Wire, seed};
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 type State = BTreeMap<String, String>;
@@ -136,4 +137,23 @@ fn a_flipped_bit_is_never_served() {
         try_damage(&mut cluster, &mut state, &mut random, round, end);
     }
     cluster.finish();
+}
+
+/// A start finds it where it installs the segment, and the scrubber looks at none that is not.
+#[test]
+fn a_replica_with_a_segment_that_can_not_be_installed_stops_though_nobody_asks_for_it() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_with_a_segment_that_can_not_be_installed_stops");
+    let mut cluster = Cluster::start(SMALL);
+    load(&mut cluster.wire(1), &mut State::new(), 0, 0..100);
+    cluster.server_mut(1).stop();
+    for file in files(&cluster.server(1).data().join("segments"), ".seg") {
+        // In the header of the file.
+        std::fs::OpenOptions::new().write(true).open(file).unwrap().write_all_at(b"x", 2).unwrap();
+    }
+    let status = match cluster.try_restart(1) {
+        Ok(()) => cluster.server_mut(1).wait_for_end(),
+        Err(refusal) => refusal.status,
+    };
+    let log = cluster.server(1).log();
+    assert!(status.code() == Some(3) && log.contains("a segment can't be installed: an empty data"), "{status}: {log}");
 }

@@ -73,3 +73,20 @@ fn the_scrubber_finds_damage_before_anybody_reads_it() {
     assert_eq!(wire.say("SET new value"), "+OK\\r\\n");
     assert!(server.is_alive());
 }
+
+#[test]
+fn damage_that_compaction_meets_stops_no_server() {
+    let _watchdog = Watchdog::minutes(5, "damage_that_compaction_meets_stops_no_server");
+    let mut server = Server::start(&["--segments", "1", "--log-file-mb", "2", "--max-value-mb", "1"]);
+    let mut wire = server.wire();
+    assert_eq!(wire.say("SET damaged its-value"), "+OK\\r\\n");
+    let (file, record) = record_of(&server, b"damaged", b"its-value");
+    let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();
+    file.write_all_at(b"x", (record + HEAD_LEN + "damaged".len()) as u64).unwrap();
+    // Of other lengths, so that none takes the place of the one before.
+    (0..100).for_each(|number| assert_eq!(wire.call(&[b"SET", b"other", &vec![1; 100_000 + number]]), b"+OK\r\n"));
+    wait_until("compaction", || server.log().contains("a segment can't be compacted"), || server.log());
+    assert!(wire.say("GET damaged").starts_with("-DAMAGED "));
+    assert_eq!(wire.say("SET other value"), "+OK\\r\\n");
+    assert!(server.is_alive());
+}

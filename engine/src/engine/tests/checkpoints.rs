@@ -61,6 +61,36 @@ fn replacing_the_only_checkpoint_never_leaves_none() {
 }
 
 #[test]
+fn no_checkpoint_is_forgotten_where_a_full_disk_fails_a_rename() {
+    // One that takes the place of the only one, and one beside which the oldest goes.
+    for (instance, is_final) in [(0, true), (4, false)] {
+        let (environment, disk, _) = environment(1, 4 << 20);
+        let renames = AtomicU64::new(0);
+        let disk = watched(disk, move |path, touch| {
+            let is_given_up = touch == Touch::Rename
+                && path.starts_with("/data/checkpoints")
+                && path.extension() == Some("old".as_ref());
+            if is_given_up && renames.fetch_add(1, Ordering::Relaxed) == 0 {
+                Err(std::io::ErrorKind::StorageFull.into())
+            } else {
+                Ok(())
+            }
+        });
+        let (engine, opened) =
+            Engine::open(Environment { disk: Arc::clone(&disk), ..environment.clone() }, root(), options()).unwrap();
+        for number in instance.min(1)..=instance {
+            let cut = engine.cut(Instance::new(number).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+            assert_eq!(engine.checkpoint(&cut, false).is_err_and(|fault| !fault.is_transient()), is_final);
+            let names = disk.list(&root().join("checkpoints")).unwrap();
+            let counting = names.iter().filter(|name| !name.contains('.')).count();
+            assert!(is_final || counting == engine.kept_checkpoints().len(), "{names:?}");
+        }
+        drop((engine, opened));
+        assert!(checkpoint(&environment, instance));
+    }
+}
+
+#[test]
 fn a_checkpoint_that_is_dropped_is_dropped_as_a_whole() {
     cut_everywhere(
         |environment| {

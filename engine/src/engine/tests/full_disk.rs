@@ -199,3 +199,20 @@ fn a_start_without_much_room_removes_first_what_it_puts_aside() {
     drop(reopen());
     assert!(!is_there(&disk));
 }
+
+#[test]
+fn a_backup_that_does_not_fit_takes_no_room_from_the_server() {
+    let (engine, disk) = open(4);
+    (1..=20).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100_000]));
+    let cut = engine.cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new());
+    engine.checkpoint(&cut, false).unwrap();
+    let used = Faults::default().capacity - disk.free_bytes(Path::new("/")).unwrap();
+    disk.set_faults(Faults { capacity: used + (5 << 20), ..Faults::default() });
+    let fault = engine.backup(Path::new("/backup")).unwrap_err().to_string();
+    assert!(
+        fault.contains("has 5 MiB free, and the backup needs") && disk.metadata(Path::new("/backup")).is_err(),
+        "{fault}"
+    );
+    disk.set_faults(Faults::default());
+    engine.backup(Path::new("/backup")).unwrap();
+}

@@ -1,6 +1,7 @@
 //! Damage that the scrubber finds before anybody reads it.
 
-use super::{options, put};
+use super::{context, options, put};
+use crate::command::{Command, Expiry, Put, PutMode};
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
 use crate::env::{Disk, Open};
@@ -54,4 +55,32 @@ fn scrubbing_finds_a_record_that_is_whole_and_from_before_a_lost_write() {
     // So does compaction, if it comes first.
     let compacted = compact(&engine.segments[0], engine.new_generation(), &engine.layout, &|| Some(false), &|_| ());
     assert!(matches!(compacted, Err(Fault::Corrupt { path: damaged, .. }) if damaged == path));
+}
+
+/// A replica that a majority needs goes on with damage, for days perhaps.
+#[test]
+fn maintenance_tells_of_damage_once_and_goes_on_with_other_segments() {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let (engine, _) =
+        Engine::open(environment, Path::new("/data"), EngineOptions { segments: 2, ..options() }).unwrap();
+    let lease = Put { expiry: Expiry::InMs(5), ..Put::new(PutMode::Upsert, "damaged", "value") };
+    engine.execute(&Command::Put(lease), context(1)).unwrap();
+    let index = engine.hash(b"damaged").segment(2).index();
+    let cut = engine.segment_cuts()[index];
+    let path = engine.place.segment_path(SegmentId(index as u16), cut.generation);
+    // In its head, behind the file's first page.
+    disk.flip_bit(&path, 4096 + 1, 0).unwrap();
+    (2..400).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
+    let outcomes: Vec<_> = (0..20).map(|_| engine.maintain(&|_| ())).collect();
+    assert_eq!(outcomes.iter().filter(|it| matches!(it, Err(Fault::Corrupt { .. }))).count(), 1, "{outcomes:?}");
+    assert!(matches!(outcomes.last(), Some(Ok(false))));
+    let cuts = engine.segment_cuts();
+    assert!(cuts[index].generation == cut.generation && cuts[1 - index].length < 1 << 20, "{cuts:?}");
+    assert_eq!(engine.expired_keys(0, u64::MAX, 100).unwrap(), (Vec::new(), 0));
+    assert!(engine.take_damage().is_some() && engine.take_damage().is_none());
+    // Whatever was in the way may be gone, as a damaged value is with its key.
+    disk.flip_bit(&path, 4096 + 1, 0).unwrap();
+    (400..600).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
+    while engine.maintain(&|_| ()).unwrap() {}
+    assert!(engine.segment_cuts()[index].length < 1 << 20);
 }

@@ -1,10 +1,14 @@
 //! Open files: a process may have so many, and those of its own data come first.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use skink_engine::error::Fault;
 
 /// Files that a server has open beside its connections and two for each segment, at most: the log's, those of a backup and a
 /// compaction, connections to other replicas. A checkpoint opens segments' files once more.
 const OWN: u64 = 200;
+
+/// Those of them that it has open in any case.
+const ALWAYS: u64 = 32;
 
 /// Descriptors that the process' table has room for from its start.
 const TABLE: u64 = 4096;
@@ -26,8 +30,18 @@ fn raise_limit() -> Option<u64> {
 }
 
 /// Lets the process have as many files open as it may, and answers how many of `wanted` connections it has room for.
-pub(crate) fn room_for_connections(wanted: usize, segments: usize) -> usize {
+///
+/// # Errors
+/// The segments' files don't fit: the server would stop when enough of them have keys, and all its replicas at the same time.
+pub(crate) fn room_for_connections(wanted: usize, segments: usize) -> Result<usize, Fault> {
     let open = raise_limit();
+    if let Some(open) = open.filter(|open| *open < segments as u64 + ALWAYS) {
+        return Err(Fault::Refused(format!(
+            "this process may open {open} files, and each of its {segments} segments keeps one open: raise the limit to {} or more with \
+             ulimit -n, or LimitNOFILE in a unit of systemd",
+            2 * segments as u64 + OWN + wanted as u64
+        )));
+    }
     let room = fitting(wanted, open, segments);
     if room < wanted {
         tracing::warn!(
@@ -36,7 +50,7 @@ pub(crate) fn room_for_connections(wanted: usize, segments: usize) -> usize {
             open.unwrap_or(u64::MAX)
         );
     }
-    room
+    Ok(room)
 }
 
 /// How many connections fit a limit; `None` is no limit. One always does.

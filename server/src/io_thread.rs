@@ -74,6 +74,9 @@ impl ServerContext {
     }
 }
 
+/// How long a stop waits for what connections have begun on other threads. A backup can take many minutes, and nobody would hear of its end.
+const LAST_WORK: Duration = Duration::from_secs(2);
+
 /// What the connections of one IO thread share.
 pub struct ThreadContext {
     /// What all share.
@@ -130,4 +133,6 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
         // The server stops: replies that are on their way get out.
         tokio::time::sleep(LAST_REPLIES).await;
     });
+    drop(local);
+    runtime.shutdown_timeout(LAST_WORK);
 }

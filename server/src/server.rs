@@ -124,7 +124,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let replica = Replica::start(environment, &config.data, replica_options);
     reception.into_iter().for_each(Reception::close);
     let replica = Arc::new(replica?);
-    let max_connections = room_for_connections(config.max_connections, replica.engine().segment_count());
+    let max_connections = room_for_connections(config.max_connections, replica.engine().segment_count())?;
     let config = ServerConfig { max_connections, ..config };
     let io_threads = config.effective_io_threads();
     let context = Arc::new(ServerContext {

@@ -6,7 +6,7 @@ use skink_tests::cluster::{others, wait_until};
 use skink_tests::server::run;
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::request;
-use skink_tests::{Cluster, Watchdog, tools};
+use skink_tests::{Cluster, Server, Watchdog, tools};
 use std::time::Duration;
 
 /// The replica whose disk stalls.
@@ -87,8 +87,13 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
     });
     cluster.make_leader(STALLED);
     assert_eq!(cluster.wire(STALLED).say("SET k v"), "+OK\\r\\n");
-    // The log has its seal by then: only the checkpoint is left to wait for the disk.
-    std::thread::sleep(Duration::from_secs(1));
+    // The log has its seal by then, and no election is to come of the pauses: only the checkpoint is left to wait for the disk.
+    let is_calm = || {
+        let before = cluster.server(STALLED).log();
+        std::thread::sleep(Duration::from_millis(1500));
+        cluster.server(STALLED).log() == before
+    };
+    wait_until("calm", is_calm, || cluster.server(STALLED).log());
     if !disk.stall(true) {
         return tools::forbidden("a file system can't be told to stall here");
     }
@@ -102,4 +107,24 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
     assert_eq!(state.as_deref(), Some("stopped"));
     assert!(has_left && is_at_work, "{}", cluster.server(STALLED).log());
     assert!(cluster.server_mut(STALLED).wait_for_end().success());
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_backup() {
+    let _watchdog = Watchdog::minutes(2, "a_stop_does_not_wait_for_a_backup");
+    let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
+    let mut server = Server::start(SMALL);
+    let mut wire = server.wire();
+    assert_eq!(wire.say("SET k v"), "+OK\\r\\n");
+    if !disk.stall(true) {
+        return tools::forbidden("a file system can't be told to stall here");
+    }
+    wire.send(&request(&[b"STATEMENT", format!("BACKUP TO '{}'", disk.path("backup").display()).as_bytes()]));
+    wait_until("its checkpoint", || server.log().contains("checkpoint instance="), || server.log());
+    server.ask_to_stop();
+    // The system keeps the thread that waits for this disk, and so the process; the one that it began with has ended.
+    let has_ended = || std::fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap().contains(") Z ");
+    let has_ended = (0..600).inspect(|_| std::thread::sleep(Duration::from_millis(100))).any(|_| has_ended());
+    assert!(disk.stall(false));
+    assert!(has_ended && server.wait_for_end().success(), "{}", server.log());
 }

@@ -85,3 +85,12 @@ fn who_may_not_make_long_files_is_told_so() {
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code().is_some_and(|code| code != 0) && text.contains("ulimit -f"), "{output:?}");
 }
+
+#[test]
+fn who_may_not_open_the_files_of_all_segments_is_told_so_before_they_have_keys() {
+    let _watchdog = Watchdog::minutes(1, "who_may_not_open_the_files_of_all_segments_is_told_so");
+    let folder = tempfile::tempdir().unwrap();
+    let output = limited(folder.path(), "-n 39").output().unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && text.contains("each of its 8 segments keeps one open"), "{output:?}");
+}

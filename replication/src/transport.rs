@@ -225,6 +225,12 @@ impl Transport {
         session.map_or(0, |session| session.stream(channel).backlog())
     }
 
+    /// Whether this very body of a message is long, and has yet to be written to a peer, in part at least.
+    pub fn is_sending(&self, peer: ReplicaId, channel: Channel, body: &Bytes) -> bool {
+        let session = self.peers.get(&peer).and_then(Peer::session);
+        session.is_some_and(|session| session.stream(channel).holds(body))
+    }
+
     /// Whether a part of a message of a peer has come that is longer than batches of small commands.
     pub fn is_within_long_message(&self, peer: ReplicaId, channel: Channel) -> bool {
         let session = self.peers.get(&peer).and_then(Peer::session);

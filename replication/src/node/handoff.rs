@@ -278,9 +278,10 @@ impl Node {
         !self.execution.is_full() && !is_in_vain
     }
 
-    /// Something long is on its way from a peer. If it hands over a state, that may be a part of it, which is not asked for again.
+    /// Something long is on its way from a peer. If it gives a state, that may be a part of it, or in front of one: nothing is asked for again.
     pub fn hears(&mut self, peer: ReplicaId) {
         let now = self.now;
+        self.transfers.hears(peer, now);
         if let Some(open) = self.handoffs.open() {
             open.hears(peer, now);
         }

@@ -29,6 +29,8 @@ use std::time::Duration;
 
 /// Ticks without anything new after which a transfer is given up.
 const PATIENCE: u64 = 500;
+/// The same while something long comes from the donor: its clients' payloads go by the same connection.
+const LONG_PATIENCE: u64 = 6000;
 
 /// How far the last checkpoint from another replica has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +53,8 @@ struct Receiving {
     facts: OrderingFacts,
     /// Tick of the last part.
     heard: u64,
+    /// The last one in which something long was on its way from there.
+    line_was_busy: u64,
 }
 
 /// A checkpoint that has arrived.
@@ -85,6 +89,13 @@ impl Transfers {
     /// Whether one is, or what came of the last one is still being removed.
     pub(super) fn is_busy(&self) -> bool {
         self.receiving.is_some() || self.arrived.is_some()
+    }
+
+    /// Something long is on its way from a peer.
+    pub(super) fn hears(&mut self, peer: ReplicaId, now: u64) {
+        if let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.from == peer) {
+            receiving.line_was_busy = now;
+        }
     }
 
     fn coming(&self) -> Option<&Manifest> {
@@ -224,7 +235,8 @@ impl Node {
                 let report = TransferReport { donor: from, bytes, download: Duration::ZERO, installation: None };
                 self.transfers.report = Some((report, self.engine.environment().clock.elapsed()));
                 let incoming = Box::new(incoming);
-                self.transfers.receiving = Some(Receiving { from, incoming, manifest, facts, heard: self.now });
+                self.transfers.receiving =
+                    Some(Receiving { from, incoming, manifest, facts, heard: self.now, line_was_busy: 0 });
                 Ok(())
             }
             Err(fault) => {
@@ -258,7 +270,9 @@ impl Node {
         let (from, instance) = (receiving.from, receiving.manifest.instance);
         if instance <= self.executed() {
             tracing::info!(%instance, "the checkpoint that is on its way is not needed any more");
-        } else if self.now >= receiving.heard + PATIENCE {
+        } else if self.now
+            >= (receiving.heard.max(receiving.line_was_busy) + PATIENCE).min(receiving.heard + LONG_PATIENCE)
+        {
             tracing::warn!("a checkpoint stopped coming; it is asked for again");
         } else {
             return;

@@ -20,6 +20,10 @@ impl Runner {
             NodeChannel::Control => Channel::Control,
             NodeChannel::Payload => Channel::Payload,
         };
+        // On a slow line a payload is asked for while it comes. Each copy would make the next one later, and be asked for longer.
+        if wire == Channel::Payload && self.transport.is_sending(peer, wire, body) {
+            return true;
+        }
         match (self.transport.send(peer, session, wire, head, body), channel) {
             (Sent::Buffered, _) => return true,
             (Sent::NoSession, _) => {}

@@ -38,6 +38,11 @@ impl Output {
         self.empty_buffer();
     }
 
+    /// Whether a long body waits, in part at least: this very one, not one that is equal.
+    pub(super) fn holds(&self, body: &Bytes) -> bool {
+        body.len() >= SHARED_LEN && self.pieces.iter().any(|piece| piece.as_ptr_range().end == body.as_ptr_range().end)
+    }
+
     fn copy(&mut self, head: &[u8], parts: &[&[u8]]) {
         let len = head.len() + parts.iter().map(|part| part.len()).sum::<usize>();
         // Rather than grow, take the room of what was written: it is at least as much as is moved.
@@ -127,7 +132,9 @@ mod tests {
         output.push_shared(b"", &long);
         output.push_shared(b"af", &"ter".into());
         assert!(output.bytes.capacity() < 1000 && output.len() == 4 * 8 + 6 - 3 + 1 + 2 * SHARED_LEN + 5);
+        assert!(!output.holds(&Bytes::from(long.to_vec())));
         while !output.is_empty() {
+            assert_eq!(output.holds(&long), output.len() > 8 + 5, "until the last of it is written");
             write(&mut output, 100_000);
         }
         let (mut decoder, mut rest) = (FrameDecoder::new(2 * SHARED_LEN), &written[..]);

@@ -151,6 +151,11 @@ impl Stream {
         self.output.len()
     }
 
+    /// See [`Output::holds`].
+    pub(super) fn holds(&self, body: &Bytes) -> bool {
+        self.output.holds(body)
+    }
+
     /// Whether a part of a long frame has come.
     pub(super) fn is_within_long_message(&self) -> bool {
         self.decoder.is_within(LONG_MESSAGE)

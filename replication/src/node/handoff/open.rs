@@ -15,6 +15,8 @@ const IMPATIENT_TICKS: u64 = 450;
 
 /// Ticks that something long may take.
 const LONG_TICKS: u64 = 6000;
+/// The same of the answer to a question for keys, for which a client waits.
+const LONG_ANSWER_TICKS: u64 = 500;
 
 /// Keys that are on their way at a time. The donor answers at once, and what does not fit the line would end the session.
 const MAX_ASKED: usize = 512;
@@ -29,7 +31,9 @@ struct Question {
     hashes: Vec<KeyHash>,
     /// Bytes of the versions that have.
     bytes: usize,
-    /// The tick in which it was asked, or something of it came.
+    /// The tick in which it was asked.
+    since: u64,
+    /// That, or the last one in which something of it came, or may have.
     heard: u64,
 }
 
@@ -157,7 +161,12 @@ impl Open {
             }
         }
         let questions = hashes.chunks(MAX_KEYS);
-        self.asked.extend(questions.clone().map(|hashes| Question { hashes: hashes.to_vec(), bytes: 0, heard: now }));
+        self.asked.extend(questions.clone().map(|hashes| Question {
+            hashes: hashes.to_vec(),
+            bytes: 0,
+            since: now,
+            heard: now,
+        }));
         questions.map(|hashes| hashes.iter().map(|hash| hash.get()).collect()).collect()
     }
 
@@ -240,6 +249,8 @@ impl Open {
         self.on_the_way.values_mut().filter(may_come).for_each(|way| way.heard = now);
         if self.donor == Some(giver) {
             self.heard = now;
+            let may_come = |question: &&mut Question| now.saturating_sub(question.since) < LONG_ANSWER_TICKS;
+            self.asked.iter_mut().filter(may_come).for_each(|question| question.heard = now);
         }
     }
 
@@ -255,7 +266,9 @@ impl Open {
 
 #[cfg(test)]
 mod tests {
-    use super::{IMPATIENT_TICKS, Instance, KeyHash, MAX_ANSWERS, Open, QUIET_TICKS, RETRY_TICKS};
+    use super::{
+        IMPATIENT_TICKS, Instance, KeyHash, LONG_ANSWER_TICKS, MAX_ANSWERS, Open, QUIET_TICKS, RETRY_TICKS, ReplicaId,
+    };
 
     /// It has asked for the keys 1 to 4.
     fn asking() -> Open {
@@ -284,6 +297,18 @@ mod tests {
         assert_eq!([open.window(0), open.window(QUIET_TICKS)], [1, 2]);
         open.served = IMPATIENT_TICKS - 1;
         assert_eq!([open.window(IMPATIENT_TICKS - 1), open.window(IMPATIENT_TICKS)], [1, 2]);
+    }
+
+    #[test]
+    fn a_question_is_not_repeated_while_a_long_value_comes_but_in_the_end() {
+        let mut open = asking();
+        open.donor = Some(ReplicaId::FIRST);
+        let repeated = (0..1000).find(|now| {
+            open.hears(ReplicaId::FIRST, *now);
+            open.forget_late(*now);
+            !open.next_to_ask(*now).is_empty()
+        });
+        assert_eq!(repeated, Some(LONG_ANSWER_TICKS - 1 + RETRY_TICKS));
     }
 
     #[test]

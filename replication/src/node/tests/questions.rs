@@ -141,6 +141,22 @@ fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
 }
 
 #[test]
+fn a_checkpoint_is_not_given_up_behind_a_long_value_on_a_slow_line_but_in_the_end() {
+    let mut cluster = far_behind();
+    cluster.heal();
+    cluster.until("a part is here", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
+    let node = cluster.node(3);
+    let donor = node.transfer().unwrap().donor;
+    let waits = |_: &u64| {
+        node.hears(donor);
+        node.now += 1;
+        node.tick_transfers();
+        node.transfers.is_receiving()
+    };
+    assert!((5900..6000).contains(&(0..10_000).take_while(waits).count()));
+}
+
+#[test]
 fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
     let (logged, _guard) = super::logged::Logged::start();
     let mut cluster = far_behind();

@@ -35,6 +35,7 @@ mod reads;
 mod start;
 mod status;
 mod sync_parts;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -195,6 +196,7 @@ pub struct Node {
     /// A request waited too long. Until this read has its index, others are refused at once.
     down: Option<ReadId>,
     unfit: Unfit,
+    takeover: takeover::Takeover,
     outputs: Vec<Output>,
     /// Something may be ready that was not before: another cycle may find work.
     is_stirred: bool,
@@ -229,6 +231,7 @@ impl Node {
         }
         self.send_all_decisions();
         self.tick_status();
+        self.tick_takeover();
         self.tick_flow();
         self.tick_checkpoints();
         // A whole checkpoint is in a race with the next one: only own clients slow it down.

@@ -14,6 +14,7 @@ use super::payloads::Payloads;
 use super::questions::OldQuestions;
 use super::reads::WaitingReads;
 use super::status::PeerStatuses;
+use super::takeover::Takeover;
 use super::transfer::Transfers;
 use super::unfit::Unfit;
 use super::unread::Unread;
@@ -283,6 +284,7 @@ impl Node {
             proposed_in: Ballot::NONE,
             down: None,
             unfit: Unfit::default(),
+            takeover: Takeover::default(),
             outputs: Vec::new(),
             is_stirred: true,
         };

@@ -33,5 +33,6 @@ mod removals;
 mod replay;
 mod restored;
 mod slicing;
+mod takeover;
 mod unread;
 mod wide;

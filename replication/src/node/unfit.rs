@@ -84,13 +84,21 @@ impl Node {
     /// Takes note of whether the state is all here.
     fn watch_return(&mut self) {
         self.unfit.has_served |= self.is_up_to_date() && self.now >= self.unfit.doubtful_until;
-        self.unfit.leaderless_return =
-            if self.comes_back() { self.count_leaderless(self.unfit.leaderless_return) } else { 0 };
+        self.unfit.leaderless_return = if self.comes_back() || self.needs_checkpoint() {
+            self.count_leaderless(self.unfit.leaderless_return)
+        } else {
+            0
+        };
     }
 
     /// Whether it has yet to get or execute what it has missed.
     pub(super) fn comes_back(&self) -> bool {
         !self.unfit.has_served || self.handoffs.is_open()
+    }
+
+    /// Whether a whole checkpoint is on its way, or has no room. As a candidate it would keep all waiting for that, whoever else can lead.
+    fn needs_checkpoint(&self) -> bool {
+        self.transfers.is_receiving() || self.lacks_room_for_checkpoint()
     }
 
     /// One tick more in which nobody else leads, or none.
@@ -108,7 +116,8 @@ impl Node {
         let others_may_lead = self.unfit.leaderless_return % TRY_AGAIN < ELECTION;
         // Sessions that ended meanwhile say nothing of who serves now.
         let is_doubtful = self.now < self.unfit.doubtful_until;
-        if is_doubtful || self.comes_back() && others_may_lead && self.does_another_serve() {
+        if is_doubtful || others_may_lead && (self.needs_checkpoint() || self.comes_back() && self.does_another_serve())
+        {
             Candidacy::Abstains
         } else {
             Candidacy::Stands
@@ -132,10 +141,19 @@ impl Node {
         self.unfit.damage.get_or_insert((fault, self.now));
     }
 
+    pub(super) fn is_damaged(&self) -> bool {
+        self.unfit.damage.is_some()
+    }
+
+    /// How many members have a lower number: where several might do the same, they go first.
+    pub(super) fn members_before(&self) -> u64 {
+        self.configuration().members().iter().filter(|member| **member < self.own).count() as u64
+    }
+
     /// Stops a replica whose state is damaged as soon as the others can do without it.
     pub(super) fn leave_if_damaged(&mut self) -> Result<(), Fault> {
-        let before = self.configuration().members().iter().filter(|member| **member < self.own).count() as u64;
-        let is_needed = self.unfit.damage.is_some() && !self.are_most_others(&[Condition::Serving]);
+        let before = self.members_before();
+        let is_needed = self.is_damaged() && !self.are_most_others(&[Condition::Serving]);
         let Some((_, since)) = &mut self.unfit.damage else { return Ok(()) };
         if is_needed {
             *since = self.now;

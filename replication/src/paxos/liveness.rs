@@ -11,6 +11,8 @@ const HURRIED_ROUND: u64 = 3;
 const HURRY: u64 = 24;
 /// Election timeouts between two ballots that are taken against rivals that can't be talked to.
 const OUTBID_PAUSE: u64 = 5;
+/// Probes of a leader with a lower ballot for which a follower waits for the candidate that it has promised to.
+const PROBES_FROM_BELOW: u64 = 5;
 
 /// Times, in ticks. A round trip must stay well under the election timeout: from a leader that says nothing
 /// more to a new one it is two to three of them.
@@ -50,6 +52,8 @@ pub(super) struct Liveness {
     /// Ticks until a rival that can't be talked to may be outbid again, and the highest ballot that waits for that.
     outbid_pause: u64,
     rival: Option<Ballot>,
+    /// A promise that no sync has followed, and how many probes with lower ballots have.
+    passed_over: Option<(Ballot, u64)>,
 }
 
 /// What a tick brings.
@@ -86,6 +90,13 @@ impl Liveness {
         }
         self.outbid_pause = OUTBID_PAUSE * ticks.election;
         true
+    }
+
+    /// A leader with a ballot below this promise probes; whether it has done so for long.
+    pub(super) fn is_passed_over(&mut self, promise: Ballot) -> bool {
+        let probes = self.passed_over.filter(|(of, _)| *of == promise).map_or(1, |(_, probes)| probes + 1);
+        self.passed_over = Some((promise, probes));
+        probes.is_multiple_of(PROBES_FROM_BELOW)
     }
 
     /// A session is over. Where a process dies, its connections end at once.

@@ -1,6 +1,6 @@
 //! From sessions to the object: queues, the receive gate, and what the machine adds to the object's own handling.
 
-use super::admission::{Fit, Verdict, View};
+use super::admission::{Fit, Role, Verdict, View};
 use super::configuration::{Ballot, ReplicaId};
 use super::message::{Envelope, Heartbeat, Message, Request, Sign};
 use super::object::{self, Object};
@@ -79,6 +79,13 @@ impl Protocol {
             }
         }
         self.pump();
+    }
+
+    /// How many promises wait for payloads or a checkpoint.
+    #[cfg(test)]
+    pub(crate) fn waiting_promises(&self) -> usize {
+        let sessions = self.sessions.peers().into_iter().filter_map(|peer| self.sessions.get(peer));
+        sessions.flat_map(|it| &it.inbound).filter(|it| matches!(it, Message::Promise { .. })).count()
     }
 
     /// Hands over what may be, until nothing more may.
@@ -161,6 +168,7 @@ impl Protocol {
         let above = match message {
             Message::PrepareRequest { ballot } if rules.hold(Rule::OutbidRequest) => Some(ballot),
             Message::NotAccepted { ballot } if rules.hold(Rule::OutbidRefusal) => Some(ballot),
+            Message::Probe { ballot, .. } if ballot < self.role.promise => return self.probed_from_below(peer),
             Message::Probe { ballot, accepted, decided } => {
                 return self.probed(peer, ballot == self.role.promise, accepted, decided);
             }
@@ -222,6 +230,16 @@ impl Protocol {
         let has_said_all = self.sessions.get(peer).is_some_and(|session| session.outbound.is_empty());
         if is_followed && is_behind && has_said_all {
             self.with_object(|object| object.reconnected(peer.pid()));
+        }
+    }
+
+    /// Rule 11 where nobody writes, and so nothing is refused: a leader is told of a higher promise to a candidate of whom nothing comes.
+    fn probed_from_below(&mut self, leader: ReplicaId) {
+        let Role { promise, leads, accepts } = self.role;
+        let candidate = promise.replica().and_then(|candidate| self.sessions.get(candidate));
+        let is_left = !leads && !accepts && candidate.is_none_or(|session| session.inbound.is_empty());
+        if is_left && self.liveness.is_passed_over(promise) {
+            self.with_object(|object| object.reconnected(leader.pid()));
         }
     }
 

@@ -34,6 +34,9 @@ impl Protocol {
             match outgoing {
                 // Who gets one takes its sender for a leader again.
                 Some((_, Outgoing::Ordered(Message::Prepare { .. }))) if is_in_vain => {}
+                // Nor is it of use to one whose promise waits here: that would come again, with its sync.
+                Some((peer, Outgoing::Ordered(Message::Prepare { ballot, .. })))
+                    if self.sessions.get(peer).is_some_and(|session| session.has_waiting_promise(ballot)) => {}
                 Some((peer, Outgoing::Ordered(message))) => self.say_after(peer, message, needs),
                 Some((peer, Outgoing::Sign(sign))) if !is_silent => {
                     let heartbeat = Heartbeat { configuration: self.configuration.id(), sign };

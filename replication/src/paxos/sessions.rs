@@ -71,6 +71,11 @@ impl Session {
         Some(message)
     }
 
+    /// Whether the peer's promise of a ballot waits here.
+    pub(super) fn has_waiting_promise(&self, of: Ballot) -> bool {
+        self.inbound.iter().any(|message| matches!(message, Message::Promise { ballot, .. } if *ballot == of))
+    }
+
     /// Drops what it held, and takes nothing more.
     pub(super) fn end(&mut self) {
         let Session { number, incarnation, .. } = *self;

@@ -94,12 +94,12 @@ fn cuts_in_one_direction_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn a_cut_between_two_replicas_leaves_a_majority() {
-    let test = "a_cut_between_two_replicas_leaves_a_majority";
+fn a_cut_between_two_replicas_leaves_a_majority_and_then_all() {
+    let test = "a_cut_between_two_replicas_leaves_a_majority_and_then_all";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start_with_network(&options());
     let mut load = Load::new(&cluster, 3, seed(test));
-    for _ in 0..2 {
+    for lasts in [false, true] {
         // The leader and a follower don't hear each other, and both hear the third.
         // Who leads may change between two questions.
         let leader = cluster.leader();
@@ -111,6 +111,10 @@ fn a_cut_between_two_replicas_leaves_a_majority() {
             cluster.network().cut(follower, leader);
             std::thread::sleep(Duration::from_millis(1500));
             progress.wait_for(&[third], 50);
+            if lasts {
+                // The third one takes over, when the sessions of the two have ended.
+                progress.wait_for(&REPLICAS, 50);
+            }
             cluster.network().heal();
             progress.wait_for(&REPLICAS, 50);
         });

@@ -81,6 +81,22 @@ fn a_follower_that_promised_to_a_dead_candidate_is_brought_back() {
     assert!(!dead_candidate(both), "what the rules are for");
 }
 
+/// No write is sent to it that it could refuse.
+#[test]
+fn a_follower_that_promised_to_a_dead_candidate_is_brought_back_also_where_nobody_writes() {
+    let mut cluster = Cluster::new(5, Options::default());
+    let who = [0, 1, 2, 3, 4];
+    cluster.lead(0, &who);
+    cluster.write(0, 1, &who);
+    cluster.campaign(1);
+    cluster.sync(1);
+    cluster.pass(1, 2);
+    cluster.sync(2);
+    assert!(cluster.promise(2) > cluster.promise(0));
+    let leader = cluster.live(300, &[0, 2, 3, 4]).unwrap();
+    assert_eq!(cluster.promise(2), cluster.promise(leader));
+}
+
 #[test]
 fn a_leader_outbids_those_who_ask_and_those_who_refuse() {
     let takes_ballot = |message: fn(crate::paxos::Ballot) -> Message, rules| {

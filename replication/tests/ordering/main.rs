@@ -63,14 +63,15 @@ fn the_same_seed_gives_the_same_trace() {
 /// The lack of a rule shows within so many seeds. `docs/ordering.md` says after how many each.
 const SOON: u64 = 1500;
 
-/// Those that showed late when they were counted, and with which seed: the test begins there.
-const LATE: [(Rule, u64); 7] = [
-    (Rule::RaisePromise, 56),
-    (Rule::ReleaseGap, 92),
-    (Rule::PassStale, 321),
-    (Rule::PinWhilePreparing, 122),
-    (Rule::OutbidRequest, 51),
-    (Rule::DropStale, 46),
+/// Those that show late, and with which seed they did last: the test begins there.
+const LATE: [(Rule, u64); 8] = [
+    (Rule::RaisePromise, 140),
+    (Rule::ReleaseGap, 154),
+    (Rule::PassStale, 1303),
+    (Rule::PinWhilePreparing, 260),
+    (Rule::OutbidRequest, 152),
+    (Rule::DropStale, 92),
+    (Rule::CheckpointForGone, 46),
     (Rule::Barrier, 48),
 ];
 
@@ -94,12 +95,19 @@ fn rules_that_are_switched_off_are_missed() {
     // Each covers for the other: only without both something is never noticed.
     let pair = vec![Rule::Reconnected, Rule::Probe];
     let Some(most) = number("SKINK_SIM_RULES") else {
-        for rules in rules.filter(|rule| !COVERED.contains(rule)).map(|rule| vec![rule]).chain([pair]) {
+        let all = rules.filter(|rule| !COVERED.contains(rule)).map(|rule| vec![rule]).chain([pair]);
+        let catch = |rules: Vec<Rule>| {
             let first = LATE.iter().find(|(rule, _)| rules == [*rule]).map_or(1, |(_, seed)| *seed);
             let (line, caught) = campaign::catch(&rules, first, SOON);
+            println!("{line}");
             assert!(caught.is_some(), "{line}");
-        }
-        return;
+        };
+        // They take longer than all other tests here: two at a time.
+        let half = |skipped| all.clone().skip(skipped).step_by(2).for_each(catch);
+        return std::thread::scope(|scope| {
+            scope.spawn(|| half(1));
+            half(0);
+        });
     };
     let only = std::env::var("SKINK_SIM_RULE").ok();
     for rules in rules.map(|rule| vec![rule]).chain([pair]) {

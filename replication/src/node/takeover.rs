@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! leader --x-- apart: no majority             follower        follower
-//!      \\        /                      -->          \\        /
+//!      \         /                      -->          \         /
 //!       follower                                      leader
 //! ```
 //!

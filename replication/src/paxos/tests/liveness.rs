@@ -55,8 +55,8 @@ fn who_has_promised_to_a_new_leader_does_not_outbid_it() {
     }
 }
 
-/// A candidate is heard by one follower alone, and dies; whether that follower goes on.
-fn dead_candidate(rules: Rules) -> bool {
+/// Of five, 0 leads, and the candidate 1 is heard by 2 alone.
+fn heard_by_one(rules: Rules) -> Cluster {
     let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });
     let who = [0, 1, 2, 3, 4];
     cluster.lead(0, &who);
@@ -66,6 +66,12 @@ fn dead_candidate(rules: Rules) -> bool {
     cluster.pass(1, 2);
     cluster.sync(2);
     assert!(cluster.promise(2) > cluster.promise(0));
+    cluster
+}
+
+/// That candidate dies; whether its follower goes on.
+fn dead_candidate(rules: Rules) -> bool {
+    let mut cluster = heard_by_one(rules);
     let rest = [0, 2, 3, 4];
     // Its promise goes to the dead. It hears of a leader whose ballot is lower.
     cluster.write(0, 2, &rest);
@@ -84,15 +90,7 @@ fn a_follower_that_promised_to_a_dead_candidate_is_brought_back() {
 /// No write is sent to it that it could refuse.
 #[test]
 fn a_follower_that_promised_to_a_dead_candidate_is_brought_back_also_where_nobody_writes() {
-    let mut cluster = Cluster::new(5, Options::default());
-    let who = [0, 1, 2, 3, 4];
-    cluster.lead(0, &who);
-    cluster.write(0, 1, &who);
-    cluster.campaign(1);
-    cluster.sync(1);
-    cluster.pass(1, 2);
-    cluster.sync(2);
-    assert!(cluster.promise(2) > cluster.promise(0));
+    let mut cluster = heard_by_one(Rules::default());
     let leader = cluster.live(300, &[0, 2, 3, 4]).unwrap();
     assert_eq!(cluster.promise(2), cluster.promise(leader));
 }

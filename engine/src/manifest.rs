@@ -62,7 +62,7 @@ pub struct Manifest {
     pub time_ms: u64,
     /// Where in this replica's log the first write starts that is not in it.
     pub log_position: LogPosition,
-    /// Whether the log ended there when this was written, as the process stopped in order.
+    /// Whether the log ended there when this was written, as the process stopped in order. It may have gone on since: no start relies on it.
     pub is_clean_stop: bool,
     /// The window of ids.
     pub proxies: Vec<ProxyPosition>,

@@ -220,7 +220,7 @@ fn verify_log(
     // What a start would look for must be there, too: the end may have been cut off where a frame ends.
     let files = files.with_outline(&directory.outline());
     let from = newest.log_position;
-    let noted = note(log::scan_with(&files, from, newest.is_clean_stop, &files.outline_from(from)), report)?;
+    let noted = note(log::scan_with(&files, from, false, &files.outline_from(from)), report)?;
     let noted = noted.iter().flat_map(|noted| &noted.frames).filter(|frame| frame.position >= scan.end);
     let mut reader = log::BodyReader::new(&files);
     for frame in scan.frames.iter().chain(noted) {

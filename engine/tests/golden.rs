@@ -118,7 +118,9 @@ fn put_fixtures(disk: &SimDisk, name: &str) {
         let path = root().join(path);
         disk.create_folder(path.parent().unwrap()).unwrap();
         let file = disk.open(&path, Open::CreateNew).unwrap();
-        file.allocate(bytes.len() as u64).unwrap();
+        let log_file_len = if name == LOG { LOG_OPTIONS.file_len } else { OPTIONS.log_file_len };
+        let is_log = path.extension().is_some_and(|extension| extension == "log");
+        file.allocate(if is_log { log_file_len } else { bytes.len() as u64 }).unwrap();
         file.write_all_at(&bytes, 0).unwrap();
     }
 }

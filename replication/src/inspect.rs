@@ -59,7 +59,7 @@ impl DependencyLog {
         let manifest = newest_checkpoint(environment, &directory)?;
         let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
         let files = LogFiles::new(environment, &directory.log(), options, format.directory);
-        let scan = log::scan(&files, manifest.log_position, manifest.is_clean_stop)?;
+        let scan = log::scan(&files, manifest.log_position, false)?;
         let mut found: BTreeMap<Instance, OldBatch> = BTreeMap::new();
         for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
             let damaged = |what: String| log::damaged(&files, frame.position, what);

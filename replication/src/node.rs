@@ -222,7 +222,8 @@ impl Node {
         self.protocol.set_candidacy(self.candidacy());
         self.protocol.handle(Event::Tick);
         self.log.tick()?;
-        if self.log.is_idle() && self.protocol.is_decided_unwritten() && self.log.has_room_for_a_frame()? {
+        let is_frame_due = self.protocol.is_decided_unwritten() || self.lacks_frame_for_cuts();
+        if self.log.is_idle() && is_frame_due && self.log.has_room_for_a_frame()? {
             self.protocol.write_decided();
         }
         self.look_for_majority();

@@ -90,6 +90,8 @@ pub struct Statistics {
     pub longest_wait_ms: AtomicU64,
     /// Whether requests are taken and answered here, up to date or not.
     pub is_ready: AtomicBool,
+    /// Whether it is no member any more: its state stands still.
+    pub is_removed: AtomicBool,
     /// Checkpoints.
     pub checkpoints: AtomicU64,
     /// The last delivered instance.

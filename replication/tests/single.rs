@@ -286,3 +286,22 @@ fn after_a_failed_log_write_all_is_refused_while_the_background_thread_is_busy()
     gate.open();
     assert!(matches!(replica.wait().unwrap_err(), Fault::Io { .. }));
 }
+
+/// The log lies there for as long as the server is down. Without a seal, damage of its last write would pass for a torn one.
+#[test]
+fn a_stop_right_behind_a_write_seals_the_log() {
+    let (environment, disk, _) = environment(1, MAX_FILE_LEN);
+    let replica = start(&environment).unwrap();
+    until("it is not up to date", || replica.is_current());
+    let outcomes = Outcomes::default();
+    submit(&replica, 1, &outcomes);
+    replica.stop();
+    replica.wait().unwrap();
+    drop(replica);
+    assert!(outcomes.lock()[&1].is_ok());
+    let log = root().join("log/0000000000000000.log");
+    let bytes = environment.disk.read(&log, u64::MAX).unwrap();
+    let key = bytes.windows(9).position(|bytes| bytes == b"key000001").unwrap();
+    disk.flip_bit(&log, key as u64, 0).unwrap();
+    assert!(!verify(&environment, root()).unwrap().is_clean());
+}

@@ -93,6 +93,8 @@ pub(crate) struct Connection {
     most_growth: u64,
     /// Statements of a text that are still to begin.
     script: VecDeque<(Command, Shape)>,
+    /// About the bytes that they take, until the last one has begun.
+    script_bytes: usize,
     /// A request that must not begin before all waiting ones are answered.
     held: Option<Request>,
     operation: Option<Operation>,
@@ -140,6 +142,7 @@ impl Connection {
             waiting_growth: 0,
             most_growth: 0,
             script: VecDeque::new(),
+            script_bytes: 0,
             held: None,
             operation: None,
             session: Session::new(id, is_known),
@@ -207,6 +210,9 @@ impl Connection {
             return true;
         }
         if let Some((command, shape)) = self.script.pop_front() {
+            if self.script.is_empty() {
+                (self.script, self.script_bytes) = (VecDeque::new(), 0);
+            }
             self.begin_command(command, shape);
             return true;
         }
@@ -366,9 +372,7 @@ impl Connection {
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
         if !self.make_room_for_input() {
-            self.reply(|writer| {
-                writer.error("ERR other clients take all memory for long requests and transactions; try again later");
-            });
+            self.reply(|writer| writer.error(memory::NO_ROOM));
             (self.is_closing, self.is_refused) = (true, true);
             return Poll::Ready(Ok(()));
         }

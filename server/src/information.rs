@@ -235,11 +235,14 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
 
 /// The reply to CONFIG GET.
 pub(crate) fn config(server: &ServerContext, patterns: &[Bytes]) -> Frame {
-    let patterns: Vec<Pattern> =
-        patterns.iter().map(|pattern| Pattern::Glob(pattern.to_ascii_lowercase().into())).collect();
-    let matching = settings(server)
-        .into_iter()
-        .filter(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
+    let (mut others, mut matching) = (settings(server), Vec::new());
+    // One at a time: made ready, a pattern takes many times its length.
+    for pattern in patterns {
+        let matcher = Pattern::Glob(pattern.to_ascii_lowercase().into()).matcher();
+        matching.extend(others.extract_if(.., |(name, _)| matcher.matches(name.as_bytes())));
+    }
+    matching.sort_unstable_by_key(|(name, _)| *name);
+    let matching = matching.into_iter();
     Frame::Map(matching.map(|(name, value)| (Frame::bulk(name), Frame::bulk(value.into_bytes()))).collect())
 }
 

@@ -6,4 +6,6 @@ mod request;
 
 pub use integer::parse_integer;
 pub use reply::{Frame, ProtocolVersion, ReplyWriter};
-pub use request::{Arguments, MAX_ARGUMENTS, MAX_INLINE_LEN, ProtocolError, RequestDecoder, RequestLimits};
+pub use request::{
+    Arguments, MAX_ARGUMENTS, MAX_INLINE_LEN, ProtocolError, RequestDecoder, RequestLimits, split_inline,
+};

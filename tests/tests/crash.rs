@@ -283,3 +283,23 @@ fn after_a_kill_what_was_written_over_is_left_out_and_every_key_has_its_last_val
         server.assert_verifies();
     }
 }
+
+/// Before the first checkpoint, and without the outline, as after a power cut.
+#[test]
+fn a_log_whose_first_blocks_are_lost_is_not_taken_for_an_empty_one() {
+    use std::os::unix::fs::FileExt;
+    let _watchdog = Watchdog::minutes(5, "a_log_whose_first_blocks_are_lost_is_not_taken_for_an_empty_one");
+    let mut server = Server::start(&[]);
+    let mut wire = server.wire();
+    for number in 0..8 {
+        assert_eq!(wire.say(&format!("SET k{number} v")), "+OK\\r\\n");
+    }
+    server.kill9();
+    for file in std::fs::read_dir(server.data().join("outline")).unwrap() {
+        std::fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    let log = std::fs::OpenOptions::new().write(true).open(server.data().join("log/0000000000000000.log")).unwrap();
+    log.write_all_at(&[0; 3 * 4096], 4096).unwrap();
+    let refusal = server.try_restart().unwrap_err();
+    assert!(refusal.text.contains("what was here had been durable"), "{}", refusal.text);
+}

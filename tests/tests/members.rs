@@ -55,6 +55,9 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     for gone in [4, 5, leader] {
         let answer = cluster.server(gone).wire().say("SET k v");
         assert!(answer.contains("was removed from the cluster"), "{gone}: {answer}");
+        let mut stale = cluster.server(gone).wire();
+        assert_eq!(stale.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
+        assert!(stale.say("GET k").contains("was removed from the cluster"), "its state stands still for ever");
         cluster.until("it sees nobody", |cluster| others.iter().all(|it| cluster.state(gone, *it) == "unreachable"));
         let refused = cluster.refused(gone, &["replace", &others[0].to_string()]);
         assert!(refused.contains("was removed from the cluster: ask another one"), "{gone}: {refused}");
@@ -71,24 +74,43 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     cluster.stop(&others);
 }
 
-/// It is needed for a majority, and has never heard of the only one that has the state.
-#[test]
-fn a_replica_that_was_away_gets_the_state_from_one_added_meanwhile() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_gets_the_state_from_one_added_meanwhile");
+/// Replica 3 knows the first four. While it is away, these come and those go.
+fn with_one_left_behind(come: &[usize], go: &[usize]) -> Cluster {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.server(3).wire().say("SET before before"), "+OK\\r\\n");
     let waiting = cluster.launch_before(4);
     cluster.command(1, &["add", "4"]);
     cluster.take_in(4, waiting);
     cluster.kill9(3);
-    let waiting = cluster.launch_before(5);
-    cluster.command(1, &["add", "5"]);
-    cluster.take_in(5, waiting);
-    for gone in [1, 2] {
-        cluster.command(4, &["remove", &gone.to_string()]);
-        cluster.kill9(gone);
+    for new in come {
+        let waiting = cluster.launch_before(*new);
+        cluster.command(1, &["add", &new.to_string()]);
+        cluster.take_in(*new, waiting);
     }
-    assert_eq!(cluster.server(4).wire().say("SET meanwhile meanwhile"), "+OK\\r\\n");
+    for gone in go {
+        cluster.command(5, &["remove", &gone.to_string()]);
+        cluster.kill9(*gone);
+    }
+    assert_eq!(cluster.server(5).wire().say("SET meanwhile meanwhile"), "+OK\\r\\n");
+    cluster
+}
+
+/// Nobody whom it knows is there, and the others lack nothing.
+#[test]
+fn a_replica_that_was_away_is_told_who_the_members_are() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_is_told_who_the_members_are");
+    let mut cluster = with_one_left_behind(&[5, 6], &[1, 2, 4]);
+    cluster.restart(3);
+    cluster.until("it serves", |cluster| cluster.state(5, 3) == "serving");
+    cluster.assert_there(3, &["before", "meanwhile"].map(String::from));
+    cluster.stop(&[3, 5, 6]);
+}
+
+/// It is needed for a majority, and has never heard of the only one that has the state.
+#[test]
+fn a_replica_that_was_away_gets_the_state_from_one_added_meanwhile() {
+    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_gets_the_state_from_one_added_meanwhile");
+    let mut cluster = with_one_left_behind(&[5], &[1, 2]);
     cluster.kill9(4);
     cluster.restart(3);
     cluster.until("two are a majority", |cluster| cluster.server(3).wire().say("SET after after") == "+OK\\r\\n");

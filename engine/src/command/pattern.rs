@@ -130,6 +130,17 @@ mod tests {
     }
 
     #[test]
+    fn a_range_has_the_bytes_between_its_ends() {
+        let ends = [0, 1, 62, 63, 64, 65, 127, 128, 191, 192, 254, 255];
+        for (low, high) in ends.iter().flat_map(|low| ends.map(|high| (*low, high))) {
+            let matcher = Pattern::Glob(vec![b'[', low, b'-', high, b']'].into()).matcher();
+            for byte in 0..=255 {
+                assert_eq!(matcher.matches(&[byte]), (low.min(high)..=low.max(high)).contains(&byte), "{low}-{high}");
+            }
+        }
+    }
+
+    #[test]
     fn glob_is_as_in_redis() {
         assert!(glob("h?llo", "hello") && glob("h*llo", "heeeello") && glob("*", ""));
         assert!(glob("h[ae]llo", "hallo") && !glob("h[ae]llo", "hillo"));

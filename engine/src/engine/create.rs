@@ -104,7 +104,7 @@ pub(super) fn make(
     directory.sync_names_above(environment)?;
     directory.make_folders(environment)?;
     let log_files = Arc::new(log_files(environment, directory, &format));
-    let writer = LogWriter::create(Arc::clone(&log_files))?;
+    let mut writer = LogWriter::create(Arc::clone(&log_files))?;
     let folder = Manifest::folder(&directory.checkpoints(), manifest.instance);
     disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
     disk.sync_folder(&directory.checkpoints()).map_err(Fault::sync(&directory.checkpoints()))?;
@@ -112,6 +112,10 @@ pub(super) fn make(
     // Nothing is in the log yet, whatever the state has seen.
     let manifest = Manifest { log_position: writer.durable(), is_clean_stop: true, ..manifest };
     files::write_atomically(disk, &Manifest::path(&folder), &manifest.encode())?;
+    if stage == Stage::BeingRestored {
+        // Its note in the outline spares the first start a search of the whole file.
+        writer.reserve(0)?;
+    }
     let format = Format { stage: Stage::Complete, ..format };
     directory.write_format(environment, &format)?;
     Ok((format, log_files, writer))

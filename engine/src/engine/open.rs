@@ -148,7 +148,8 @@ impl Engine {
         let writes = writes.filter(|_| unreadable.is_empty());
         let log = match writes.and_then(|writes| LogScan::of_tail(&log_files, from, writes)) {
             Some(tail) => tail,
-            None => crate::log::scan_with(&log_files, from, manifest.is_clean_stop, &log_files.outline_from(from))?,
+            // What a manifest says of the log's end is of the time when it was written.
+            None => crate::log::scan_with(&log_files, from, writer.is_some(), &log_files.outline_from(from))?,
         };
         if log.torn > 0 {
             tracing::warn!(

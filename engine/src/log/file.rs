@@ -2,7 +2,7 @@
 //!
 //! A file is named by the position of its first byte (`<16 hex digits>.log`) and starts with a header page.
 //! `spare-<n>.log` waits to be used (again). The next file is prepared in the background before the writer
-//! gets there; a file gets its header first and its name after, both durable.
+//! gets there; a file gets its length and its header first and its name after, all durable.
 
 mod spares;
 
@@ -67,8 +67,6 @@ pub(super) struct LogFile {
     pub(super) path: PathBuf,
     pub(super) first: LogPosition,
     pub(super) epoch: u32,
-    /// Whether it has its whole length. A power cut may have left it shorter.
-    pub(super) is_whole: bool,
     /// Of a file that this process has made new: the offset from which on it was never written.
     pub(super) unwritten: Option<u64>,
 }
@@ -274,14 +272,9 @@ impl LogFiles {
     /// Opens an existing file to go on writing in it.
     pub(super) fn open(&self, first: LogPosition, header: &LogFileHeader) -> Result<LogFile, Fault> {
         let path = self.path_of(first);
-        let attempt = || -> std::io::Result<(Arc<dyn DiskFile>, bool)> {
-            let file = self.environment.disk.open(&path, Open::Durable)?;
-            let is_whole = file.len()? >= self.options.file_len;
-            Ok((file, is_whole))
-        };
-        let (file, is_whole) = attempt().map_err(Fault::io("opening", &path))?;
+        let file = self.environment.disk.open(&path, Open::Durable).map_err(Fault::io("opening", &path))?;
         self.shared.lock().newest = Some(first);
-        Ok(LogFile { file, path, first, epoch: header.epoch, is_whole, unwritten: None })
+        Ok(LogFile { file, path, first, epoch: header.epoch, unwritten: None })
     }
 
     /// Writes what is there once more. After a sync that failed, the system may have it in memory alone and take it for written: another
@@ -331,14 +324,15 @@ impl LogFiles {
         // Prepared by the process before, and not used.
         if let Ok(file) = disk.open(&path, Open::Read)
             && let Ok(header) = self.header(file.as_ref(), first)
+            && file.len().is_ok_and(|len| len >= self.options.file_len)
         {
             let file = disk.open(&path, Open::Durable).map_err(Fault::io("opening", &path))?;
-            let is_whole = file.len().map_err(Fault::io("opening", &path))? >= self.options.file_len;
             // That process may have ended before its name was durable.
             disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))?;
-            return Ok(LogFile { file, path, first, epoch: header.epoch, is_whole, unwritten: None });
+            return Ok(LogFile { file, path, first, epoch: header.epoch, unwritten: None });
         }
-        let attempt = || -> std::io::Result<LogFile> {
+        self.remove_stubs()?;
+        let attempt = || -> std::io::Result<(PathBuf, LogFile)> {
             let (spare, is_zeroed) = match self.spares()?.into_iter().next() {
                 Some(spare) => (spare, true),
                 None => {
@@ -356,19 +350,18 @@ impl LogFiles {
                 }
             }
             let file = disk.open(&spare, Open::Durable)?;
-            if file.len()? < self.options.file_len {
-                file.allocate(self.options.file_len)?;
-            }
             let unwritten = if is_zeroed { None } else { Some(self.zero(file.as_ref(), in_background)?) };
             let epoch = (self.environment.random)() as u32;
             let header = LogFileHeader { first, file_len: self.options.file_len, epoch, directory: self.directory };
             let mut page = BlockBuffer::new();
             page.extend_from_slice(&page::encode_page(MAGIC, &header));
             file.write_all_at(page.as_slice(), 0)?;
-            disk.rename(&spare, &path)?;
-            Ok(LogFile { file, path: path.clone(), first, epoch, is_whole: true, unwritten })
+            Ok((spare, LogFile { file, path: path.clone(), first, epoch, unwritten }))
         };
-        let file = attempt().map_err(Fault::io("making the log file", &path))?;
+        let (spare, file) = attempt().map_err(Fault::io("making the log file", &path))?;
+        // Its length, too: one that has its name and is shorter was damaged.
+        file.file.sync_data().map_err(Fault::sync(&spare))?;
+        disk.rename(&spare, &path).map_err(Fault::io("making the log file", &path))?;
         disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))?;
         Ok(file)
     }

@@ -123,6 +123,19 @@ impl LogFiles {
         Ok(Some(OpenFile { file, header, first, len, window: RefCell::default() }))
     }
 
+    /// The same, for a scan: it would take the end of a file that was cut short for the end of the log.
+    fn open_whole(&self, first: LogPosition) -> Result<OpenFile, Fault> {
+        let open = self.open_to_read(first)?.ok_or_else(|| missing(self, first))?;
+        if open.len < self.options.file_len {
+            let what = format!(
+                "the file ends here, and was made with {} bytes; restore it, or the whole data directory, from a backup",
+                self.options.file_len
+            );
+            return Err(Fault::corrupt(&self.path_of(first), open.len, what));
+        }
+        Ok(open)
+    }
+
     /// For `map_err`. The path is put together only then: that takes longer than to read a head.
     fn unreadable(&self, open: &OpenFile) -> impl FnOnce(std::io::Error) -> Fault {
         move |error| Fault::io("reading", &self.path_of(open.first))(error)
@@ -211,8 +224,8 @@ impl LogFiles {
     }
 }
 
-/// Walks the log from a position at which a write starts. With `was_clean`, the last process said when it stopped
-/// that the log ends there: then only what a process writes first ([`LogWriter::seal`](super::LogWriter::seal), one
+/// Walks the log from a position at which a write starts. With `was_clean`, the caller knows that the log ends
+/// there, as it has just made it: then only what a process writes first ([`LogWriter::seal`](super::LogWriter::seal), one
 /// block, then the first real write) is looked for behind the end, not the whole file.
 ///
 /// # Errors
@@ -248,10 +261,7 @@ pub(super) fn scan_until(
     let mut complete: Option<WriteMark> = None;
     // The same of the file before, while nothing was found in this one.
     let mut ended: Option<Range<LogPosition>> = None;
-    let mut open = match files.open_to_read(files.first_of(from))? {
-        Some(open) => open,
-        None => return Err(missing(files, files.first_of(from))),
-    };
+    let mut open = files.open_whole(files.first_of(from))?;
     loop {
         if Some(scan.end) == until {
             return Ok(scan);
@@ -270,7 +280,7 @@ pub(super) fn scan_until(
             (position, complete, ended) = (noted.end, None, None);
             write = WriteMark { frames: scan.frames.len(), heads: Vec::new() };
             if is_end {
-                open = files.open_to_read(file_end)?.ok_or_else(|| missing(files, file_end))?;
+                open = files.open_whole(file_end)?;
                 position = file_end.plus(BLOCK as u64);
             }
             scan.end = position;
@@ -327,7 +337,7 @@ pub(super) fn scan_until(
             if head.kind == FrameKind::End || position == file_end {
                 ended = Some(head.write_start..position);
                 // The next file is made before this one's end is written.
-                let next = files.open_to_read(file_end)?.ok_or_else(|| missing(files, file_end))?;
+                let next = files.open_whole(file_end)?;
                 position = file_end.plus(BLOCK as u64);
                 scan.end = position;
                 open = next;

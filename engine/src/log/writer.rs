@@ -32,8 +32,7 @@ pub struct LogWriter {
     last_frame: usize,
     durable: LogPosition,
     poisoned: Option<String>,
-    /// Whether this process has written its first block, a seal. A start after a clean stop looks for it and for the
-    /// write after it, so that damage of a process' first write is not taken for an empty log.
+    /// Whether this process has written its first block, a seal: damage of its first real write has a write before it.
     has_sealed_start: bool,
     outline: Option<OutlineWriter>,
     flusher: Flusher,
@@ -147,11 +146,6 @@ impl LogWriter {
     /// If a file can't hold so much.
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
         self.end_flush()?;
-        if !self.file.is_whole {
-            let made = self.file.file.allocate(self.files.options.file_len);
-            made.map_err(Fault::io("extending", &self.file.path))?;
-            self.file.is_whole = true;
-        }
         if !self.has_sealed_start {
             self.has_sealed_start = true;
             self.reserve(frame_len(0))?;

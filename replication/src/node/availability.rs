@@ -6,6 +6,7 @@ use crate::batch::Refusal;
 use crate::paxos::{Event, ReplicaId};
 use crate::replica::BatchReply;
 use crate::status::Condition;
+use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
@@ -245,6 +246,14 @@ impl Node {
         self.refuse_waiting(&Refusal::ShuttingDown, &unknown);
         self.checkpoints.refuse("the server is shutting down");
         self.end_change(Err("the server is shutting down; the change may still come: see SHOW REPLICAS".into()));
+    }
+
+    /// For a stop in order: else damage of the last write, in all the time until the next start, would pass for a torn one.
+    ///
+    /// # Errors
+    /// Faults of the disk, other than that it is full.
+    pub fn seal_log(&mut self) -> Result<(), Fault> {
+        if self.has_unread_log() { Ok(()) } else { self.log.seal() }
     }
 
     /// `unknown` is for writes, of which nobody can say that nothing has happened.

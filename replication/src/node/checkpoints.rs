@@ -68,6 +68,8 @@ pub(super) struct Checkpoints {
     log_position: LogPosition,
     /// Tick of the last cut.
     taken: u64,
+    /// Whether this process has made one.
+    has_cut: bool,
     /// The first tick after it in which one was due for the sake of space.
     space_wanted: Option<u64>,
     /// See [`Node::checkpoint_stall`].
@@ -87,6 +89,7 @@ impl Checkpoints {
             last_of_all: last,
             log_position,
             taken: 0,
+            has_cut: false,
             space_wanted: None,
             stall: Duration::ZERO,
         }
@@ -336,13 +339,18 @@ impl Node {
         self.outputs.push(Output::Checkpoint { cut, replies: Vec::new(), turn: 0 });
     }
 
+    /// Whether a cut could not let go of the log that a start found, as nothing was written since. The next one can, behind a frame.
+    pub(super) fn lacks_frame_for_cuts(&self) -> bool {
+        self.checkpoints.has_cut && !self.log.has_own_frame() && self.protocol.is_alone()
+    }
+
     fn cut_here(&mut self, instance: Instance) -> Cut {
         let begun = self.elapsed();
         let log_position = self.log.start_of(self.protocol.needed_by(instance));
         self.protocol.handle(Event::Cut { log_position });
         let state = &mut self.checkpoints;
         state.under_way += 1;
-        state.space_wanted = None;
+        (state.space_wanted, state.has_cut) = (None, true);
         state.cut_frame_bytes += self.log.frame_bytes();
         (state.last, state.taken, state.log_position) = (instance, self.now, self.log.end());
         self.log.forget_frame_bytes();

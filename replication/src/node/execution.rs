@@ -176,6 +176,7 @@ impl Execution {
         self.plan.clear();
         self.early.clear();
         self.stop_slicing();
+        self.note_room(None);
         self.progress = progress;
     }
 

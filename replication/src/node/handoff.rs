@@ -217,6 +217,11 @@ impl Handoffs {
         matches!(self.receiving, Receiving::Open(_))
     }
 
+    /// Whether one is open, and goes on.
+    pub(super) fn has_donor(&self) -> bool {
+        matches!(&self.receiving, Receiving::Open(open) if open.donor.is_some())
+    }
+
     fn of(&mut self, donor: ReplicaId, instance: Instance) -> Option<&mut Open> {
         self.open().filter(|open| open.donor == Some(donor) && open.floor == instance)
     }

@@ -220,6 +220,11 @@ impl NodeLog {
         payload.map_or(frame, |payload| payload.min(frame))
     }
 
+    /// Whether this process has appended a frame: before that, no cut lets go of anything.
+    pub(super) fn has_own_frame(&self) -> bool {
+        !self.cycles.is_empty()
+    }
+
     fn write_of(&self, position: LogPosition) -> LogPosition {
         let after = self.writes.partition_point(|start| *start <= position);
         after.checked_sub(1).map_or(self.floor, |at| self.writes[at])
@@ -277,7 +282,12 @@ impl NodeLog {
         self.append_blocked()?;
         self.waited = if self.has_work() { self.waited + 1 } else { 0 };
         self.unsealed = self.unsealed.map(|ticks| ticks + 1);
-        if self.unsealed < Some(IDLE) || self.is_blocked() || self.has_work() {
+        if self.unsealed < Some(IDLE) || self.has_work() { Ok(()) } else { self.seal() }
+    }
+
+    /// Seals what is durable, if it is not sealed, and there is room.
+    pub(super) fn seal(&mut self) -> Result<(), Fault> {
+        if self.unsealed.is_none() || self.is_blocked() {
             return Ok(());
         }
         match self.writer.seal() {

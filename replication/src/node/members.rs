@@ -114,6 +114,14 @@ impl Node {
         !self.reaches_majority() || !self.reaches_leader()
     }
 
+    /// The members whom it should ask which members there are, and so tell: one without a session may know none of those who are left.
+    pub fn whom_to_ask(&self) -> Vec<ReplicaId> {
+        let asks_all = self.is_looking();
+        let has_news = self.configuration().id() > 1 && !self.is_removed();
+        let is_asked = |member: &ReplicaId| asks_all || has_news && !self.sessions.contains_key(member);
+        self.configuration().members().iter().copied().filter(|member| *member != self.own).filter(is_asked).collect()
+    }
+
     pub(super) fn reaches_majority(&self) -> bool {
         let configuration = self.configuration();
         configuration.members().iter().filter(|member| self.reaches(**member)).count() >= configuration.majority()
@@ -137,6 +145,12 @@ impl Node {
         }
         if self.members.pending.is_some() {
             return reply(Err(ChangeError::UnderWay.to_string()));
+        }
+        // It would not see the change come into force.
+        if self.handoffs.is_open() {
+            return reply(Err(
+                "this replica is being handed the state: use another one, or wait until it serves".into()
+            ));
         }
         if let Err(error) = change.stop_sign(self.configuration()) {
             let is_behind = "the members have changed, and this replica has not got there yet: use another one";
@@ -189,9 +203,8 @@ impl Node {
         change.check_reach(&next, has_vote)?;
         let is_whole = |member| match member == self.own {
             true => self.is_up_to_date() && self.has_saved_all(),
-            // One that goes is a loss, also if it has yet to say that it has got to the last change.
-            false if member == change.replica() => self.statuses.has_all(member, Instance::ZERO),
-            false => self.statuses.has_all(member, self.configuration().start()),
+            // One that hangs, or has lost its power, has its session for seconds more.
+            false => self.statuses.serves_now(member) && self.statuses.has_all(member, self.configuration().start()),
         };
         if let Err(error) = change.check_state(&next, is_whole) {
             return if self.members.puts_off(self.now) { Ok(()) } else { Err(error) };
@@ -250,6 +263,10 @@ impl Node {
         let leader = self.leader();
         let members: Vec<String> = next.members().iter().map(ToString::to_string).collect();
         tracing::info!(configuration = next.id(), members = members.join(", "), "the members have changed");
+        for gone in self.protocol.configuration().members().iter().filter(|member| !next.has_member(**member)) {
+            // Nothing that it says is heard from now on, and it may be added again.
+            self.statuses.lost(*gone);
+        }
         self.members.earlier_payloads.extend(self.protocol.take_payloads());
         let state = self.protocol.successor(next, checkpoint);
         self.protocol = Protocol::start(self.own, start, state, self.options.order);
@@ -391,6 +408,9 @@ impl Node {
                         change.replica(),
                         behind.join(", ")
                     ),
+                    false if self.members.have_changed() => format!(
+                        "the members have changed, and this replica has not got there within {ms} ms: see SHOW REPLICAS at another one"
+                    ),
                     false => format!(
                         "the change was not in force here within {ms} ms; it may still come: see SHOW REPLICAS"
                     ),
@@ -404,6 +424,12 @@ impl Node {
 
     /// Asks for a checkpoint where the log alone leads nowhere.
     fn ask_for_state(&mut self) {
+        let is_all_decided = || self.protocol.decided() == self.protocol.accepted();
+        if self.handoffs.has_donor() && self.protocol.stop_sign().is_some() && is_all_decided() {
+            // Nothing is executed before that is over, and then all up to the change.
+            self.members.progress.1 = self.now;
+            return;
+        }
         let may_come = self.transfers.is_busy() || self.handoffs.is_asking_first();
         if self.is_removed() || self.protocol.is_silent() || may_come {
             return;

@@ -24,6 +24,7 @@ mod learner;
 pub(in crate::node) mod logged;
 mod members;
 mod needless;
+mod newcomers;
 mod overwrites;
 mod parts;
 mod piggyback;

@@ -110,8 +110,12 @@ impl Node {
     /// What part this replica takes in elections. One that comes back has enough to do (R3): where another one serves, it only
     /// helps that one to a majority, unless nobody leads for long, as the others don't reach each other.
     pub(super) fn candidacy(&self) -> Candidacy {
-        if self.lacks_start() || self.leaves_leading_to_others() {
+        if self.leaves_leading_to_others() {
             return Candidacy::Silent;
+        }
+        // It could order nothing; but it is one of those that a majority is counted of.
+        if self.lacks_start() {
+            return Candidacy::Abstains;
         }
         let others_may_lead = self.unfit.leaderless_return % TRY_AGAIN < ELECTION;
         // Sessions that ended meanwhile say nothing of who serves now.

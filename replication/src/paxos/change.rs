@@ -57,7 +57,7 @@ pub enum ChangeError {
     /// Too few of those who stay have the state.
     #[error(
         "{whole} of the replicas that would stay have the whole state, and {needed} are needed: wait until more of them serve \
-         (skink status), or remove one that never will, then try again"
+         (skink status), then try again; one whose disk is full needs room, and must keep its data"
     )]
     TooFewWhole {
         /// How many have it.
@@ -126,16 +126,15 @@ impl MembershipChange {
         if reached >= needed { Ok(()) } else { Err(ChangeError::NoMajority { reached, needed }) }
     }
 
-    /// Whether a majority of those who are left have the whole state, where the one that goes has it: a vote comes within a second, the
-    /// state may take hours. The same before one is added: who has not executed all does not get to the change, and the new one has no vote.
+    /// Whether a majority of the new members have the whole state. Who lacks it may vote now, but does not get to the change before it has
+    /// executed all, which may take hours; and one that comes in has no vote yet.
     ///
     /// # Errors
     /// They don't.
     pub fn check_state(&self, next: &StopSign, is_whole: impl Fn(ReplicaId) -> bool) -> Result<(), ChangeError> {
         let old = next.members.iter().filter(|member| **member != self.replica());
         let (whole, needed) = (old.filter(|member| is_whole(**member)).count(), next.members.len() / 2 + 1);
-        let is_no_loss = matches!(self, MembershipChange::Remove { replica } if !is_whole(*replica));
-        if whole >= needed || is_no_loss { Ok(()) } else { Err(ChangeError::TooFewWhole { whole, needed }) }
+        if whole >= needed { Ok(()) } else { Err(ChangeError::TooFewWhole { whole, needed }) }
     }
 }
 
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_state_goes_when_a_majority_of_the_others_has_it() {
+    fn members_change_when_a_majority_of_the_new_ones_has_the_state() {
         let five = configuration(&[1, 2, 3, 4, 5]);
         let check = |change: &MembershipChange, whole: &[u8]| {
             let next = change.stop_sign(&five).unwrap();
@@ -207,8 +206,8 @@ mod tests {
         };
         assert_eq!(check(&remove(1), &[1, 2, 3]), Err(ChangeError::TooFewWhole { whole: 2, needed: 3 }));
         assert_eq!(check(&remove(1), &[1, 2, 3, 4]), Ok(()));
-        assert_eq!(check(&remove(5), &[1, 2, 3]), Ok(()), "what it has, others have");
-        assert_eq!(check(&remove(5), &[1, 2]), Ok(()), "it would only be one more that has not");
+        assert_eq!(check(&remove(5), &[1, 2, 3]), Ok(()));
+        assert_eq!(check(&remove(5), &[1, 2]), Err(ChangeError::TooFewWhole { whole: 2, needed: 3 }));
         assert_eq!(check(&add(6), &[1, 2, 3, 6]), Err(ChangeError::TooFewWhole { whole: 3, needed: 4 }));
         assert_eq!(check(&add(6), &[1, 2, 3, 4]), Ok(()));
     }

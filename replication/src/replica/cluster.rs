@@ -192,6 +192,7 @@ impl Runner {
         if self.shared.must_stop.load(Ordering::Acquire) {
             return Ok(());
         }
+        self.node.seal_log()?;
         let cut = self.node.last_cut();
         let waits = cut.is_none() && self.node.is_full();
         if let Some(cut) = cut {

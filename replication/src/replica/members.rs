@@ -4,6 +4,7 @@
 //! the node goes over -> new members are talked to at once, those who went for a moment longer: they must hear of it
 //! nobody leads       -> others are asked which members there are; a replica without a vote goes over by that alone,
 //!                       and one that has a vote talks to them, too: it needs a checkpoint of theirs
+//! one has no session -> it is asked, and so hears who the members are
 //! ```
 
 use super::cluster::Runner;
@@ -15,11 +16,12 @@ use crate::paxos::{Configuration, MembershipChange, ReplicaId};
 use skink_engine::error::Fault;
 use skink_engine::label;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How long those who are no members any more are talked to.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How often others are asked which members there are, where nobody leads.
+/// How often others are asked which members there are, where nobody leads or they have no session.
 const ASK_STEP: Duration = Duration::from_secs(1);
 
 /// What is known of the members.
@@ -101,6 +103,7 @@ impl Runner {
     /// The members have changed, or this replica has just started.
     pub(super) fn members_changed(&mut self, configuration: &Configuration) {
         let Some(roster) = &mut self.roster else { return };
+        self.shared.statistics.is_removed.store(self.node.is_removed(), Ordering::Relaxed);
         roster.announcement.configuration = Some(configuration.clone());
         self.transport.set_discovery(roster.announcement.encode());
         roster.farewell = Some(Instant::now() + FAREWELL);
@@ -134,9 +137,12 @@ impl Runner {
             roster.announcement.incarnations = incarnations;
             self.transport.set_discovery(roster.announcement.encode());
         }
-        if self.node.is_looking() && now.saturating_duration_since(roster.asked) >= ASK_STEP {
-            roster.asked = now;
-            for peer in self.addresses().into_keys() {
+        if now.saturating_duration_since(roster.asked) >= ASK_STEP {
+            let peers = self.node.whom_to_ask();
+            if !peers.is_empty() {
+                roster.asked = now;
+            }
+            for peer in peers {
                 self.transport.discover(peer);
             }
         }

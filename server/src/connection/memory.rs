@@ -20,6 +20,9 @@ pub(super) const KEEP_BUFFER: usize = 64 << 10;
 /// has them may never send the rest.
 const MAX_LONG_INPUT: usize = 256 << 20;
 
+/// To a request for which that is not enough.
+pub(super) const NO_ROOM: &str =
+    "ERR other clients take all memory for long requests and transactions; try again later";
 /// In place of the long reply to a read.
 pub(super) const NOT_READ: &str =
     "ERR other clients take all memory for long replies, and have not read them yet; try again later";
@@ -33,7 +36,7 @@ impl Connection {
         let room = self.decoder.room(&self.input, READ_LEN);
         // The buffer may have twice as much, of which nothing is touched yet.
         self.input_memory = self.input_memory.max(self.input.len() + room);
-        if !self.count_input(self.input_memory + self.decoder.held() + self.session.bytes()) {
+        if !self.count_held() {
             return false;
         }
         // Commands that are under way keep the buffer that they came in: to ask for all of that room would take a new one for each.
@@ -41,6 +44,13 @@ impl Connection {
             self.input.reserve(room);
         }
         true
+    }
+
+    /// Counts what the connection holds of requests; whether that is within bounds.
+    pub(super) fn count_held(&mut self) -> bool {
+        let held = self.input_memory + self.decoder.held() + self.session.bytes() + self.script_bytes;
+        // Strangers have short limits of their own, and must not take what others need.
+        self.count_input(if self.session.is_known { held } else { 0 })
     }
 
     /// Behind a request: if it was a long one, its memory goes with it.

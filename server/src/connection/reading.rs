@@ -12,6 +12,7 @@ use skink_engine::command::{Command, Footprint, MAX_KEY_LEN};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 /// What came of a read of the state as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +30,10 @@ impl Connection {
         }
         // `EXEC` has forgotten by now that keys were watched.
         let is_guarded = matches!(&command, Command::Transaction(it) if !it.preconditions.is_empty());
-        let (replica, is_stale) = (&self.context.server.replica, self.session.reads_stale() && !is_guarded);
+        let replica = &self.context.server.replica;
+        // The state of one that was removed is not only behind: it stays so. Who asks it hears of that.
+        let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
+        let is_stale = self.session.reads_stale() && !is_guarded && !is_removed();
         if command.is_over_ranges() || command == Command::Count {
             if !self.waiting.is_empty() {
                 self.held = Some(Request::Execute { command, shape });

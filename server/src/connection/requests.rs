@@ -45,6 +45,10 @@ impl Connection {
         if let Ok(Request::Connection(ConnectionRequest::Select(database @ (..=-1 | 1..)))) = request {
             return self.select(database);
         }
+        let is_select = matches!(request, Ok(Request::Connection(ConnectionRequest::Select(_))));
+        if is_select && self.session.is_elsewhere && self.session.queued.is_some() {
+            return self.refuse(&RequestError::SelectInTransaction);
+        }
         self.session.is_elsewhere |= request.is_err() && spec.name == "select";
         if self.session.queued.is_some()
             && let Some(error) = self.beyond_limits(&request)

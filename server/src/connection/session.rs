@@ -10,7 +10,7 @@ use std::collections::HashSet;
 pub(super) const MAX_QUEUED: usize = 65_535;
 
 /// About the bytes that each of them, or a watched key, takes beside what it carries.
-const ENTRY_LEN: usize = 256;
+pub(super) const ENTRY_LEN: usize = 256;
 
 /// A transaction that is being put together.
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl Session {
     pub(super) fn bytes(&self) -> usize {
         let queued = self.queued.as_ref().map_or(0, |queued| queued.bytes + queued.commands.len() * ENTRY_LEN);
         let keys = if self.watched.is_empty() { 0 } else { self.watched_bytes };
-        queued + keys + self.watched.len() * ENTRY_LEN
+        self.name.len() + queued + keys + self.watched.len() * ENTRY_LEN
     }
 
     /// These keys are watched from now on, too.

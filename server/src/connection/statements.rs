@@ -4,6 +4,8 @@
 //! as those of the commands of the same name; with `ROWS`, reads give rows of key, value, revision and expiry.
 
 use super::Connection;
+use super::memory::NO_ROOM;
+use super::session::ENTRY_LEN;
 use crate::information;
 use crate::redis::{ConnectionRequest, Request, Shape};
 use crate::statement::{self, Limits, ShowTopic, Statement, StatementKind};
@@ -46,6 +48,11 @@ impl Connection {
                 return self.reply(|writer| writer.error("ERR READ STALE must be sent in a text of its own"));
             }
             let count = statements.len();
+            self.script_bytes = statements.iter().map(bytes_of).sum();
+            if !self.count_held() {
+                self.script_bytes = 0;
+                return self.reply(|writer| writer.error(NO_ROOM));
+            }
             self.reply(|writer| writer.array(count));
             // They begin one after the other, as if each came by itself: replies that gather hold up the next one.
             self.script = statements
@@ -127,6 +134,15 @@ impl Connection {
     fn begin_backup(&mut self, folder: std::path::PathBuf) {
         self.operation = Some(super::operation::backup(&self.context.server.replica, folder));
     }
+}
+
+/// About the bytes that a statement takes while it waits: each key is in its command, and in the shape of its reply.
+fn bytes_of(statement: &Statement) -> usize {
+    let Statement::Command { command, .. } = statement else { return 0 };
+    let commands = if let Command::Transaction(transaction) = command { transaction.commands.len() } else { 0 };
+    let mut bytes = command.size() + (1 + commands) * ENTRY_LEN;
+    command.footprint(&mut |_, _| bytes += 2 * size_of::<Bytes>());
+    bytes
 }
 
 fn is_writing_transaction(statement: &Statement) -> bool {

@@ -4,11 +4,14 @@ use super::arguments::{ArgumentReader, is_keyword};
 use super::table::{CommandSpec, Flags, KeyPositions};
 use super::{CommandQuery, ConnectionRequest, Request, RequestError, catalog};
 use crate::resp::parse_integer;
+use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::LOADING;
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
+/// Most commands or settings that are asked for at a time: the answer for one may take a thousand times its name.
+const MAX_NAMES: usize = 512;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new("command", -1, ANY_TIME, NONE, GROUP, "Describes the commands.", |_| {
@@ -22,17 +25,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::List)))
         }),
         CommandSpec::new("command|info", -2, ANY_TIME, NONE, GROUP, "Describes commands to programs.", |reader| {
-            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Info(reader.all()))))
+            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Info(names(reader)?))))
         }),
         CommandSpec::new("command|docs", -2, ANY_TIME, NONE, GROUP, "Describes commands to people.", |reader| {
-            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(reader.all()))))
+            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(names(reader)?))))
         }),
         CommandSpec::new("command|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
     ]),
     CommandSpec::new("config", -2, ADMIN, NONE, GROUP, "The configuration.", catalog::help_request).with_subcommands(
         &[
             CommandSpec::new("config|get", -3, ADMIN, NONE, GROUP, "Returns settings.", |reader| {
-                Ok(Request::Connection(ConnectionRequest::ConfigGet(reader.all())))
+                Ok(Request::Connection(ConnectionRequest::ConfigGet(names(reader)?)))
             }),
             CommandSpec::new("config|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ],
@@ -83,6 +86,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ],
     ),
 ];
+
+fn names(reader: ArgumentReader) -> Result<Vec<Bytes>, RequestError> {
+    if reader.len() > MAX_NAMES { Err(RequestError::TooManyNames(MAX_NAMES)) } else { Ok(reader.all()) }
+}
 
 fn bgsave(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     match reader.next() {

@@ -47,6 +47,12 @@ pub enum RequestError {
     /// `SCAN` with a cursor that is no number.
     #[error("ERR invalid cursor")]
     InvalidCursor,
+    /// `COMMAND INFO`, `COMMAND DOCS` or `CONFIG GET` with more names than so many.
+    #[error("ERR at most {0} names can be asked for at a time")]
+    TooManyNames(usize),
+    /// `SELECT 0` in a transaction, behind a `SELECT` that has failed.
+    #[error("ERR this connection has asked for another database than 0: send SELECT 0 outside a transaction")]
+    SelectInTransaction,
     /// `SELECT` of another database than 0.
     #[error("ERR DB index is out of range")]
     NoSuchDatabase,

@@ -20,6 +20,7 @@ mod inline;
 mod tests;
 
 pub use error::ProtocolError;
+pub use inline::split as split_inline;
 
 use bytes::{Buf, Bytes, BytesMut};
 use header::{Header, parse_header};

@@ -74,6 +74,9 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     }
 }
 
+/// Most keys in a text, as there are arguments in a request: a short one takes twenty times its length in memory.
+const MAX_KEYS_PER_TEXT: usize = 1 << 20;
+
 /// Longest folder; that of a path in Linux.
 const MAX_FOLDER_LEN: usize = 4095;
 
@@ -230,7 +233,12 @@ fn keys(tokens: &mut Tokens<'_>) -> Result<(Bytes, Vec<Bytes>), Failure> {
 }
 
 fn key(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    Ok(tokens.text("a key in single quotes", "key", MAX_KEY_LEN)?.0)
+    let (key, offset) = tokens.text("a key in single quotes", "key", MAX_KEY_LEN)?;
+    tokens.keys += 1;
+    if tokens.keys > MAX_KEYS_PER_TEXT {
+        return Err(Failure::new(offset, format!("a text names at most {MAX_KEYS_PER_TEXT} keys")));
+    }
+    Ok(key)
 }
 
 fn value(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {

@@ -43,11 +43,13 @@ pub(super) struct Tokens<'a> {
     next: Option<(Token<'a>, usize)>,
     /// What was asked for at this place, in vain.
     expected: Vec<&'static str>,
+    /// How many keys the text has named so far.
+    pub(super) keys: usize,
 }
 
 impl<'a> Tokens<'a> {
     pub(super) fn new(text: &'a [u8], limits: Limits) -> Tokens<'a> {
-        Tokens { input: LocatingSlice::new(text), limits, next: None, expected: Vec::new() }
+        Tokens { input: LocatingSlice::new(text), limits, next: None, expected: Vec::new(), keys: 0 }
     }
 
     pub(super) fn limits(&self) -> Limits {

@@ -2,7 +2,7 @@
 
 use super::complete::StatementHelper;
 use super::session::{Outcome, Session};
-use super::split::Splitter;
+use super::split::{Splitter, Unit};
 use super::{ShellError, print_error};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
@@ -53,7 +53,7 @@ fn converse(
             Err(ReadlineError::Eof) => return Ok(ExitCode::SUCCESS),
             Err(error) => return Err(ShellError::Editor(error)),
         };
-        if !text.trim().is_empty() {
+        if !text.trim().is_empty() && !has_password(&text) {
             // It fails for duplicates, which are not wanted.
             let _ = editor.add_history_entry(text.trim());
         }
@@ -76,6 +76,20 @@ fn converse(
     }
 }
 
+/// Whether one of its commands says who the client is.
+fn has_password(text: &str) -> bool {
+    let mut splitter = Splitter::default();
+    splitter.push(text.as_bytes());
+    splitter.push(b"\n");
+    std::iter::from_fn(|| splitter.next_unit().or_else(|| splitter.finish())).any(|unit| {
+        let Unit::Command(line) = unit else { return false };
+        // Not by the rules for words: a line with a slip of the pen has the password all the same.
+        let mut words = line.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        let is_auth = |word: &[u8]| word.eq_ignore_ascii_case(b"AUTH");
+        words.next().is_some_and(|first| is_auth(first) || first.eq_ignore_ascii_case(b"HELLO") && words.any(is_auth))
+    })
+}
+
 /// Where the history is kept: with the user's data, by the XDG rules. None where the user has no home.
 fn history_file() -> Option<PathBuf> {
     let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -88,4 +102,19 @@ fn save(editor: &mut Editor<StatementHelper, FileHistory>, history: &PathBuf) ->
         std::fs::create_dir_all(folder)?;
     }
     editor.save_history(history)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_password;
+
+    #[test]
+    fn passwords_are_found_wherever_they_are_said() {
+        for text in ["AUTH secret", " auth default 'open", "HELLO 3 AUTH default secret", "COUNT; AUTH secret"] {
+            assert!(has_password(text), "{text}");
+        }
+        for text in ["GET auth", "HELLO 3", "READ 'AUTH x';", ".help auth"] {
+            assert!(!has_password(text), "{text}");
+        }
+    }
 }

@@ -6,9 +6,9 @@ use super::render::{Mode, View, harmless, reply_json, reply_of_command, views, w
 use super::split::{Unit, ambiguity};
 use super::transaction::{self, Admission, Transaction};
 use crate::client::{Access, Client, ClientError, Reply, Timeouts};
-use bytes::BytesMut;
+use bytes::Bytes;
 use skink_server::redis::table;
-use skink_server::resp::{Arguments, RequestDecoder, RequestLimits};
+use skink_server::resp::{Arguments, ProtocolError, split_inline};
 use skink_server::statement::{Limits, Statement, StatementError, parse_script};
 use std::io::{self, Write};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -204,13 +204,10 @@ fn words(line: &[u8]) -> Result<Arguments, String> {
     if let Some(problem) = ambiguity(line) {
         return Err(problem.to_string());
     }
-    // The blank keeps a line that starts with an asterisk from being taken for the protocol itself.
-    let line = [b" ", line, b"\n"].concat();
-    let limits = RequestLimits::new(line.len(), line.len());
-    match RequestDecoder::new(limits).decode(&mut BytesMut::from(line.as_slice())) {
-        Ok(Some(words)) => Ok(words),
-        Ok(None) => Err("expected a command".to_string()),
-        Err(error) => Err(error.to_string()),
+    match split_inline(&Bytes::copy_from_slice(line)) {
+        Some(words) if words.is_empty() => Err("expected a command".to_string()),
+        Some(words) => Ok(words),
+        None => Err(ProtocolError::UnbalancedQuotes.to_string()),
     }
 }
 
@@ -266,6 +263,7 @@ mod tests {
         assert_eq!(typed("*3").unwrap(), ["*3"]);
         assert!(typed("GET 'k").is_err());
         assert!(typed("").is_err());
+        assert_eq!(typed(&format!("SET k {}", "v".repeat(70_000))).unwrap()[2].len(), 70_000);
         assert!(is_farewell(&words(b"exit").unwrap()));
         assert!(!is_farewell(&words(b"QUIT now").unwrap()));
     }

@@ -103,3 +103,29 @@ fn passwords_change_while_clients_are_connected() {
     assert_eq!(server.wire().call(&[b"GET", b"k"]), UNKNOWN);
     assert!(!server.log().contains(PASSWORD) && !server.log().contains(new));
 }
+
+#[test]
+fn strangers_take_no_memory_that_known_clients_need() {
+    let _watchdog = Watchdog::minutes(5, "strangers_take_no_memory_that_known_clients_need");
+    let folder = tempfile::tempdir().unwrap();
+    let passwords = secret(folder.path(), "passwords", PASSWORD);
+    let server = Server::start(&["--password-file", passwords.to_str().unwrap(), "--io-threads", "1"]);
+    let known = || {
+        let mut wire = server.wire();
+        assert_eq!(wire.call(&[b"AUTH", PASSWORD.as_bytes()]), b"+OK\r\n");
+        wire
+    };
+    // These leave a megabyte of what the thread has for long requests, so that a few strangers are enough.
+    let mut wires: Vec<_> = (0..17).map(|_| known()).collect();
+    for wire in &mut wires {
+        assert_eq!(wire.call(&[b"MULTI"]), b"+OK\r\n");
+        assert_eq!(wire.call(&[b"ECHO", &vec![b'x'; 15 << 20]]), b"+QUEUED\r\n");
+    }
+    for _ in 0..30 {
+        let mut stranger = server.wire();
+        stranger.send(&[b'a'; 60_000]);
+        wires.push(stranger);
+    }
+    let mut wire = known();
+    assert_eq!(wire.call(&[b"SET", b"k", &vec![b'v'; 200_000]]), b"+OK\r\n");
+}

@@ -192,3 +192,16 @@ fn counters_by_optimistic_transactions_lose_nothing() {
     });
     assert_eq!(server.wire().say("GET n"), "$3\\r\\n150\\r\\n");
 }
+
+/// Its answer would say that the database is chosen, and it would not be.
+#[test]
+fn a_transaction_does_not_make_up_for_a_wrong_select() {
+    let _watchdog = Watchdog::minutes(5, "a_transaction_does_not_make_up_for_a_wrong_select");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    assert!(wire.say("SELECT 1").starts_with("-ERR"));
+    assert_eq!(wire.say("MULTI"), "+OK\\r\\n");
+    assert!(wire.say("SELECT 0").contains("outside a transaction"));
+    assert!(wire.say("EXEC").starts_with("-EXECABORT"));
+    assert_eq!([wire.say("SELECT 0"), wire.say("SET k v")], ["+OK\\r\\n"; 2]);
+}

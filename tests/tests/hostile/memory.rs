@@ -334,3 +334,37 @@ fn many_long_keys_that_are_watched_take_bounded_memory() {
         assert!(refused > 10, "{refused} of 60 are refused");
     });
 }
+
+/// A text waits behind replies that are not read, with statements that take twenty times its length.
+#[test]
+fn names_and_statements_that_wait_count_among_what_clients_hold() {
+    let _watchdog = Watchdog::minutes(5, "names_and_statements_that_wait_count_among_what_clients_hold");
+    let server = Server::start(&["--io-threads", "1"]);
+    assert_eq!(server.wire().call(&[b"SET", b"v", &noise(1 << 20, 9)]), b"+OK\r\n");
+    // These leave 16 MiB of what the thread has.
+    let mut named: Vec<Wire> = (0..16).map(|_| server.wire()).collect();
+    for wire in &mut named {
+        assert_eq!(wire.call(&[b"CLIENT", b"SETNAME", &vec![b'n'; 15 << 20]]), b"+OK\r\n");
+    }
+    let text = "READ 'v';".repeat(200) + &format!("READ ''{};", ",''".repeat(65_000));
+    let mut wires: Vec<Wire> = (0..5).map(|_| server.wire()).collect();
+    let mut first_bytes = [0; 5];
+    for (wire, first) in wires.iter_mut().zip(first_bytes.chunks_mut(1)) {
+        wire.send(&request(&[b"STATEMENT", b"ROWS", text.as_bytes()]));
+        wire.stream().peek(first).unwrap();
+    }
+    assert!(first_bytes.starts_with(b"**") && first_bytes.ends_with(b"-"), "{}", first_bytes.escape_ascii());
+    assert!(wires[4].reply().starts_with(b"-ERR other clients take all memory"));
+    assert_eq!(wires[4].say("PING"), "+PONG\\r\\n");
+}
+
+#[test]
+fn few_commands_and_settings_are_asked_for_at_a_time() {
+    let _watchdog = Watchdog::minutes(5, "few_commands_and_settings_are_asked_for_at_a_time");
+    let server = Server::start(&[]);
+    for words in ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET"] {
+        let answer = |names| server.wire().say(&format!("{words}{}", " client".repeat(names)));
+        assert!(answer(512).starts_with('*'), "{words}");
+        assert!(answer(513).starts_with("-ERR at most 512 "), "{words}");
+    }
+}

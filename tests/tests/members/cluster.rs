@@ -36,7 +36,7 @@ fn peer(net: (u8, u8), replica: usize) -> String {
 fn free_net() -> (u8, u8) {
     let mut random = rand::rng();
     let mut any = (0..100).map(|_| (random.random_range(1..=254), random.random_range(0..=254)));
-    any.find(|net| (1..=5).all(|replica| TcpListener::bind(peer(*net, replica)).is_ok())).unwrap()
+    any.find(|net| (1..=6).all(|replica| TcpListener::bind(peer(*net, replica)).is_ok())).unwrap()
 }
 
 impl Cluster {

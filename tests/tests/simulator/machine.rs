@@ -137,7 +137,7 @@ impl Machine {
         let checkpoint = (engine.last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
         let start = engine.log_files().start()?;
         // The log itself, also where the start took it from what is noted of it.
-        let scan = log::scan(engine.log_files(), opened.manifest.log_position, opened.manifest.is_clean_stop)?;
+        let scan = log::scan(engine.log_files(), opened.manifest.log_position, false)?;
         if !self.has_forgotten {
             check_outline(&scan, &opened.log).map_err(StartError::Wrong)?;
         }

@@ -12,6 +12,9 @@ impl World {
         let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else {
             return Ok(());
         };
+        if let Err(fault) = process.node.seal_log() {
+            return self.failed(at, &fault);
+        }
         if let Some(cut) = process.node.last_cut() {
             process.jobs.push_back(Job::Checkpoint { cut, replies: Vec::new() });
         }

@@ -19,8 +19,13 @@ const STEPS: usize = 4;
 pub(super) struct Set([u64; 4]);
 
 impl Set {
+    /// By words: a pattern may have millions of ranges.
     pub(super) fn add(&mut self, bytes: RangeInclusive<u8>) {
-        bytes.for_each(|byte| self.0[usize::from(byte >> 6)] |= 1 << (byte & 63));
+        let (low, high) = bytes.into_inner();
+        for word in low >> 6..=high >> 6 {
+            let (from, to) = (low.max(word << 6) & 63, high.min(word << 6 | 63) & 63);
+            self.0[usize::from(word)] |= u64::MAX << from & u64::MAX >> (63 - to);
+        }
     }
 
     pub(super) fn negate(&mut self) {

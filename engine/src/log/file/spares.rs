@@ -49,8 +49,21 @@ impl Demand {
 
 impl LogFiles {
     pub(super) fn spares(&self) -> std::io::Result<Vec<PathBuf>> {
-        let names = self.environment.disk.list(&self.folder)?;
-        Ok(names.iter().filter(|name| name.starts_with("spare-")).map(|name| self.folder.join(name)).collect())
+        Ok(self.spares_and_stubs()?.0)
+    }
+
+    /// The files that can be used, and those that lack their length, as whoever made them was killed.
+    fn spares_and_stubs(&self) -> std::io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
+        let disk = &self.environment.disk;
+        let names = disk.list(&self.folder)?;
+        let paths = names.iter().filter(|name| name.starts_with("spare-")).map(|name| self.folder.join(name));
+        Ok(paths.partition(|path| !disk.metadata(path).is_ok_and(|file| file.len < self.options.file_len)))
+    }
+
+    /// For who holds `making`: the file that is being made is short for a moment.
+    pub(super) fn remove_stubs(&self) -> Result<(), Fault> {
+        let (_, stubs) = self.spares_and_stubs().map_err(Fault::io("listing", &self.folder))?;
+        stubs.iter().try_for_each(|stub| self.environment.disk.remove_file(stub).map_err(Fault::io("removing", stub)))
     }
 
     fn wanted_spares(&self) -> usize {
@@ -116,6 +129,7 @@ impl LogFiles {
         {
             // The writer may be about to use one.
             let _making = self.making.lock();
+            self.remove_stubs()?;
             let kept = usize::from(self.shared.lock().prepared.is_none());
             let spares = self.spares().map_err(Fault::io("listing", &self.folder))?;
             let Some(spare) = spares.get(kept) else { return Ok(false) };

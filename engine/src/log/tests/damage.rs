@@ -2,8 +2,8 @@
 //! offset. It never makes the log shorter.
 
 use super::{FrameKind, Log, LogWriter, Write, files, first, frame_of, frames_of, read_all, scan};
-use crate::env::BLOCK;
 use crate::env::sim::Faults;
+use crate::env::{BLOCK, Disk, Open};
 use crate::error::Fault;
 use crate::position::LogPosition;
 use rand::rngs::StdRng;
@@ -194,4 +194,15 @@ fn a_bad_read_of_the_last_write_is_not_written_over_it() {
     let resumed = super::LogWriter::resume(super::files(&log.environment), &found);
     assert_eq!(scan(&log.files, first(), false).unwrap().frames.len(), 2);
     assert!(matches!(resumed, Err(Fault::Corrupt { .. })));
+}
+
+/// As a file system's repair may leave it, or a copy that was broken off.
+#[test]
+fn a_file_that_was_cut_short_is_reported() {
+    let mut log = Log::create(1);
+    (0..6).for_each(|_| log.write(&[(FrameKind::Ordering, vec![7; 100])]));
+    let (path, offset) = log.path_and_offset(log.writes[3].start);
+    log.disk.open(&path, Open::ReadWrite).unwrap().truncate(offset).unwrap();
+    let found = scan(&log.files, first(), false).map(|scan| scan.frames.len());
+    assert!(matches!(found, Err(Fault::Corrupt { offset: at, .. }) if at == offset), "{found:?}");
 }

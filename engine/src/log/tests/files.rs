@@ -254,8 +254,7 @@ fn a_full_disk_refuses_and_the_log_goes_on_when_there_is_room() {
 
 #[test]
 fn a_full_disk_never_fails_a_write_to_a_file_that_is_in_use() {
-    // A power cut may leave a log file shorter than it was made; the process after it makes it whole before it
-    // writes, so that a full disk is a refusal and no failed write.
+    // No power cut leaves a log file shorter than it was made, so that a full disk is a refusal and no failed write.
     for seed in 0..60 {
         let mut log = Log::create(seed);
         let next = log.writer.next_file();
@@ -275,4 +274,15 @@ fn a_full_disk_never_fails_a_write_to_a_file_that_is_in_use() {
             }
         }
     }
+}
+
+/// A process that is killed while it makes one leaves it so.
+#[test]
+fn a_spare_file_that_lacks_its_length_is_none() {
+    let log = Log::create(1);
+    let (next, stub) = (log.writer.next_file(), folder().join("spare-0-9.log"));
+    log.disk.open(&stub, Open::CreateNew).unwrap().allocate(FILE_LEN / 2).unwrap();
+    assert!(log.files.needs_room(next) && !log.files.has_next());
+    log.files.remove_spare().unwrap();
+    assert_eq!(spares(&log), 0, "its room is given back");
 }

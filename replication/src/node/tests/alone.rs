@@ -128,3 +128,31 @@ fn the_log_that_a_start_finds_is_sealed() {
     cluster.run(10);
     assert!(cluster.node(1).log.end() > found);
 }
+
+/// No frame is of this process, and of those before it does not know where they are.
+#[test]
+fn a_log_that_was_replayed_is_let_go_of_though_nothing_is_written() {
+    let mut cluster = Cluster::new(1);
+    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    let start = |cluster: &mut Cluster| cluster.node(1).engine.log_files().start().unwrap();
+    while cluster.node(1).engine.log_files().list().unwrap().len() < 4 {
+        cluster.put(1, "key");
+    }
+    cluster.run(20);
+    for stops_in_order in [true, false] {
+        cluster.kill(1);
+        cluster.heal();
+        cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
+        if stops_in_order {
+            let cut = cluster.node(1).last_cut().unwrap();
+            cluster.node(1).engine.checkpoint(&cut, false).unwrap();
+        }
+    }
+    let before = start(&mut cluster);
+    cluster.leave_free(1, 100 << 10);
+    for _ in 0..3 {
+        cluster.node(1).make_room();
+        cluster.run(20);
+    }
+    assert!(start(&mut cluster) > before);
+}

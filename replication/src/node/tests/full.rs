@@ -89,3 +89,18 @@ fn who_comes_with_an_empty_disk_that_gets_full_takes_requests_when_there_is_room
         cluster.put(3, "after");
     }
 }
+
+/// The full one votes, so that two of three go on. It would not get to the change, and be needed behind it.
+#[test]
+fn nobody_is_removed_where_that_would_stop_all() {
+    let (mut cluster, leader, full) = with_one_full();
+    let dead = 6 - leader - full;
+    cluster.kill(dead);
+    cluster.run(5);
+    let error = cluster.change(leader, remove(dead)).unwrap_err();
+    assert!(error.contains("have the whole state"), "{error}");
+    cluster.put(leader, "after");
+    cluster.leave_free(full, 1 << 30);
+    cluster.check_equal(&[leader, full]);
+    assert_eq!(cluster.change(leader, remove(dead)), Ok(()));
+}

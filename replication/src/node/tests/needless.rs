@@ -5,6 +5,7 @@ use super::handoff::{busy, missed, report, write};
 use super::hindered::begun;
 use super::members::remove;
 use crate::node::message::{PeerMessage, Transfer};
+use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
 
 fn lose_parts(message: &PeerMessage) -> bool {
@@ -65,6 +66,10 @@ fn a_checkpoint_is_given_up_when_its_state_was_reached_in_another_way() {
     cluster.heal();
     cluster.until("it has begun", |cluster| cluster.node(3).handoffs.is_open());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
+    let at_least = cluster.node(1).configuration().start();
+    cluster.until("there is a checkpoint", |cluster| cluster.node(1).engine.last_checkpoint() >= at_least);
+    // As it does where it was without a donor for a moment.
+    cluster.node(3).ask(id(1), Request::Checkpoint { at_least }).unwrap();
     cluster.until("a checkpoint comes", |cluster| cluster.node(3).transfers.is_receiving());
     allow(&mut cluster, 1 << 20);
     cluster.until("it has gone over", |cluster| cluster.node(3).configuration().id() == 2);

@@ -434,3 +434,13 @@ fn a_majority_that_comes_back_is_noticed_however_many_have_waited_for_it() {
     cluster.until("it does no longer", |cluster| !cluster.node(3).is_down());
     cluster.put(3, "two");
 }
+
+/// It frees the files of the state before, and nothing may follow it that would find the room.
+#[test]
+fn a_checkpoint_that_is_installed_ends_the_wait_for_room() {
+    let mut overtaken = Overtaken::new();
+    overtaken.cluster.node(3).execution.note_room(Some("the disk is full"));
+    overtaken.overtake();
+    overtaken.until_overtaken();
+    assert!(!overtaken.cluster.node(3).is_full());
+}

@@ -8,7 +8,7 @@ use super::Arguments;
 use bytes::Bytes;
 
 /// The words of a line without its end; `None` if a quote is not closed or the word goes on behind it.
-pub(super) fn split(line: &Bytes) -> Option<Arguments> {
+pub fn split(line: &Bytes) -> Option<Arguments> {
     let mut words = Arguments::new();
     let mut at = 0;
     loop {

@@ -190,6 +190,9 @@ fn what_is_too_long_is_refused_with_its_place() {
     let many = format!("READ 'k'{}", ",'k'".repeat(65_536));
     let error = parse(many.as_bytes(), Limits::default()).unwrap_err();
     assert_eq!(error.message, "a statement names at most 65536 keys");
+    let most = format!("READ ''{};", ",''".repeat(65_535)).repeat(16);
+    let error = parse(format!("{most} READ ''").as_bytes(), Limits::default()).unwrap_err();
+    assert_eq!((error.message.as_str(), error.offset), ("a text names at most 1048576 keys", most.len() + 6));
 }
 
 #[test]

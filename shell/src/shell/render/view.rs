@@ -112,7 +112,8 @@ fn shown_grid(rows: &[Reply]) -> Option<Grid> {
         _ => None,
     };
     let mut rows = rows.iter().map(row).collect::<Option<Vec<Vec<Cell>>>>()?;
-    for column in 0..columns.len() {
+    // Digests are hexadecimal, also where they happen to have no letter.
+    for column in (0..columns.len()).filter(|column| columns[*column] != "digest") {
         let numbers = rows.iter().map(|row| number(&row[column])).collect::<Option<Vec<Cell>>>();
         for (row, number) in rows.iter_mut().zip(numbers.into_iter().flatten()) {
             row[column] = number;
@@ -197,6 +198,14 @@ mod tests {
 
     fn views_of(text: &str, reply: &Reply) -> Vec<View> {
         views(&parse_script(text.as_bytes(), Limits::default()).unwrap_or_default(), reply)
+    }
+
+    #[test]
+    fn a_digest_is_a_text_whatever_its_digits() {
+        let row = |cells: [&str; 2]| Reply::Array(cells.map(bulk).to_vec());
+        let reply = Reply::Array(vec![row(["keys", "digest"]), row(["0", "0000000000000000"])]);
+        let [View::Grid(grid)] = &views_of("SHOW SEGMENTS", &reply)[..] else { panic!("no grid") };
+        assert_eq!(grid.rows, [[Cell::Integer(0), Cell::Bytes(vec![b'0'; 16])]]);
     }
 
     #[test]

@@ -222,11 +222,12 @@ impl Directory {
     /// # Errors
     /// Faults of the disk.
     pub fn sync_names_above(&self, environment: &Environment) -> Result<(), Fault> {
+        use io::ErrorKind::{InvalidInput, PermissionDenied};
         for above in self.root.ancestors().skip(1) {
             let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
             match environment.disk.sync_folder(above) {
-                // Not ours, so not made by us.
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+                // Not ours, or of a file system on which nothing can be made, as that above an automatic mount: so not made by us.
+                Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput) => break,
                 result => result.map_err(Fault::sync(above))?,
             }
         }

@@ -1,7 +1,7 @@
 //! A label: what the layer above keeps in a data directory, also before the directory is made. Opaque here.
 //!
 //! It is the small file `LABEL`, replaced as a whole: a power cut leaves the old one or the new one. A directory that
-//! holds nothing else counts as empty.
+//! holds nothing else counts as empty, for all but a restore.
 
 use crate::env::Environment;
 use crate::error::Fault;

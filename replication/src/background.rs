@@ -411,7 +411,7 @@ impl Worker {
             self.space.asked(Instant::now());
         }
         // Compaction may have work for hours.
-        self.sweep()?;
+        allow_full(self.sweep())?;
         if self.has_more_work { Ok(()) } else { self.scrub() }
     }
 

@@ -10,13 +10,13 @@ use gate::Gate;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skink_engine::command::{Command, Put, PutMode, Range, RangeQuery, Reply};
-use skink_engine::engine::EngineOptions;
+use skink_engine::command::{Command, Expiry, Put, PutMode, Range, RangeQuery, Reply};
+use skink_engine::engine::{Engine, EngineOptions, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::env::sim::{Faults, SimDisk, environment};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
-use skink_engine::position::Revision;
+use skink_engine::position::{Instance, Revision};
 use skink_engine::verify::verify;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal};
 use skink_replication::replica::{Replica, ReplicaOptions};
@@ -304,4 +304,30 @@ fn a_stop_right_behind_a_write_seals_the_log() {
     let key = bytes.windows(9).position(|bytes| bytes == b"key000001").unwrap();
     disk.flip_bit(&log, key as u64, 0).unwrap();
     assert!(!verify(&environment, root()).unwrap().is_clean());
+}
+
+/// To look for expired keys in a segment takes the room of its copy.
+#[test]
+fn a_full_disk_does_not_stop_a_restore_on_demand_of_keys_that_expire() {
+    let (environment, disk, _) = environment(1, MAX_FILE_LEN);
+    let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 10_000, identity: None };
+    let (engine, opened) = Engine::open(environment.clone(), Path::new("/first"), options).unwrap();
+    let instance = Instance::new(1).unwrap();
+    for number in 0..200 {
+        let put = Put::new(PutMode::Upsert, number.to_string(), vec![1; 9000]);
+        let context = Context { revision: instance.revision(number), now_ms: 1, max_value_len: 10_000 };
+        engine.execute(&Command::Put(Put { expiry: Expiry::AtMs(i64::MAX >> 2), ..put }), context).unwrap();
+    }
+    engine.checkpoint(&engine.cut(instance, 1, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
+    engine.backup(Path::new("/backup")).unwrap();
+    let how = RestoreOptions { log_file_len: Some(128 << 10), is_on_demand: true };
+    Engine::restore(&environment, Path::new("/backup"), root(), how).unwrap();
+    let used = Faults::default().capacity - environment.disk.free_bytes(root()).unwrap();
+    disk.set_faults(Faults { capacity: used + (300 << 10), ..Faults::default() });
+    let replica = start(&environment).unwrap();
+    std::thread::sleep(Duration::from_millis(500));
+    disk.set_faults(Faults::default());
+    until("it is never copied", || replica.has_stopped() || replica.engine().lent_count() == 0);
+    replica.stop();
+    replica.wait().unwrap();
 }

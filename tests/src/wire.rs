@@ -129,6 +129,33 @@ impl Wire {
         self.call(&words).escape_ascii().to_string()
     }
 
+    /// [`Wire::call`], for a command that may be executed twice: it is sent again while a replica says that it can't answer in time, as on a
+    /// busy machine.
+    ///
+    /// # Panics
+    /// The connection ended or broke.
+    pub fn insist(&mut self, arguments: &[&[u8]]) -> Vec<u8> {
+        for _ in 0..300 {
+            let reply = self.call(arguments);
+            let says = |what| reply[0] == b'-' && String::from_utf8_lossy(&reply).contains(what);
+            let is_late = says("may still be executed") || says("its reply is lost");
+            if !is_late && !reply.starts_with(b"-CLUSTERDOWN ") && !reply.starts_with(b"-TRYAGAIN ") {
+                return reply;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        self.call(arguments)
+    }
+
+    /// The same, with words as in [`Wire::say`].
+    ///
+    /// # Panics
+    /// The connection ended or broke.
+    pub fn insist_on(&mut self, words: &str) -> String {
+        let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+        self.insist(&words).escape_ascii().to_string()
+    }
+
     /// Reads up to the connection's end.
     ///
     /// # Panics

@@ -120,6 +120,10 @@ fn take_empty(environment: &Environment, root: &Path) -> Result<Directory, Fault
     let (directory, format) = Directory::take(environment, root)?;
     let shown = root.display();
     match format.map(|format| format.stage) {
+        // With it, the replica would be taken for the one that it was, and have forgotten its votes.
+        None if crate::label::read(environment, root)?.is_some() => Err(Fault::Refused(format!(
+            "{shown} is not empty: a replica of a cluster was started there; remove it, or name another folder"
+        ))),
         None => Ok(directory),
         Some(Stage::BeingRestored) => Err(directory.half_restored()),
         Some(Stage::Complete) => Err(Fault::Refused(format!(

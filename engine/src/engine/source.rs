@@ -145,7 +145,7 @@ pub(super) fn copy_to_new(
     to: &Path,
 ) -> Result<(), Fault> {
     let target = place.environment.disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
-    target.allocate(cut.length).map_err(Fault::io("extending", to))?;
+    allocate_copy(target.as_ref(), cut.length, to)?;
     let mut synced = 0;
     copy_segment(place, id, cut, from, |bytes, at| {
         if at - synced >= MAX_UNFLUSHED {
@@ -155,6 +155,14 @@ pub(super) fn copy_to_new(
         target.write_all_at(bytes, at).map_err(Fault::io("writing", to))
     })?;
     target.sync_data().map_err(Fault::sync(to))
+}
+
+/// Takes the room of a copy at once, where its file system can: some that backups go to can't, and it is not written through a map.
+pub(super) fn allocate_copy(file: &dyn DiskFile, len: u64, path: &Path) -> Result<(), Fault> {
+    match file.allocate(len) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+        result => result.map_err(Fault::io("extending", path)),
+    }
 }
 
 fn missing(path: &Path, error: io::Error) -> Fault {

@@ -1,5 +1,6 @@
 //! The engine on a real and on a simulated disk.
 
+mod backups;
 mod checkpoints;
 mod compaction;
 mod full_disk;

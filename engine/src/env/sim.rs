@@ -45,6 +45,13 @@ struct Content {
     forgotten: Vec<Range<usize>>,
 }
 
+impl Content {
+    /// Whether a map holds its memory. One of a dead program must not see what comes after it: the file gets new memory then.
+    fn is_mapped(&self) -> bool {
+        Arc::strong_count(&self.memory.map) > 1
+    }
+}
+
 struct World {
     random: StdRng,
     /// Raised by each power cut and kill; handles of an older one are dead.
@@ -150,12 +157,13 @@ impl SimDisk {
         *names = durable_names.clone();
         let World { random, files, names, max_file_len, .. } = &mut *world;
         files.retain(|id, _| names.values().any(|node| *node == Node::File(*id)));
+        let mut live = Vec::new();
         for content in files.values_mut() {
-            let mut live = vec![0; content.len as usize];
+            live.resize(content.len as usize, 0);
             content.memory.read(0, &mut live);
             // The length is either the durable or the live one.
             let len = if random.random_bool(0.5) { live.len() } else { content.durable.len() };
-            let mut survived = content.durable.clone();
+            let mut survived = std::mem::take(&mut content.durable);
             survived.resize(len, 0);
             let survival = [0.0, 0.2, 0.8, 1.0][random.random_range(0..4)];
             for (sector, bytes) in survived.chunks_mut(SECTOR).enumerate() {
@@ -167,8 +175,10 @@ impl SimDisk {
                     bytes[..new.len()].copy_from_slice(new);
                 }
             }
-            // New memory: maps of the dead program may still hold the old one.
-            if let Ok(memory) = SharedMemory::new(*max_file_len) {
+            if !content.is_mapped() {
+                content.memory.write(len, &vec![0; live.len().saturating_sub(len)]);
+                content.memory.write(0, &survived);
+            } else if let Ok(memory) = SharedMemory::new(*max_file_len) {
                 memory.write(0, &survived);
                 content.memory = memory;
             }
@@ -185,7 +195,7 @@ impl SimDisk {
     pub fn kill(&self) {
         let mut world = self.world.lock();
         let max_file_len = world.max_file_len;
-        for content in world.files.values_mut() {
+        for content in world.files.values_mut().filter(|content| content.is_mapped()) {
             let mut live = vec![0; content.len as usize];
             content.memory.read(0, &mut live);
             if let Ok(memory) = SharedMemory::new(max_file_len) {

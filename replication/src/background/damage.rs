@@ -32,7 +32,10 @@ impl Worker {
     /// Tells of damage that is new, or was not told of for long: a small state is read ten times a second.
     pub(super) fn met_damage(&mut self, what: &str, fault: Fault) {
         self.told.retain(|_, at| at.elapsed() < TELL_AGAIN);
-        let Entry::Vacant(new) = self.told.entry(format!("{what}: {fault}")) else { return };
+        // What is said of a file may be different each time, while it is written to.
+        let about =
+            if let Fault::Corrupt { path, .. } = &fault { path.display().to_string() } else { fault.to_string() };
+        let Entry::Vacant(new) = self.told.entry(format!("{what}: {about}")) else { return };
         new.insert(Instant::now());
         let advice = match self.shared.options.cluster {
             Some(_) => "an empty data directory gets everything from the other replicas",

@@ -58,6 +58,9 @@ impl Node {
 
     fn stop_for_good(&self) -> Fault {
         let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog());
-        catalog.and_then(|catalog| catalog.put(FACT, &[])).err().unwrap_or_else(|| refusal(self.own))
+        if let Err(fault) = catalog.and_then(|catalog| catalog.put(FACT, &[])) {
+            tracing::error!(%fault, "it can't be noted that this data directory must not be used again");
+        }
+        refusal(self.own)
     }
 }

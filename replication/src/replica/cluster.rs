@@ -364,7 +364,8 @@ impl Runner {
                     }
                 }
                 Output::RestartSession { peer, session, reason } => {
-                    tracing::warn!(%peer, reason, "the session begins again");
+                    let address = self.transport.peers().remove(&peer).unwrap_or_default();
+                    tracing::warn!(%peer, address, reason, "the session begins again");
                     self.transport.restart_session(peer, session);
                 }
                 Output::RefusePeer { peer, known } => {

@@ -259,16 +259,16 @@ impl Client {
     /// Checks that a replica has what was acknowledged. What was in doubt is known after that.
     pub fn check(&mut self, wire: &mut Wire) {
         for (key, value) in &self.known {
-            let found = bulk(&wire.call(&[b"GET", key]));
+            let found = bulk(&wire.insist(&[b"GET", key]));
             assert!(found == *value, "{}: {}", key.escape_ascii(), difference(&found, value));
         }
         for (key, values) in std::mem::take(&mut self.in_doubt) {
-            let found = bulk(&wire.call(&[b"GET", &key]));
+            let found = bulk(&wire.insist(&[b"GET", &key]));
             assert!(values.contains(&found), "{}: {} is none of them", key.escape_ascii(), shown(&found));
             self.known.insert(key, found);
         }
         for (key, journal) in &self.journals {
-            let found = bulk(&wire.call(&[b"GET", key])).unwrap_or_default();
+            let found = bulk(&wire.insist(&[b"GET", key])).unwrap_or_default();
             journal.check(&key.escape_ascii().to_string(), &String::from_utf8(found).unwrap());
         }
     }

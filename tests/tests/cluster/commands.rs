@@ -254,3 +254,22 @@ fn keys_are_not_counted_in_the_middle_of_a_command() {
     });
     cluster.finish();
 }
+
+#[test]
+fn a_range_sees_all_of_a_command_or_nothing() {
+    let _watchdog = Watchdog::minutes(5, "a_range_sees_all_of_a_command_or_nothing");
+    let cluster = Cluster::start(&[SMALL, &["--workers", "2"]].concat());
+    let all = |round: usize| (0..100).fold("MSET".to_string(), |all, key| all + &format!(" k{key} round:{round}"));
+    let leader = cluster.leader();
+    let (mut writer, mut reader) = (cluster.wire(leader), cluster.wire(leader % 3 + 1));
+    assert_eq!(writer.say(&all(0)), "+OK\\r\\n");
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(move || (1..500).for_each(|at| assert_eq!(writer.say(&all(at)), "+OK\\r\\n")));
+        while !writing.is_finished() {
+            let reply = String::from_utf8(reader.call(&[b"STATEMENT", b"READ WHERE KEY LIKE 'k%'"])).unwrap();
+            let values: Vec<&str> = reply.lines().filter(|line| line.starts_with("round:")).collect();
+            assert!(values.len() == 100 && values.iter().all(|value| *value == values[0]), "{values:?}");
+        }
+    });
+    cluster.finish();
+}

@@ -216,3 +216,24 @@ fn a_replica_that_was_told_of_longer_log_files_takes_no_write_that_the_others_ha
     REPLICAS.iter().for_each(|replica| assert_eq!(cluster.wire(*replica).say("SET k v"), "+OK\\r\\n"));
     cluster.finish();
 }
+
+#[test]
+fn a_cluster_of_two_begins_from_files_and_warns() {
+    let _watchdog = Watchdog::minutes(5, "a_cluster_of_two_begins_from_files_and_warns");
+    let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
+    let start = |replica: usize| {
+        let (file, [first, second]) =
+            (folder.path().join(format!("{replica}.toml")), [1, 2].map(|it| addresses.peer(it)));
+        let text = format!("[cluster]\nreplica = {replica}\n[cluster.members]\n1 = '{first}'\n2 = '{second}'\n");
+        std::fs::write(&file, text).unwrap();
+        Server::on(
+            &folder.path().join(format!("data-{replica}")),
+            &[SMALL, &["--config", file.to_str().unwrap()]].concat(),
+        )
+    };
+    let servers =
+        std::thread::scope(|scope| [1, 2].map(|it| scope.spawn(move || start(it))).map(|it| it.join().unwrap()));
+    assert_eq!(servers[0].wire().insist_on("SET k v"), "+OK\\r\\n");
+    assert_eq!(servers[1].wire().insist_on("GET k"), "$1\\r\\nv\\r\\n");
+    servers.iter().for_each(|server| assert!(server.log().contains("tolerates no failure"), "{}", server.log()));
+}

@@ -1,6 +1,7 @@
 //! A network that loses what is sent: between one replica and the others, in one direction or both.
 
 use crate::SMALL;
+use crate::client::is_refused;
 use crate::load::Load;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::{Cluster, Watchdog, seed};
@@ -17,27 +18,27 @@ fn a_leader_that_is_cut_off_answers_nothing_and_a_majority_goes_on() {
     for round in 0..2 {
         let leader = cluster.leader();
         let others = others(leader);
-        assert_eq!(cluster.wire(leader).say("SET k old"), "+OK\\r\\n");
+        assert_eq!(cluster.wire(leader).insist_on("SET k old"), "+OK\\r\\n");
         cluster.network().cut_off(leader);
         // It may think for a while that it leads: what it is asked then is not answered from what it has.
         let first = cluster.wire(leader).say("GET k");
-        assert!(first == "$3\\r\\nold\\r\\n" || first.starts_with("-CLUSTERDOWN "), "{first}");
+        assert!(is_refused(&first), "{first}");
         cluster.leader_of(&others);
         let mut writer = cluster.wire(others[0]);
-        assert_eq!(writer.say(&format!("SET k {round}")), "+OK\\r\\n");
+        assert_eq!(writer.insist_on(&format!("SET k {round}")), "+OK\\r\\n");
         for _ in 0..5 {
             let read = cluster.wire(leader).say("GET k");
-            assert!(read.starts_with("-CLUSTERDOWN "), "{read}");
+            assert!(is_refused(&read), "{read}");
             let write = cluster.wire(leader).say("INCR n");
             assert!(write.starts_with("-CLUSTERDOWN "), "{write}");
         }
-        assert_eq!(cluster.wire(others[1]).say("GET k"), format!("$1\\r\\n{round}\\r\\n"));
+        assert_eq!(cluster.wire(others[1]).insist_on("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         cluster.network().heal();
         // Whatever it says meanwhile, it is nothing old.
         let read = || {
             let read = cluster.wire(leader).say("GET k");
             let is_right = read == format!("$1\\r\\n{round}\\r\\n");
-            assert!(is_right || read.starts_with("-CLUSTERDOWN "), "{read}");
+            assert!(is_right || is_refused(&read), "{read}");
             is_right
         };
         wait_until("the replica to answer again", read, || cluster.server(leader).log());

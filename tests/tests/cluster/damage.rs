@@ -71,6 +71,19 @@ fn read_all(server: &Server, state: &State) -> Option<Vec<String>> {
     Some(errors)
 }
 
+/// The same, until there are no errors, or one of damage: a replica must not refuse for ever.
+fn read_all_once_it_answers(server: &Server, state: &State) -> Option<Vec<String>> {
+    for _ in 0..300 {
+        let errors = read_all(server, state)?;
+        if errors.is_empty() || errors.iter().any(|error| error.starts_with("-DAMAGED ")) {
+            return Some(errors);
+        }
+        eprintln!("{} errors such as {}", errors.len(), errors[0]);
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    panic!("it neither answers nor stops: {}", server.log());
+}
+
 /// Flips a bit in a file of this kind of a replica, and shows that nothing is served wrong.
 fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, round: usize, end: &str) {
     let damaged = round % 3 + 1;
@@ -87,16 +100,15 @@ fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, rou
             assert!(refusal.text.len() > 40, "it says why: {}", refusal.text);
             format!("refused: {}", refusal.text.lines().last().unwrap_or_default())
         }
-        Ok(()) => match read_all(cluster.server(damaged), state) {
+        Ok(()) => match read_all_once_it_answers(cluster.server(damaged), state) {
             Some(errors) if errors.is_empty() => "all answers were right".to_string(),
             // The others can do without it.
-            Some(errors) if errors.iter().any(|error| error.starts_with("-DAMAGED ")) => {
+            Some(errors) => {
                 let status = cluster.server_mut(damaged).wait_for_end();
                 let log = cluster.server(damaged).log()[before..].to_string();
                 assert!(status.code() == Some(3) && log.contains("with an empty data directory"), "{status}: {log}");
                 format!("it stopped after {} errors such as {}", errors.len(), errors[0])
             }
-            Some(errors) => format!("{} errors such as {}", errors.len(), errors[0]),
             None => {
                 let status = cluster.server_mut(damaged).wait_for_end();
                 let log = cluster.server(damaged).log()[before..].to_string();

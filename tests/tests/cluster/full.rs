@@ -71,10 +71,9 @@ fn a_full_disk_at_one_replica_stops_nobody_else() {
             std::thread::sleep(Duration::from_millis(1500));
             progress.wait_for(&others(FULL), 300);
             if round == 2 {
-                let leads = || cluster.info(others(FULL)[0], "leader_id") == Some(FULL.to_string());
                 need_room(&cluster);
                 // It led. Another one does now, and goes on doing so.
-                wait_until("another leader", || !leads(), || format!("{:?}", cluster.info(1, "leader_id")));
+                cluster.leader_of(&others(FULL));
                 let leaders = leaders_of(&cluster, &others(FULL));
                 assert!(!leaders.is_empty() && !leaders.contains(&FULL.to_string()), "{leaders:?}");
                 progress.wait_for(&others(FULL), 100);

@@ -76,7 +76,7 @@ impl Load {
             wait_until(&format!("replica {replica} to answer"), || answer() == "$-1\\r\\n", answer);
             let mut wire = cluster.wire(replica);
             self.clients.iter_mut().for_each(|client| client.check(&mut wire));
-            let count = wire.say(&format!("INCRBY {} 0", counter::KEY));
+            let count = wire.insist_on(&format!("INCRBY {} 0", counter::KEY));
             let number = count.trim_start_matches(':').trim_end_matches("\\r\\n").parse();
             self.counter.check(number.unwrap_or_else(|_| panic!("the counter at replica {replica}: {count}")));
         }

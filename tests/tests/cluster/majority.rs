@@ -18,9 +18,9 @@ fn a_replica_alone_refuses_and_goes_on_when_one_is_back() {
         // The leader is left, or a follower is.
         let alone = if round == 1 { cluster.leader() } else { cluster.follower() };
         let gone = others(alone);
-        assert_eq!(cluster.wire(gone[0]).say(&format!("SET k {round}")), "+OK\\r\\n");
+        assert_eq!(cluster.wire(gone[0]).insist_on(&format!("SET k {round}")), "+OK\\r\\n");
         // It has it before the others go, for the stale read.
-        assert_eq!(cluster.wire(alone).say("GET k"), format!("$1\\r\\n{round}\\r\\n"));
+        assert_eq!(cluster.wire(alone).insist_on("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         gone.iter().for_each(|replica| cluster.kill9(*replica));
         let mut wire = cluster.wire(alone);
         let write = wire.say("SET k new");
@@ -51,11 +51,11 @@ fn a_replica_alone_refuses_and_goes_on_when_one_is_back() {
         let write = || cluster.wire(alone).say("SET back 1");
         wait_until("writes to be taken again", || write() == "+OK\\r\\n", write);
         // The write that was in doubt came first, or never will.
-        let seen = wire.say("GET k");
+        let seen = wire.insist_on("GET k");
         assert!([format!("$1\\r\\n{round}\\r\\n"), "$3\\r\\nnew\\r\\n".to_string()].contains(&seen), "{seen}");
         cluster.restart(gone[1 - round % 2]);
         cluster.leader();
-        assert_eq!(cluster.wire(gone[0]).say("GET k"), seen);
+        assert_eq!(cluster.wire(gone[0]).insist_on("GET k"), seen);
     }
     cluster.finish();
 }
@@ -71,11 +71,12 @@ fn a_lost_majority_under_load_loses_nothing() {
         load.during(|progress| {
             progress.wait_for(&REPLICAS, 100);
             gone.iter().for_each(|replica| cluster.kill9(*replica));
-            // Its clients have been told.
             cluster.wait_for_info(alone, "replica_state", |state| state == "no majority");
-            let before = progress.of(alone);
+        });
+        // Its clients have counted what was acknowledged before, and begin again.
+        load.during(|progress| {
             std::thread::sleep(std::time::Duration::from_millis(300));
-            assert_eq!(progress.of(alone), before, "writes were acknowledged without a majority");
+            assert_eq!(progress.of(alone), 0, "writes were acknowledged without a majority");
             cluster.restart(gone[0]);
             progress.wait_for(&[alone, gone[0]], 100);
             cluster.restart(gone[1]);

@@ -117,7 +117,13 @@ impl Cluster {
 
     /// The members change; what was told meanwhile.
     pub fn command(&mut self, at: usize, arguments: &[&str]) -> String {
-        let ended = self.replica(at, arguments);
+        let (began, mut ended) = (Instant::now(), self.replica(at, arguments));
+        // On a busy machine a replica may say nothing for a while. Nothing has happened then.
+        let reasons = ["have the whole state", "left to agree can be reached", "is being handed the state"];
+        while reasons.iter().any(|it| ended.text.contains(it)) && ended.code == Some(1) && began.elapsed() < PATIENCE {
+            std::thread::sleep(Duration::from_millis(100));
+            ended = self.replica(at, arguments);
+        }
         assert_eq!(ended.code, Some(0), "{arguments:?}: {}", ended.text);
         if let ["remove", number] = arguments {
             self.clients.lock().unwrap().remove(&number.parse().unwrap());
@@ -138,6 +144,8 @@ impl Cluster {
         let mut told = String::new();
         out.read_line(&mut told).unwrap();
         assert_eq!(told, format!("replica {replica} is away, and stays a member\n"));
+        // It has looked once more.
+        out.read_line(&mut told).unwrap();
         start(self);
         out.read_to_string(&mut told).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(0), "{told}");

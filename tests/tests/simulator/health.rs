@@ -43,7 +43,8 @@ impl World {
 
     /// Two can't let one in that has lost its disk: a third one comes before that.
     fn add_to_two(&mut self) -> Result<(), String> {
-        for _ in 0..TRIES {
+        // One that is being handed the state refuses.
+        for _ in 0..3 * TRIES {
             let members = self.members();
             if members.len() > self.reference.configuration().majority() {
                 return Ok(());

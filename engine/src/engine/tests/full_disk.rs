@@ -207,7 +207,7 @@ fn a_backup_that_does_not_fit_takes_no_room_from_the_server() {
     let cut = engine.cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new());
     engine.checkpoint(&cut, false).unwrap();
     let used = Faults::default().capacity - disk.free_bytes(Path::new("/")).unwrap();
-    disk.set_faults(Faults { capacity: used + (5 << 20), ..Faults::default() });
+    disk.set_faults(Faults { capacity: used + (5 << 20) + 100, ..Faults::default() });
     let fault = engine.backup(Path::new("/backup")).unwrap_err().to_string();
     assert!(
         fault.contains("has 5 MiB free, and the backup needs") && disk.metadata(Path::new("/backup")).is_err(),

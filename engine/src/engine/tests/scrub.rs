@@ -84,3 +84,24 @@ fn maintenance_tells_of_damage_once_and_goes_on_with_other_segments() {
     while engine.maintain(&|_| ()).unwrap() {}
     assert!(engine.segment_cuts()[index].length < 1 << 20);
 }
+
+#[test]
+fn a_damaged_segment_that_does_not_grow_is_tried_again_every_five_minutes() {
+    let (environment, disk, clock) = environment(1, 64 << 20);
+    let options = EngineOptions { segments: 1, ..options() };
+    let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
+    put(&engine, 1, "damaged", "value");
+    (2..100).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
+    let cut = engine.segment_cuts()[0];
+    let path = engine.place.segment_path(SegmentId(0), cut.generation);
+    disk.flip_bit(&path, 4096 + 1, 0).unwrap();
+    let failures_after = |ms: u64| {
+        clock.advance(ms);
+        (0..10).filter(|_| matches!(engine.maintain(&|_| ()), Err(Fault::Corrupt { .. }))).count()
+    };
+    assert_eq!([0, 299_999, 1, 299_999].map(&failures_after), [1, 0, 1, 0]);
+    disk.flip_bit(&path, 4096 + 1, 0).unwrap();
+    assert_eq!((failures_after(0), engine.segment_cuts()[0]), (0, cut), "it is still left out");
+    assert_eq!(failures_after(1), 0);
+    assert!(engine.segment_cuts()[0].generation > cut.generation);
+}

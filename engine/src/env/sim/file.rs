@@ -68,9 +68,10 @@ impl DiskFile for SimFile {
         self.with(|world| {
             world.sync()?;
             let content = world.file(self.id)?;
-            let mut live = vec![0; content.len as usize];
-            content.memory.read(0, &mut live);
-            let before = std::mem::replace(&mut content.durable, live);
+            // In place: new memory for each sync takes tests a third of their time.
+            let before = if content.forgotten.is_empty() { Vec::new() } else { content.durable.clone() };
+            content.durable.resize(content.len as usize, 0);
+            content.memory.read(0, &mut content.durable);
             for range in &content.forgotten {
                 let old = before.iter().copied().chain(std::iter::repeat(0)).skip(range.start);
                 let forgotten = content.durable.iter_mut().skip(range.start).take(range.len());
@@ -107,7 +108,7 @@ impl DiskFile for SimFile {
             world.change()?;
             let content = world.file(self.id)?;
             if len < content.len {
-                if Arc::strong_count(&content.memory.map) > 1 {
+                if content.is_mapped() {
                     return Err(io::Error::from(io::ErrorKind::ResourceBusy));
                 }
                 content.memory.write(len as usize, &vec![0; (content.len - len) as usize]);

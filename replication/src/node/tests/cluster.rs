@@ -402,6 +402,11 @@ impl Cluster {
 
     /// Lets time pass until something is so.
     pub(super) fn until(&mut self, what: &str, mut is_so: impl FnMut(&mut Cluster) -> bool) {
+        // Compiled once, and not for each of some hundred conditions.
+        self.tick_until(what, &mut is_so);
+    }
+
+    fn tick_until(&mut self, what: &str, is_so: &mut dyn FnMut(&mut Cluster) -> bool) {
         for _ in 0..PATIENCE {
             if is_so(self) {
                 return;

@@ -112,3 +112,22 @@ fn who_waits_for_what_was_begun_is_told_when_it_takes_too_long() {
         }
     }
 }
+
+/// A leader sees to it that this does not happen; execution does not count on that.
+#[test]
+fn a_batch_that_has_two_places_is_executed_once_with_a_crew_and_without() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "first");
+    let leader = cluster.leader().unwrap();
+    give_crew(&mut cluster, leader % 3 + 1);
+    let batch = cluster.execute_to_repeat(leader, Command::Increment { key: "counter".into(), by: 1 });
+    let before = cluster.node(leader).executed();
+    cluster.repeat(leader, batch);
+    cluster.put(leader, "last");
+    assert_eq!(cluster.node(leader).executed(), before.next().next());
+    cluster.check_equal(&[1, 2, 3]);
+    for number in 1..=3 {
+        let count = cluster.node(number).engine.read(b"counter", 0, |stored| stored.unwrap().value.to_vec());
+        assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
+    }
+}

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, write};
 use super::hindered::begun;
 use super::members::remove;
+use crate::node::Channel;
 use crate::node::message::{PeerMessage, Transfer};
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
@@ -69,7 +70,7 @@ fn a_checkpoint_is_given_up_when_its_state_was_reached_in_another_way() {
     let at_least = cluster.node(1).configuration().start();
     cluster.until("there is a checkpoint", |cluster| cluster.node(1).engine.last_checkpoint() >= at_least);
     // As it does where it was without a donor for a moment.
-    cluster.node(3).ask(id(1), Request::Checkpoint { at_least }).unwrap();
+    cluster.node(3).send(id(1), Channel::Control, &PeerMessage::Ask(Request::Checkpoint { at_least }));
     cluster.until("a checkpoint comes", |cluster| cluster.node(3).transfers.is_receiving());
     allow(&mut cluster, 1 << 20);
     cluster.until("it has gone over", |cluster| cluster.node(3).configuration().id() == 2);

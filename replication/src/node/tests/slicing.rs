@@ -210,3 +210,20 @@ fn who_learns_in_a_slice_that_the_logs_are_gone_is_handed_the_state_behind_it() 
     assert!(report(&mut cluster, 1).is_done);
     assert_eq!(cluster.node(1).transfer(), None);
 }
+
+#[test]
+fn a_batch_that_has_a_second_place_writes_over_nothing_there() {
+    let mut cluster = Cluster::of(1, RecoveryMode::OnDemand);
+    cluster.until("it serves", |cluster| cluster.serves(1));
+    without_checkpoints(&mut cluster, 1);
+    let batch = cluster.execute_to_repeat(1, set(key(0), 0));
+    let answers: Vec<_> = (1..OLD).map(|number| cluster.execute(1, set(key(number), number))).collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    cluster.repeat(1, batch);
+    cluster.put(1, "last");
+    let before = digest(&mut cluster);
+    cluster.kill(1);
+    cluster.heal();
+    ends_as(&mut cluster, before);
+    assert!(cluster.node(1).early_counts().dead > 0);
+}

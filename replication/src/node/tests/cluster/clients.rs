@@ -2,8 +2,10 @@
 
 use super::{Answer, Cluster, Told, id};
 use crate::batch::{BatchOutcome, LocalBatch, LocalCommand};
+use crate::header::Header;
 use crate::node::{Jump, Passes, Question, Touches, View};
 use crate::paxos::MembershipChange;
+use bytes::Bytes;
 use skink_engine::catalog::Catalog;
 use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::env::Disk;
@@ -41,6 +43,23 @@ impl Cluster {
         node.submit(1, batch, Box::new(move |outcome| *told.lock() = Some(outcome)));
         self.take(id(number));
         answer
+    }
+
+    /// A command at the leader, which is answered. Gives its batch, for [`Cluster::repeat`].
+    pub(in crate::node::tests) fn execute_to_repeat(&mut self, leader: u8, command: Command) -> (Arc<Header>, Bytes) {
+        let answer = self.execute(leader, command);
+        let node = self.node(leader);
+        let batch = node.batches.propose_all(node.now).pop().unwrap();
+        self.until("it is answered", |_| answer.lock().is_some());
+        batch
+    }
+
+    /// The leader gives a batch another place in the order.
+    pub(in crate::node::tests) fn repeat(&mut self, leader: u8, (header, payload): (Arc<Header>, Bytes)) {
+        let node = self.node(leader);
+        node.payloads.insert(header.id, payload);
+        assert!(node.store_payload(header.id).unwrap());
+        node.protocol.try_propose(header).unwrap();
     }
 
     /// A write that must be answered.

@@ -100,6 +100,9 @@ fn with_one_left_behind(come: &[usize], go: &[usize]) -> Cluster {
 fn a_replica_that_was_away_is_told_who_the_members_are() {
     let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_is_told_who_the_members_are");
     let mut cluster = with_one_left_behind(&[5, 6], &[1, 2, 4]);
+    // For a moment after a change they may ask around anyway.
+    cluster.until("both serve", |cluster| [5, 6].iter().all(|it| cluster.state(*it, *it) == "serving"));
+    std::thread::sleep(Duration::from_millis(1500));
     cluster.restart(3);
     cluster.until("it serves", |cluster| cluster.state(5, 3) == "serving");
     cluster.assert_there(3, &["before", "meanwhile"].map(String::from));

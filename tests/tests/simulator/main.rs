@@ -172,7 +172,7 @@ const SHOWN: [Rule; 13] = [
 ];
 
 /// Those that showed late when they were counted, and with which seed: a test begins there.
-const LATE: [(Rule, u64); 2] = [(Rule::KeepPayloads, 45), (Rule::IndexFromStart, 17)];
+const LATE: [(Rule, u64); 2] = [(Rule::KeepPayloads, 45), (Rule::IndexFromStart, 26)];
 
 /// Asserts that it shows soon; or, for the table, prints when it does.
 fn notice(rules: &[Rule], mistake: Option<Mistake>) {

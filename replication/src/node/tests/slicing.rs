@@ -226,4 +226,6 @@ fn a_batch_that_has_a_second_place_writes_over_nothing_there() {
     cluster.heal();
     ends_as(&mut cluster, before);
     assert!(cluster.node(1).early_counts().dead > 0);
+    let value = cluster.node(1).engine.read(key(0).as_bytes(), 0, |stored| stored.unwrap().value.to_vec());
+    assert_eq!(value.unwrap(), (OLD - KEYS).to_string().as_bytes());
 }

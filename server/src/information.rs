@@ -242,8 +242,7 @@ pub(crate) fn config(server: &ServerContext, patterns: &[Bytes]) -> Frame {
         matching.extend(others.extract_if(.., |(name, _)| matcher.matches(name.as_bytes())));
     }
     matching.sort_unstable_by_key(|(name, _)| *name);
-    let matching = matching.into_iter();
-    Frame::Map(matching.map(|(name, value)| (Frame::bulk(name), Frame::bulk(value.into_bytes()))).collect())
+    Frame::Map(matching.into_iter().map(|(name, value)| (Frame::bulk(name), Frame::bulk(value.into_bytes()))).collect())
 }
 
 /// The rows of SHOW; the first has the columns' names.

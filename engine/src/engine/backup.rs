@@ -108,7 +108,7 @@ fn exists(folder: &Path) -> Fault {
 }
 
 /// A backup's folder, and what it has put there. It is known by its path alone, and a copy takes minutes: somebody may remove it meanwhile, and
-/// another backup may make it again. So the file that becomes the manifest has a number until then, which is looked at before each step.
+/// another backup may make it again. So its *sign*, the file that becomes the manifest, holds a number until then, which is looked at before each step.
 struct Claim<'a> {
     disk: &'a dyn Disk,
     folder: &'a Path,
@@ -129,17 +129,18 @@ impl<'a> Claim<'a> {
         if has_more_than(0)? {
             return Err(exists(folder));
         }
-        let mark = number.to_le_bytes().to_vec();
-        let made = match disk.open(&sign, Open::CreateNew) {
+        let file = match disk.open(&sign, Open::CreateNew) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Err(exists(folder)),
-            Err(error) => Err(error),
-            Ok(file) => {
-                let written = file.write_all_at(&mark, 0).and_then(|()| file.sync_data());
-                written.map(|()| file).inspect_err(|_| drop(disk.remove_file(&sign)))
-            }
+            // Only an empty one goes so.
+            made => made.inspect_err(|_| drop(disk.remove_folder(folder))).map_err(Fault::io("creating", &sign))?,
         };
-        // Only an empty one goes so.
-        let file = made.inspect_err(|_| drop(disk.remove_folder(folder))).map_err(Fault::io("creating", &sign))?;
+        let mark = number.to_le_bytes().to_vec();
+        let written = file.write_all_at(&mark, 0).map_err(Fault::io("writing", &sign));
+        if let Err(fault) = written.and_then(|()| file.sync_data().map_err(Fault::sync(&sign))) {
+            drop(file);
+            let _ = disk.remove_file(&sign).and_then(|()| disk.remove_folder(folder));
+            return Err(fault);
+        }
         // The other one may have come to its end meanwhile.
         if has_more_than(1)? {
             disk.remove_file(&sign).map_err(Fault::io("removing", &sign))?;

@@ -68,7 +68,7 @@ impl DiskFile for SimFile {
         self.with(|world| {
             world.sync()?;
             let content = world.file(self.id)?;
-            // In place: new memory for each sync takes tests a third of their time.
+            // In place: tests sync often, and new memory is slow to come by.
             let before = if content.forgotten.is_empty() { Vec::new() } else { content.durable.clone() };
             content.durable.resize(content.len as usize, 0);
             content.memory.read(0, &mut content.durable);

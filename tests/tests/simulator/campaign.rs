@@ -4,9 +4,10 @@ use crate::mistakes::Mistake;
 use crate::plan::Plan;
 use crate::world::World;
 use skink_replication::node::Node;
-use skink_replication::paxos::{Rule, Rules};
+use skink_replication::paxos::Rules;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A number in the environment.
@@ -77,11 +78,16 @@ impl Recoveries {
     }
 }
 
-/// A run; a panic is what it says.
+/// A seed's run.
 pub fn one_run(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Result<Done, String> {
+    run_plan(Plan::of_seed(seed, rules, mistake))
+}
+
+/// A run; a panic is what it says.
+fn run_plan(plan: Plan) -> Result<Done, String> {
     let path = std::env::var_os("SKINK_SIM_TRACE");
     let run = || {
-        let mut world = World::new(Plan::of_seed(seed, rules, mistake));
+        let mut world = World::new(plan);
         world.trace = path.as_ref().map(|_| String::new());
         let result = catch_unwind(AssertUnwindSafe(|| world.run()));
         if let (Some(path), Some(trace)) = (&path, &world.trace) {
@@ -121,19 +127,19 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// After how many seeds the lack of rules, or a mistake, shows: as a line of a table, and the seed. Seeds before `first` are tried last.
-pub fn catch(rules: &[Rule], mistake: Option<Mistake>, first: u64, most: u64) -> (String, Option<u64>) {
-    let caught = (first..=most)
-        .chain(1..first)
-        .find_map(|seed| Some((seed, one_run(seed, Rules::without(rules), mistake).err()?)));
-    let rules = rules.iter().map(|rule| format!("`{rule:?}`"));
-    let names: Vec<String> = rules.chain(mistake.map(|mistake| format!("`{mistake:?}`"))).collect();
-    let names = names.join(", ");
-    match caught {
-        Some((seed, what)) => {
-            let what: String = what.chars().take(70).collect();
-            (format!("| {names} | {seed} | {what} |"), Some(seed))
-        }
-        None => (format!("| {names} | none of {most} | |"), None),
+/// The first seed with which the lack of rules, or a mistake, shows, and as what. Seeds before `first` are tried last.
+///
+/// # Panics
+/// That run fails with all rules and without the mistake, too: then it has shown nothing.
+pub fn catch(rules: Rules, mistake: Option<Mistake>, first: u64, most: u64) -> Option<(u64, String)> {
+    // Most show with the first seed.
+    static SOUND: Mutex<Vec<Plan>> = Mutex::new(Vec::new());
+    let mut plans = (first..=most).chain(1..first).map(|seed| Plan::of_seed(seed, rules, mistake));
+    let (plan, what) = plans.find_map(|plan| Some((plan, run_plan(plan).err()?)))?;
+    let control = plan.control();
+    if !SOUND.lock().unwrap().contains(&control) {
+        run_plan(control).unwrap_or_else(|what| panic!("{what}\nwith all rules and no mistake: {control:?}"));
+        SOUND.lock().unwrap().push(control);
     }
+    Some((plan.seed, what))
 }

@@ -178,8 +178,17 @@ impl World {
                     abandoned.batch = Some(number);
                 }
             }
-            let teller = self.teller.clone();
-            let reply = Box::new(move |outcome| drop(teller.send(Told::Batch { number, outcome })));
+            let (teller, mistake) = (self.teller.clone(), self.plan.mistake);
+            let reply = Box::new(move |mut outcome: BatchOutcome| {
+                match (mistake, &mut outcome) {
+                    (Some(Mistake::RepliesAreTurned), Ok(replies)) => replies.reverse(),
+                    (Some(Mistake::AnswersComeTwice), same) => {
+                        _ = teller.send(Told::Batch { number, outcome: same.clone() })
+                    }
+                    _ => {}
+                }
+                drop(teller.send(Told::Batch { number, outcome }));
+            });
             // What is known of the room is some milliseconds old.
             if !has_room && !self.random.percent(10) {
                 reply(Err(Refusal::DiskFull("there is no room".into())));
@@ -191,7 +200,16 @@ impl World {
             let (content, payload) = process.encoder.encode(&commands, |key| engine.hash(key));
             let time_ms = engine.environment().clock.now_ms();
             let batch = LocalBatch { proxy: u32::from(proxy), time_ms, commands, content, payload };
+            let again = (mistake == Some(Mistake::BatchesGetTwoIds)).then(|| LocalBatch {
+                commands: batch.commands.clone(),
+                content: batch.content.clone(),
+                payload: batch.payload.clone(),
+                ..batch
+            });
             process.node.submit(proxy, batch, reply);
+            if let Some(again) = again {
+                process.node.submit(proxy, again, Box::new(drop));
+            }
         }
     }
 

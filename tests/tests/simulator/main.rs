@@ -3,7 +3,7 @@
 //!
 //! `SKINK_SIM_SEED=N` runs one seed, `SKINK_SIM_WITHOUT=Name,Name` without these rules of the order or with this mistake,
 //! `SKINK_SIM_SECONDS=N` fresh seeds for so long, with `SKINK_SIM_STORMS=1` wilder ones; `SKINK_SIM_RULES=N` makes the tables of `docs/simulator.md`, with at most N
-//! seeds a line. `SKINK_SIM_TRACE=PATH` writes what happened in the last run to a file.
+//! seeds a line, and with `SKINK_SIM_RULE=Name` one line. `SKINK_SIM_TRACE=PATH` writes what happened in the last run to a file.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod assorted;
@@ -155,7 +155,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// Mistakes and rules whose lack shows within so many seeds. `docs/simulator.md` has all of them, and after how many each.
 const SOON: u64 = 60;
-const SHOWN: [Rule; 13] = [
+const SHOWN: [Rule; 16] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -166,32 +166,44 @@ const SHOWN: [Rule; 13] = [
     Rule::PayloadsBeforePromise,
     Rule::KeepPayloads,
     Rule::DurableBeforeSend,
+    Rule::DeliverDurable,
+    Rule::DurableFalls,
     Rule::Barrier,
     Rule::ContinueInstances,
+    Rule::ConfirmLeadership,
     Rule::IndexFromStart,
 ];
 
 /// Those that showed late when they were counted, and with which seed: a test begins there.
-const LATE: [(Rule, u64); 2] = [(Rule::KeepPayloads, 45), (Rule::IndexFromStart, 26)];
+const LATE: [(Rule, u64); 4] =
+    [(Rule::KeepPayloads, 45), (Rule::DurableFalls, 15), (Rule::ConfirmLeadership, 22), (Rule::IndexFromStart, 26)];
 
 /// Asserts that it shows soon; or, for the table, prints when it does.
-fn notice(rules: &[Rule], mistake: Option<Mistake>) {
+fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], mistake: Option<Mistake>) {
     let most = number("SKINK_SIM_RULES");
     let late = LATE.iter().find(|(rule, _)| most.is_none() && rules.contains(rule));
-    let (line, caught) = campaign::catch(rules, mistake, late.map_or(1, |(_, seed)| *seed), most.unwrap_or(SOON));
-    println!("{line}");
-    assert!(caught.is_some() || most.is_some(), "{line}");
+    let (first, last) = (late.map_or(1, |(_, seed)| *seed), most.unwrap_or(SOON));
+    match campaign::catch(Rules::without(rules), mistake, first, last) {
+        Some((seed, what)) => {
+            println!("| `{name:?}` | {seed} | {what:.70} |");
+            assert!(mistake.and_then(Mistake::checker).is_none_or(|it| what.starts_with(it)), "{name:?}: {what}");
+        }
+        None if most.is_some() => println!("| `{name:?}` | none of {last} | |"),
+        None => panic!("{name:?} is not noticed with {last} seeds"),
+    }
 }
 
 #[test]
 fn mistakes_are_noticed() {
-    Mistake::ALL.into_iter().for_each(|mistake| notice(&[], Some(mistake)));
+    Mistake::ALL.into_iter().for_each(|mistake| notice(&mistake, &[], Some(mistake)));
 }
 
 #[test]
 fn rules_that_are_switched_off_are_noticed() {
     let rules: &[Rule] = if number("SKINK_SIM_RULES").is_some() { Rule::ALL } else { &SHOWN };
-    rules.iter().for_each(|rule| notice(&[*rule], None));
+    let only = std::env::var("SKINK_SIM_RULE").ok();
+    let is_meant = |rule: &&Rule| only.as_ref().is_none_or(|only| *only == format!("{rule:?}"));
+    rules.iter().filter(is_meant).for_each(|rule| notice(rule, &[*rule], None));
 }
 
 /// `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`: all that goes wrong in these runs, where one is not enough to see what it is.

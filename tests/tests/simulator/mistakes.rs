@@ -25,10 +25,18 @@ pub enum Mistake {
     NothingConflicts,
     /// Reads take the clock's word that a key has expired.
     ReadsGoByTheClock,
+    /// A batch's replies reach its proxy from the last to the first.
+    RepliesAreTurned,
+    /// A proxy hears twice of a batch.
+    AnswersComeTwice,
+    /// Every batch is handed in a second time, and so gets two ids.
+    BatchesGetTwoIds,
+    /// All replicas begin with a key that nobody wrote.
+    StateIsNotEmpty,
 }
 
 impl Mistake {
-    pub const ALL: [Mistake; 8] = [
+    pub const ALL: [Mistake; 12] = [
         Mistake::LogIsNotDurable,
         Mistake::ReadsDoNotWait,
         Mistake::CheckpointIsDoneEarly,
@@ -37,7 +45,22 @@ impl Mistake {
         Mistake::MessagesOvertake,
         Mistake::NothingConflicts,
         Mistake::ReadsGoByTheClock,
+        Mistake::RepliesAreTurned,
+        Mistake::AnswersComeTwice,
+        Mistake::BatchesGetTwoIds,
+        Mistake::StateIsNotEmpty,
     ];
+
+    /// The checker that must be the one to notice it, where it is made for the sake of one.
+    pub fn checker(self) -> Option<&'static str> {
+        match self {
+            Mistake::RepliesAreTurned => Some("E1"),
+            Mistake::AnswersComeTwice => Some("E3"),
+            Mistake::BatchesGetTwoIds => Some("O3"),
+            Mistake::StateIsNotEmpty => Some("S2"),
+            _ => None,
+        }
+    }
 }
 
 /// A disk whose durable writes are like any others: a power cut may lose them.

@@ -25,7 +25,7 @@ pub const FIRST_STORM: u64 = 1_000_000_000_000_000;
 const TICKS: Ticks = Ticks { election: 10, resend: 15, retry: 5, probe: 8, stall: 15 };
 
 /// How a run is.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
     pub seed: u64,
     pub members: usize,
@@ -89,6 +89,11 @@ impl Plan {
     /// Whether all rules are on, and no mistake is made.
     pub fn is_usual(&self) -> bool {
         self.mistake.is_none() && self.rules == Rules::default()
+    }
+
+    /// The same run with all rules, and without a mistake.
+    pub fn control(self) -> Plan {
+        Plan { rules: Rules::default(), mistake: None, ..self }
     }
 
     /// The members that a cluster begins with.

@@ -4,10 +4,12 @@ use crate::checkers::linearizability::{self, Verdict};
 use crate::checkers::{acknowledged, e3, o2, o4, reads, refused, s2};
 use crate::clients::Abandoned;
 use crate::history::{Ending, State};
+use crate::mistakes::Mistake;
 use crate::operations::ACCOUNTS;
 use crate::plan::MAX_VALUE_LEN;
 use crate::world::World;
 use bytes::Bytes;
+use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::log::BodyReader;
@@ -18,12 +20,19 @@ use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::wire::WireVersion;
 use std::sync::Arc;
 
+/// Before all instances.
+const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: MAX_VALUE_LEN as usize };
+
 impl World {
     /// A process has started: its state is that of its checkpoint.
     pub fn after_start(&mut self, at: usize) -> Result<(), String> {
         if let Some(process) = &mut self.machines[at].process {
             let executed = process.node.executed();
             (process.came_with, process.executed) = (executed, executed);
+            if self.plan.mistake == Some(Mistake::StateIsNotEmpty) && executed == Instance::ZERO {
+                let put = Command::Put(Put::new(PutMode::Upsert, "nobody's", "value"));
+                process.engine.execute(&put, FIRST).map_err(|fault| fault.to_string())?;
+            }
         }
         if !self.random.percent(30) {
             return Ok(());
@@ -221,8 +230,7 @@ impl World {
                 }
             }
         }
-        let first = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: MAX_VALUE_LEN as usize };
-        reads::check(&self.checkers.heard, self.reference.steps(), first)
+        reads::check(&self.checkers.heard, self.reference.steps(), FIRST)
     }
 
     /// What is moved between accounts is neither made nor lost, where nobody overwrites them.

@@ -28,3 +28,10 @@ pub fn check_forward(at: usize, before: Instance, now: Instance) -> Result<(), S
     }
     Err(format!("E3: {at} had executed {before}, and is at {now}"))
 }
+
+#[test]
+fn execution_that_goes_back_and_an_answer_of_who_did_not_execute_are_noticed() {
+    let [one, two, three, four] = [1, 2, 3, 4].map(|number| Instance::new(number).unwrap());
+    assert!(check_forward(0, two, two).is_ok() && check_forward(0, two, one).is_err());
+    assert_eq!([one, two, three, four].map(|it| check_executed(it, one, three).is_ok()), [false, true, true, false]);
+}

@@ -37,3 +37,13 @@ impl States {
         Ok(())
     }
 }
+
+#[test]
+fn another_state_at_an_instance_is_noticed_at_another_replica_and_at_the_same_one() {
+    let (mut states, instance) = (States::default(), Instance::ZERO.next());
+    for at in [0, 1, 0] {
+        assert_eq!(states.check(at, instance, vec![1, 2]), Ok(()));
+    }
+    assert!(states.check(2, instance, vec![2, 1]).unwrap_err().starts_with("S3"));
+    assert!(states.check(1, instance, vec![2, 1]).unwrap_err().starts_with("E2"));
+}

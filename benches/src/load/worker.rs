@@ -29,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// How much later than its turn a batch may be before turns are left out.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// What a server says at the start of a refusal that won't last: it is no leader, has none, isn't ready, or is overloaded.
-const PASSING_REFUSALS: [&str; 11] = [
+const PASSING_REFUSALS: [&str; 12] = [
     "READONLY",
     "TRYAGAIN",
     "CLUSTERDOWN",
@@ -41,6 +41,7 @@ const PASSING_REFUSALS: [&str; 11] = [
     "ERR this replica or the others are too slow",
     "ERR this replica needs the state from another one",
     "ERR the command was executed, and its reply is lost",
+    "ERR the command may have been executed, and its reply is lost",
 ];
 
 pub(super) struct Worker<'a> {

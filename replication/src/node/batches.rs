@@ -82,6 +82,8 @@ pub(super) struct OwnBatches {
     /// Number of this start of the process; `None` while it can't be known which ones were used.
     incarnation: Option<u64>,
     sequences: HashMap<u32, u64>,
+    /// Of each proxy, the sequence of the first batch that was seen in the order as it was made here.
+    first_seen: HashMap<u32, u64>,
     outstanding: BTreeMap<BatchId, Outstanding>,
     clock: Arc<dyn Clock>,
     latency: Latency,
@@ -89,8 +91,8 @@ pub(super) struct OwnBatches {
 
 impl OwnBatches {
     pub(super) fn new(incarnation: Option<u64>, clock: Arc<dyn Clock>) -> OwnBatches {
-        let (sequences, outstanding) = (HashMap::new(), BTreeMap::new());
-        OwnBatches { incarnation, sequences, outstanding, clock, latency: Latency::default() }
+        let (sequences, first_seen, outstanding) = (HashMap::new(), HashMap::new(), BTreeMap::new());
+        OwnBatches { incarnation, sequences, first_seen, outstanding, clock, latency: Latency::default() }
     }
 
     pub(super) fn incarnation(&self) -> Option<u64> {
@@ -203,6 +205,7 @@ impl OwnBatches {
         for id in ids {
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
                 (outstanding.is_decided, outstanding.is_given_up) = (true, false);
+                self.first_seen.entry(id.proxy).or_insert(id.sequence);
             }
         }
     }
@@ -242,10 +245,12 @@ impl OwnBatches {
         replies
     }
 
-    /// Batches up to this sequence were executed elsewhere: nobody here knows what came of them.
-    pub(super) fn executed_elsewhere(&mut self, is_executed: impl Fn(&BatchId) -> bool) -> Vec<BatchReply> {
+    /// Batches with these ids were executed elsewhere: nobody here knows what came of them. Answers with who waits, and whether it is sure that
+    /// the batch was this one: on an [older copy](super::older_copy) of the data directory, the first ids of a proxy may have been used before.
+    pub(super) fn executed_elsewhere(&mut self, is_executed: impl Fn(&BatchId) -> bool) -> Vec<(BatchReply, bool)> {
         let gone: Vec<BatchId> = self.outstanding.keys().filter(|id| is_executed(id)).copied().collect();
-        gone.iter().filter_map(|id| self.outstanding.remove(id)?.reply).collect()
+        let is_sure = |id: &BatchId| self.first_seen.get(&id.proxy).is_some_and(|first| *first <= id.sequence);
+        gone.iter().filter_map(|id| Some((self.outstanding.remove(id)?.reply?, is_sure(id)))).collect()
     }
 }
 

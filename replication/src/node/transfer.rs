@@ -328,9 +328,12 @@ impl Node {
         self.check_ids()?;
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
-        let why = "the command was executed, and its reply is lost, as the replica got the state from another one";
-        for reply in self.batches.executed_elsewhere(|id| ids.is_over(id)) {
-            self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why.into()))));
+        for (reply, is_sure) in self.batches.executed_elsewhere(|id| ids.is_over(id)) {
+            let was = if is_sure { "was" } else { "may have been" };
+            let why = format!(
+                "the command {was} executed, and its reply is lost, as the replica got the state from another one"
+            );
+            self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why))));
         }
         let is_known = facts.incarnations.iter().any(|(replica, incarnation)| {
             *replica == self.own && Some(*incarnation) == self.protocol.incarnation(self.own)

@@ -4,6 +4,7 @@ use super::super::{Node, Output};
 use super::Receiving;
 use crate::batch::Refusal;
 use crate::header::Content;
+use crate::identity::Verdict;
 use crate::paxos::{Delivered, DeliveredContent};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -52,9 +53,9 @@ impl Node {
         let Delivered { instance, content, .. } = delivered;
         match content {
             DeliveredContent::Header { header, .. } => {
-                self.execution.progress.deliver(instance, &header);
+                let (_, verdict) = self.execution.progress.deliver(instance, &header);
                 self.payloads.forget(&header.id);
-                let own = self.batches.take(&header.id);
+                let own = (verdict == Verdict::Execute).then(|| self.batches.take(&header.id)).flatten();
                 if header.content != Content::CheckpointMarker
                     && let Some(reply) = own.and_then(|own| own.reply)
                 {

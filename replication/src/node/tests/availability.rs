@@ -150,6 +150,7 @@ fn a_write_that_is_in_a_checkpoint_from_elsewhere_was_executed() {
     cluster.check_equal(&[1, 2, 3, 4]);
     let leader = cluster.leader().unwrap();
     let (away, removed) = (leader % 4 + 1, (leader + 1) % 4 + 1);
+    cluster.put(away, "its first one");
     let answer = cluster.write(away, "ordered");
     cluster.cycle(id(away));
     cluster.cycle(id(leader));
@@ -159,6 +160,28 @@ fn a_write_that_is_in_a_checkpoint_from_elsewhere_was_executed() {
     cluster.heal();
     let refusal = refusal(&mut cluster, &answer);
     assert!(matches!(&refusal, Refusal::Late(why) if why.contains("the command was executed")), "{refusal:?}");
+}
+
+/// The start that is forgotten had used one id, and the write gets the same.
+#[test]
+fn on_an_older_copy_of_a_directory_a_write_is_not_said_to_be_executed_by_its_id_alone() {
+    let (mut cluster, _) = cluster(4);
+    cluster.check_equal(&[1, 2, 3, 4]);
+    let leader = cluster.leader().unwrap();
+    let (copied, removed) = (leader % 4 + 1, (leader + 1) % 4 + 1);
+    cluster.kill(copied);
+    let copy = cluster.copy_files(copied);
+    cluster.start(copied);
+    cluster.until("it serves", |cluster| cluster.serves(copied));
+    cluster.put(copied, "forgotten");
+    cluster.cut_off(copied);
+    assert_eq!(cluster.change(leader, remove(removed)), Ok(()));
+    cluster.start_on(copied, copy);
+    let answer = cluster.write(copied, "never");
+    cluster.heal();
+    let refusal = refusal(&mut cluster, &answer);
+    assert!(matches!(&refusal, Refusal::Late(why) if why.contains("may have been executed")), "{refusal:?}");
+    assert_eq!(cluster.node(leader).engine.revision_of(b"never"), None);
 }
 
 /// Who stops the last replica for its checkpoint must not take an old one for all that there is.

@@ -5,10 +5,10 @@ use crate::node::{Membership, Node, NodeOptions};
 use crate::paxos::ReplicaId;
 use skink_engine::directory::Directory;
 use skink_engine::engine::{Engine, EngineOptions, Identity};
-use skink_engine::env::Environment;
 use skink_engine::env::sim::environment;
+use skink_engine::env::{Disk, Environment, Open};
 use skink_engine::manifest::Shape;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl Cluster {
@@ -42,6 +42,31 @@ impl Cluster {
         let (engine, opened) =
             Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), of_engine, Some(4)).unwrap();
         machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());
+    }
+
+    /// What a machine that runs no process has on its disk.
+    pub(in crate::node::tests) fn copy_files(&self, number: u8) -> Vec<(PathBuf, Vec<u8>)> {
+        let disk = &self.machines[&id(number)].disk;
+        let read = |path: PathBuf| {
+            let file = disk.open(&path, Open::Read).ok()?;
+            let mut bytes = vec![0; file.len().unwrap() as usize];
+            file.read_exact_at(&mut bytes, 0).unwrap();
+            Some((path, bytes))
+        };
+        disk.paths().into_iter().filter_map(read).collect()
+    }
+
+    /// Starts a machine with these files in place of its own.
+    pub(in crate::node::tests) fn start_on(&mut self, number: u8, files: Vec<(PathBuf, Vec<u8>)>) {
+        self.kill(number);
+        let disk = &self.machines[&id(number)].disk;
+        for (path, _) in self.copy_files(number) {
+            disk.remove_file(&path).unwrap();
+        }
+        for (path, bytes) in files {
+            disk.open(&path, Open::CreateNew).unwrap().write_all_at(&bytes, 0).unwrap();
+        }
+        self.start(number);
     }
 
     pub(super) fn stop(&mut self, number: u8) {

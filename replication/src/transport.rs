@@ -250,6 +250,15 @@ impl Transport {
         }
     }
 
+    /// The same, for a reason. That is told as `Trouble`, once: the next session may bring it again.
+    pub fn give_up_session(&mut self, peer: ReplicaId, session: SessionNumber, reason: &str) {
+        let address = self.peers().remove(&peer).unwrap_or_default();
+        let text = format!("the session with replica {peer} at {address} begins again: {reason}");
+        // In this order: the end of a session that has lasted makes all troubles news again.
+        self.restart_session(peer, session);
+        self.host.trouble(Some(peer), text, Instant::now());
+    }
+
     /// Ends a session, if it is open. The next one begins later, and whoever asks for one before is told why.
     pub fn refuse_peer(&mut self, peer: ReplicaId, session: SessionNumber, reason: String) {
         if let Some(peer) = self.peers.get_mut(&peer).filter(|peer| peer.is_in(session)) {

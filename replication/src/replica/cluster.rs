@@ -364,9 +364,7 @@ impl Runner {
                     }
                 }
                 Output::RestartSession { peer, session, reason } => {
-                    let address = self.transport.peers().remove(&peer).unwrap_or_default();
-                    tracing::warn!(%peer, address, reason, "the session begins again");
-                    self.transport.restart_session(peer, session);
+                    self.transport.give_up_session(peer, session, reason)
                 }
                 Output::RefusePeer { peer, known } => {
                     let text = format!(

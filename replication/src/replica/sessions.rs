@@ -30,8 +30,7 @@ impl Runner {
             // A payload that is missing is asked for.
             (Sent::Full, NodeChannel::Payload) => {}
             (Sent::Full, NodeChannel::Control) => {
-                tracing::warn!(%peer, "it takes too long to take what is sent to it; the session begins again");
-                self.transport.restart_session(peer, session);
+                self.transport.give_up_session(peer, session, "it takes too long to take what is sent to it");
             }
             (Sent::TooLong, _) => {
                 tracing::error!(%peer, len = head.len() + body.len(), "a message is too long to be sent")

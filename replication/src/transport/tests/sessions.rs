@@ -109,6 +109,20 @@ fn a_session_that_is_restarted_is_followed_by_one_with_a_higher_number() {
 }
 
 #[test]
+fn why_sessions_are_given_up_is_told_once_and_with_the_address() {
+    let (mut one, mut two) = pair();
+    let old = two.session(1).unwrap();
+    // Nothing comes in between: a session that has lasted makes the next trouble news.
+    for reason in ["garbage", "garbage", "garbage", "too slow"] {
+        two.transport.give_up_session(replica(1), old, reason);
+    }
+    until(&mut [&mut one, &mut two], |members| members[1].session(1) > Some(old));
+    let said = |reason| format!("the session with replica 1 at {} begins again: {reason}", address(&one));
+    let told: Vec<&str> = two.troubles().into_iter().filter(|text| text.contains("begins again")).collect();
+    assert_eq!(told, [said("garbage"), said("too slow")]);
+}
+
+#[test]
 fn what_comes_before_a_session_is_complete_at_this_end_waits() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     let mut tap = Tap::new(address(&one));

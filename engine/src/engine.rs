@@ -265,7 +265,15 @@ impl Engine {
         self.first_unnamed.store(self.next_generation.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    fn new_generation(&self) -> Generation {
-        Generation(self.next_generation.fetch_add(1, Ordering::Relaxed))
+    /// One that no segment has had. The last number is never given: a start counts on from the highest one that it finds.
+    fn new_generation(&self) -> Result<Generation, Fault> {
+        let taken = self.next_generation.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| next.checked_add(1));
+        taken.map(Generation).map_err(|_| {
+            Fault::Refused(format!(
+                "{} has used up the numbers of its files, by billions of flushes and compactions; a replica among others \
+                 starts anew with an empty directory",
+                self.directory.root().display()
+            ))
+        })
     }
 }

@@ -160,9 +160,10 @@ impl Engine {
     /// Empties every segment: each goes on with a new generation, whose file is made by its first write.
     fn flush(&self, locked: &mut Locked<'_>, room_for_rest: &[u64]) -> Result<(), Fault> {
         let no_cut = self.layout.lock();
+        let generation = self.new_generation()?;
         let mut new: Vec<Installed> = Vec::with_capacity(locked.guards.len());
         for (guard, &len) in locked.guards.iter().zip(room_for_rest) {
-            let mut installed = Installed::empty(&self.place, guard.id(), self.new_generation());
+            let mut installed = Installed::empty(&self.place, guard.id(), generation);
             // What follows in the same transaction must not fail either.
             let room = if len > 0 { installed.reserve(len) } else { Ok(()) };
             new.push(installed);

@@ -95,9 +95,10 @@ impl Engine {
         disk.create_folder(&folder.path).map_err(Fault::io("creating", &folder.path))?;
         let mut manifest = manifest;
         let mut donor_generations = Vec::with_capacity(manifest.segments.len());
+        let generation = self.new_generation()?;
         for cut in &mut manifest.segments {
             // Also where there is no file yet: the segment's first write makes one, under a name that must be new.
-            donor_generations.push(std::mem::replace(&mut cut.generation, self.new_generation()));
+            donor_generations.push(std::mem::replace(&mut cut.generation, generation));
         }
         let received = vec![0; manifest.segments.len()];
         let (place, disk_cache) = (self.place.clone(), Arc::clone(&self.disk_cache));

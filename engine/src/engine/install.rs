@@ -115,6 +115,8 @@ impl Engine {
 
     /// Puts the state of a checkpoint in the place of the present one; answers with how many files were ever replaced.
     fn wait_at(&self, manifest: &Manifest, folder: &Path) -> u64 {
+        // An image that is being made would be removed between its making and its mapping.
+        let _no_new_image = self.imaging.lock();
         if self.pins.are_there() {
             self.install_for_pins();
         }

@@ -144,7 +144,7 @@ impl Engine {
         // A replica to which a state is handed over since this began needs the tombstones that were left out.
         let may_replace = || !self.is_adopting.load(Ordering::Acquire);
         let keep_old = || may_replace().then(|| self.pins.need(index, segment.cut().generation));
-        let generation = self.new_generation();
+        let generation = self.new_generation()?;
         match compact(segment, generation, &self.layout, &keep_old, pause) {
             Ok(Some(old)) => self.let_go(index, old),
             other => {

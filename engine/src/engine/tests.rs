@@ -61,6 +61,25 @@ fn an_overwrite_leaves_what_was_executed_ahead_of_it_as_it_is() {
 }
 
 #[test]
+fn a_flush_takes_one_generation_and_after_the_last_one_the_directory_still_opens() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
+    {
+        let (engine, opened) = open();
+        engine.next_generation.store(u32::MAX - 2, std::sync::atomic::Ordering::Relaxed);
+        for number in [1, 2] {
+            engine.execute(&Command::Flush, context(number)).unwrap();
+        }
+        put(&engine, 3, "key", "value");
+        let refusal = engine.execute(&Command::Flush, context(4)).unwrap_err().to_string();
+        assert!(refusal.contains("has used up the numbers of its files"), "{refusal}");
+        let cut = engine.cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        engine.checkpoint(&cut, true).unwrap();
+    }
+    assert_eq!(get(&open().0, "key"), Some(b"value".to_vec()));
+}
+
+#[test]
 fn a_checkpoint_brings_the_state_back() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");

@@ -205,7 +205,7 @@ impl Installed {
     }
 
     /// Takes an image that covers the file up to `covered`: written to a file and mapped, so that it takes no
-    /// memory; where the disk is full it stays in memory.
+    /// memory; where the disk is full, or the file can't be mapped, it stays in memory.
     pub(super) fn use_image(&mut self, image: Image, covered: u64) -> Result<(), Fault> {
         let (place, id, generation) = (&self.place, self.id, self.generation);
         let path = place.image_path(id, generation);
@@ -217,19 +217,18 @@ impl Installed {
             (self.image, self.imaged) = (image, covered);
             return Ok(());
         }
-        match install::open_image(place, id, generation, &path) {
-            Ok(Some((_, _, image))) => {
+        let opened = install::open_image(place, id, generation, &path).unwrap_or_else(|what| {
+            tracing::warn!(path = %path.display(), what, "a new image can't be mapped, and stays in memory");
+            None
+        });
+        match opened {
+            Some((_, _, image)) => {
                 (self.image, self.covered, self.image_at) = (image, covered, ImageAt::Images);
                 (self.imaged, self.covered_totals, self.is_image_stale) = (covered, self.totals, false);
-                Ok(())
             }
-            // Another replica's checkpoint is taking this generation's place.
-            Ok(None) => {
-                (self.image, self.imaged) = (image, covered);
-                Ok(())
-            }
-            Err(what) => Err(Fault::corrupt(&path, 0, what)),
+            None => (self.image, self.imaged) = (image, covered),
         }
+        Ok(())
     }
 
     /// How much the image covers that the folder of images has, if that is right as it is.

@@ -68,6 +68,23 @@ fn a_long_tail_gets_an_image_as_of_the_cut() {
 }
 
 #[test]
+fn a_new_image_that_cannot_be_opened_is_no_damage() {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let look = |path: &Path, touch| match touch == Touch::Open(Open::Read) && path.starts_with("/data/images") {
+        true => Err(std::io::Error::other("too many open files")),
+        false => Ok(()),
+    };
+    let mut one = One::open(&Environment { disk: watched(disk, look), ..environment.clone() });
+    one.write(0..4000, 1);
+    assert!(one.engine.maintain(&|_| ()).unwrap());
+    assert!(!one.engine.maintain(&|_| ()).unwrap(), "it is not tried again and again");
+    assert_eq!(one.engine.lock_segment(0).unwrap().installed().index_len(), (4000, 0));
+    one.engine.checkpoint(&one.cut(), false).unwrap();
+    drop(one);
+    assert_eq!(get(&One::open(&environment).engine, "k3999"), Some(vec![1; 992]));
+}
+
+#[test]
 fn an_image_that_is_due_meanwhile_is_one_for_the_cut() {
     let tail = tail_after(|one| {
         one.write(900..4000, 2);

@@ -122,7 +122,7 @@ impl World {
     /// Compacts every segment, worth it or not.
     fn compact(&self) {
         for segment in &self.engine.segments {
-            let generation = self.engine.new_generation();
+            let generation = self.engine.new_generation().unwrap();
             let is_pinned = || Some(!self.pins.is_empty());
             if let Some(old) = compact(segment, generation, &self.engine.layout, &is_pinned, &|_| ()).unwrap() {
                 self.engine.garbage.lock().push(self.engine.place.segment_path(segment.id(), old.generation), 0);

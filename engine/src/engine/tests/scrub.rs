@@ -53,7 +53,8 @@ fn scrubbing_finds_a_record_that_is_whole_and_from_before_a_lost_write() {
     let fault = engine.scrub(0).unwrap_err();
     assert!(matches!(&fault, Fault::Corrupt { what, .. } if what.starts_with("S3")), "{fault}");
     // So does compaction, if it comes first.
-    let compacted = compact(&engine.segments[0], engine.new_generation(), &engine.layout, &|| Some(false), &|_| ());
+    let compacted =
+        compact(&engine.segments[0], engine.new_generation().unwrap(), &engine.layout, &|| Some(false), &|_| ());
     assert!(matches!(compacted, Err(Fault::Corrupt { path: damaged, .. }) if damaged == path));
 }
 

@@ -17,6 +17,9 @@ pub const MAX_COMMANDS: usize = Revision::MAX_BATCH_COMMANDS;
 /// Longest plain payload that is decoded, in bytes; what one log file can hold is less.
 const MAX_PLAIN_LEN: usize = 1 << 30;
 
+/// Bytes of a plain payload before its commands, at most.
+const PREFIX_LEN: usize = 6;
+
 /// Commands that room is made for before any is decoded.
 const USUAL_COMMANDS: usize = 512;
 
@@ -61,7 +64,6 @@ pub struct LocalBatch {
 #[derive(Debug, Default)]
 pub struct BatchEncoder {
     compression: Compression,
-    plain: Vec<u8>,
 }
 
 impl BatchEncoder {
@@ -73,8 +75,7 @@ impl BatchEncoder {
         let ordered = || commands.iter().filter(|local| local.is_ordered).map(|local| &local.command);
         let count = ordered().count();
         assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "what is logged can be decoded again");
-        let mut plain = std::mem::take(&mut self.plain);
-        plain.clear();
+        let mut plain = Vec::with_capacity(PREFIX_LEN + ordered().map(Command::size).sum::<usize>());
         plain.push(PLAIN);
         plain = extend(plain, &(count as u32));
         for command in ordered() {
@@ -88,12 +89,8 @@ impl BatchEncoder {
                 payload.extend_from_slice(&compressed);
                 Bytes::from(payload)
             }
-            None => Bytes::copy_from_slice(&plain),
+            None => Bytes::from(plain.into_boxed_slice()),
         };
-        // Keep the buffer of usual batches, not that of a giant one.
-        if plain.capacity() <= 1 << 20 {
-            self.plain = plain;
-        }
         let content = Content::Commands {
             payload_len: payload.len() as u32,
             payload_crc: crc32fast::hash(&payload),

@@ -14,8 +14,8 @@ use thiserror::Error;
 
 /// Bytes before a body.
 pub(super) const HEAD_LEN: usize = 8;
-/// What a body's buffer begins with where the body does not come in one piece.
-const FIRST_PIECE: usize = 64 << 10;
+/// What a body's buffer begins with where the body does not come in one piece. The payload of a full batch of short commands fits.
+const FIRST_PIECE: usize = 320 << 10;
 /// How many times as much room it gets when that is full. Each step is a copy to pages that are new, and only those that are touched take memory.
 const GROWTH: usize = 8;
 

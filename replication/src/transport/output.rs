@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 
 /// An empty buffer that is larger is given back.
 const KEPT_CAPACITY: usize = 2 << 20;
-/// Bytes from which on a copy takes longer than a write of their own.
-const SHARED_LEN: usize = 256 << 10;
+/// Bytes from which on a copy takes longer than a write of their own. The payload of a full batch has more.
+const SHARED_LEN: usize = 128 << 10;
 
 /// Frames that wait to be written.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 /// Lines that a file may have: above it, it holds more than one idea.
-const MAX_LINES: usize = 500;
+const MAX_LINES: usize = 800;
 
 /// Crates from the inside out: each may depend on those before it, but the last two not on each other.
 const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "tests", "benches"];

@@ -146,28 +146,54 @@ fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {
     if rest.is_empty() { Ok(commands) } else { Err(PayloadError(format!("{} bytes follow its commands", rest.len()))) }
 }
 
-/// Why a batch has no replies. Nothing of it has happened or will, unless the text says so.
+/// Why a request was not executed. It never will be, so a client may safely send it again.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refusal {
-    /// No room on the disk. What had been taken in before may be executed when there is some.
+    /// The disk is full.
     #[error("{0}")]
     DiskFull(String),
-    /// No majority of the replicas could be reached in time. What was handed in may be executed later, or never.
+    /// This replica cannot reach a quorum or its leader.
     #[error("{0}")]
     NoMajority(String),
-    /// It was not executed in time for whoever waits, and will be; or may be, where it has no place in the order yet.
-    #[error("{0}")]
-    Late(String),
-    /// This replica has not executed yet what must be seen, or has too much to do. Nothing has happened.
+    /// This replica is behind or overloaded.
     #[error("{0}")]
     CatchingUp(String),
-    /// The replica stops.
-    #[error("the server is shutting down; nothing of this request has happened")]
+    /// The request cannot be carried out as it is; retrying it unchanged will not help.
+    #[error("{0}")]
+    Rejected(String),
+    /// The replica is shutting down.
+    #[error("the server is shutting down; the request was not executed")]
     ShuttingDown,
 }
 
-/// What became of a batch: a reply for each of its commands, or a refusal of all.
-pub type BatchOutcome = Result<Vec<Reply>, Refusal>;
+/// Why a write has no reply. The variant, not the text, says whether it may take effect.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum WriteError {
+    /// The write was not executed, and never will be.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The write may have been executed, or may still be. The text is the cause.
+    #[error("{0}; the write may have been executed, or may still be")]
+    Uncertain(String),
+}
+
+impl WriteError {
+    /// A [`Refusal::Rejected`] with this reason.
+    pub fn rejected(reason: impl ToString) -> WriteError {
+        Refusal::Rejected(reason.to_string()).into()
+    }
+
+    /// The error for a read that shared the failed batch. A read has no effect, so its outcome is never uncertain.
+    pub fn for_read(self) -> Refusal {
+        match self {
+            WriteError::Refused(refusal) => refusal,
+            WriteError::Uncertain(cause) => Refusal::CatchingUp(cause),
+        }
+    }
+}
+
+/// The outcome of a batch: a reply for each of its commands, or one error for all of them.
+pub type BatchOutcome = Result<Vec<Reply>, WriteError>;
 
 /// The commands in a payload.
 ///

@@ -334,7 +334,7 @@ impl Node {
     pub fn submit(&mut self, proxy: u16, batch: LocalBatch, reply: BatchReply) {
         self.execution.rest.asked(self.now);
         match self.write_refusal() {
-            Some(refusal) => self.outputs.push(Output::Answer(reply, Err(refusal))),
+            Some(refusal) => self.outputs.push(Output::Answer(reply, Err(refusal.into()))),
             None if self.handoffs.batches.is_holding() => self.handoffs.batches.push(proxy, batch, reply),
             None => drop(self.add_batch(proxy, batch, Some(reply))),
         }

@@ -370,7 +370,7 @@ impl Replica {
     /// be held up by it. Batches of one proxy are executed in the order in which they are handed in.
     pub fn submit(&self, batch: LocalBatch, reply: BatchReply) {
         if let Err(Job::Batch(_, reply)) = self.shared.push(Job::Batch(Box::new(batch), reply)) {
-            reply(Err(Refusal::ShuttingDown));
+            reply(Err(Refusal::ShuttingDown.into()));
         }
     }
 
@@ -382,7 +382,7 @@ impl Replica {
             Ok(true) => alone.help(),
             // Whoever came first has woken the replica's thread, or takes this one along.
             Ok(false) => {}
-            Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown)),
+            Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown.into())),
             Err(_) => {}
         }
     }

@@ -18,7 +18,7 @@ use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::position::{Instance, Revision};
 use skink_engine::verify::verify;
-use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal};
+use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use skink_replication::replica::{Replica, ReplicaOptions};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -169,7 +169,10 @@ fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there
     let outcomes = outcomes.lock();
     let mut acknowledged = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).map(|(number, _)| *number);
     let refused = outcomes.iter().find(|(_, outcome)| outcome.is_err()).map(|(number, _)| *number);
-    assert!(outcomes.values().all(|outcome| matches!(outcome, Ok(_) | Err(Refusal::ShuttingDown))), "{outcomes:?}");
+    assert!(
+        outcomes.values().all(|outcome| matches!(outcome, Ok(_) | Err(WriteError::Refused(Refusal::ShuttingDown)))),
+        "{outcomes:?}"
+    );
     (acknowledged.next_back().unwrap_or(is_there), refused.map_or(submitted, |first| first - 1))
 }
 
@@ -275,7 +278,7 @@ fn after_a_failed_log_write_all_is_refused_while_the_background_thread_is_busy()
     until("what is handed in waits for ever", || {
         number += 1;
         submit(&replica, number, &outcomes);
-        outcomes.lock().get(&number) == Some(&Err(Refusal::ShuttingDown))
+        outcomes.lock().get(&number) == Some(&Err(WriteError::Refused(Refusal::ShuttingDown)))
     });
     assert_eq!(outcomes.lock().values().filter(|outcome| outcome.is_ok()).count(), 1);
     assert!(gate.is_closed() && !replica.has_stopped());

@@ -30,9 +30,9 @@ use memory::{KEEP_BUFFER, MAX_OUTPUT, NOT_READ, REPLY_LOST};
 use operation::{Operation, OperationResult};
 use reading::Answered;
 use session::Session;
-use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::command::{Access, Command, CommandError, Reply};
 use skink_engine::error::Fault;
-use skink_replication::batch::Refusal;
+use skink_replication::batch::{Refusal, WriteError};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -48,7 +48,7 @@ const MAX_BURST: usize = 128;
 /// A place in the order of replies.
 enum Waiting {
     /// The mailbox' next reply, in this shape; so many bytes for the request and the reply, about.
-    Ordered(Shape, usize),
+    Ordered(Shape, usize, Access),
     /// A read, to be executed when the mailbox' next pass comes, and its bytes.
     Read(Command, Shape, usize, Freshness),
     /// Something that was answered at once, behind something that was not.
@@ -269,7 +269,7 @@ impl Connection {
             let bytes = match self.waiting.front() {
                 None => break,
                 Some(Waiting::Ready(bytes)) => bytes.len(),
-                Some(Waiting::Ordered(_, bytes) | Waiting::Read(_, _, bytes, _)) => *bytes,
+                Some(Waiting::Ordered(_, bytes, _) | Waiting::Read(_, _, bytes, _)) => *bytes,
             };
             let delivery = match self.waiting.front() {
                 Some(Waiting::Ready(_)) => None,
@@ -290,8 +290,8 @@ impl Connection {
             };
             match (self.waiting.pop_front(), delivery) {
                 (Some(Waiting::Ready(bytes)), _) => self.output.extend_from_slice(&bytes),
-                (Some(Waiting::Ordered(shape, _)), Some(Delivery::Reply(result, _held))) => {
-                    self.write_ordered(result, &shape);
+                (Some(Waiting::Ordered(shape, _, access)), Some(Delivery::Reply(result, _held))) => {
+                    self.write_ordered(result, &shape, access);
                     self.waiting_ordered -= 1;
                 }
                 (Some(Waiting::Read(command, shape, _, freshness)), Some(Delivery::Pass(Ok(_view)))) => {
@@ -397,18 +397,22 @@ impl Connection {
     }
 
     /// Writes the next reply, of what went through the order.
-    fn write_ordered(&mut self, result: Result<Reply, Refusal>, shape: &Shape) {
-        match result {
+    fn write_ordered(&mut self, result: Result<Reply, WriteError>, shape: &Shape, access: Access) {
+        let reply_lost = if access == Access::Write { REPLY_LOST } else { NOT_READ };
+        let error = match result {
             Ok(Reply::Failed(CommandError::Damaged(damage))) => {
-                self.tell_fault(Err(Fault::corrupt(&damage.path, damage.offset, damage.what)));
+                return self.tell_fault(Err(Fault::corrupt(&damage.path, damage.offset, damage.what)));
             }
+            Ok(Reply::Failed(CommandError::ReplyLost)) => reply_lost.to_owned(),
             Ok(reply) => {
                 let before = self.output.len();
                 encode_reply(&reply, shape, self.version, &mut self.output);
-                self.bound_reply(before, REPLY_LOST);
+                return self.bound_reply(before, reply_lost);
             }
-            Err(refusal) => ReplyWriter::new(&mut self.output, self.version).error(refusal_text(&refusal)),
-        }
+            Err(error) if access == Access::Write => write_error_text(&error),
+            Err(error) => refusal_text(&error.for_read()),
+        };
+        ReplyWriter::new(&mut self.output, self.version).error(error);
     }
 
     /// A fault as a client sees it: the file and offset are for the administrator, and tell nothing secret.
@@ -426,7 +430,9 @@ impl Connection {
     fn end_operation(&mut self, result: OperationResult) {
         match result {
             OperationResult::Reply(result, shape) => self.write_read(result, &shape),
-            OperationResult::Ordered(result, shape) => self.write_ordered(result, &shape),
+            OperationResult::Ordered(result, shape) => {
+                self.write_ordered(result.map_err(WriteError::from), &shape, Access::Read)
+            }
             OperationResult::Frame(frame) => self.reply(|writer| frame.write(writer)),
             OperationResult::Submit(command, shape) => self.submit(command, shape, false),
             OperationResult::Appeared(command, shape) => {
@@ -446,12 +452,21 @@ fn max_request_len(context: &ThreadContext) -> usize {
     context.server.replica.max_batch_len()
 }
 
+/// The error reply for a request that was not executed. Client libraries retry some of these codes by themselves.
 fn refusal_text(refusal: &Refusal) -> String {
-    match refusal {
-        Refusal::DiskFull(what) => format!("DISKFULL {what}"),
-        Refusal::NoMajority(what) => format!("CLUSTERDOWN {what}"),
-        Refusal::Late(what) => format!("ERR {what}"),
-        Refusal::CatchingUp(what) => format!("TRYAGAIN {what}"),
-        Refusal::ShuttingDown => format!("ERR {refusal}"),
+    let code = match refusal {
+        Refusal::DiskFull(_) => "DISKFULL",
+        Refusal::NoMajority(_) => "CLUSTERDOWN",
+        Refusal::CatchingUp(_) => "TRYAGAIN",
+        Refusal::Rejected(_) | Refusal::ShuttingDown => "ERR",
+    };
+    format!("{code} {refusal}")
+}
+
+/// The error reply for a write. Its first word is `UNCERTAIN` if the write may take effect, and only then.
+fn write_error_text(error: &WriteError) -> String {
+    match error {
+        WriteError::Refused(refusal) => refusal_text(refusal),
+        WriteError::Uncertain(_) => format!("UNCERTAIN {error}"),
     }
 }

@@ -27,7 +27,7 @@ use reads::{ReadQueue, Reads};
 use share::{Share, UnderWay};
 use skink_engine::command::{Command, Reply};
 use skink_engine::error::Fault;
-use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal};
+use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use skink_replication::header::{Content, Digests};
 use skink_replication::node::{Passes, View};
 use skink_replication::replica::Replica;
@@ -59,7 +59,7 @@ pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
 /// What a connection waits for.
 pub enum Delivery {
     /// The reply to a command; unless it is short, it counts until it is taken.
-    Reply(Result<Reply, Refusal>, Option<Held>),
+    Reply(Result<Reply, WriteError>, Option<Held>),
     /// A read may be executed now, as long as the view is kept.
     Pass(Result<View, Refusal>),
     /// A read was executed, or met a key whose expiry is in doubt; so much is held until it is taken.
@@ -359,10 +359,10 @@ impl Proxy {
                     owner.fill(*place, at_once::delivery(reply, &owner.taker, &self.held));
                 });
             }
-            Err(refusal) => {
+            Err(error) => {
                 self.commands.refuse(owners.len());
                 for (owner, place) in &owners {
-                    owner.fill(*place, Delivery::Reply(Err(refusal.clone()), None));
+                    owner.fill(*place, Delivery::Reply(Err(error.clone()), None));
                 }
             }
         }

@@ -16,8 +16,8 @@ const STEP: Duration = Duration::from_millis(20);
 /// How long a client may take to send its request and to read the answer.
 const PATIENCE: Duration = Duration::from_millis(200);
 const ANSWER: &[u8] =
-    b"-CLUSTERDOWN this replica waits for the other members of its cluster, and its log says for which; nothing of \
-    this request has happened, try again later\r\n";
+    b"-CLUSTERDOWN this replica waits for the other members of its cluster, and its log says for which; the \
+    request was not executed, try again later\r\n";
 
 #[derive(Default)]
 struct Door {

@@ -70,7 +70,7 @@ fn is_not_ready(error: &str) -> bool {
 
 /// Whether the error says that a write took too long, and has happened or may yet.
 fn is_late(error: &str) -> bool {
-    ["its reply is lost", "it may still be executed"].iter().any(|words| error.contains(words))
+    error.starts_with("UNCERTAIN")
 }
 
 fn verify(name: &str, data: &Path) -> Result<(), DemoError> {
@@ -104,6 +104,6 @@ mod tests {
         assert!(is_not_ready("TRYAGAIN the key is being recovered"));
         assert!(is_not_ready("CLUSTERDOWN no majority"));
         assert!(!is_not_ready("ERR unknown command") && !is_late("ERR unknown command"));
-        assert!(is_late("ERR this replica is catching up: it will be executed, and its reply is lost"));
+        assert!(is_late("UNCERTAIN this replica is catching up"));
     }
 }

@@ -137,9 +137,7 @@ impl Wire {
     pub fn insist(&mut self, arguments: &[&[u8]]) -> Vec<u8> {
         for _ in 0..300 {
             let reply = self.call(arguments);
-            let says = |what| reply[0] == b'-' && String::from_utf8_lossy(&reply).contains(what);
-            let is_late = says("may still be executed") || says("its reply is lost");
-            if !is_late && !reply.starts_with(b"-CLUSTERDOWN ") && !reply.starts_with(b"-TRYAGAIN ") {
+            if ![&b"-UNCERTAIN "[..], b"-CLUSTERDOWN ", b"-TRYAGAIN "].iter().any(|code| reply.starts_with(code)) {
                 return reply;
             }
             std::thread::sleep(Duration::from_millis(100));

@@ -29,20 +29,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// How much later than its turn a batch may be before turns are left out.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// What a server says at the start of a refusal that won't last: it is no leader, has none, isn't ready, or is overloaded.
-const PASSING_REFUSALS: [&str; 12] = [
-    "READONLY",
-    "TRYAGAIN",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "NOREPLICAS",
-    "ERR the replicas have too much to do",
-    "ERR this replica is catching up",
-    "ERR this replica or the others are too slow",
-    "ERR this replica needs the state from another one",
-    "ERR the command was executed, and its reply is lost",
-    "ERR the command may have been executed, and its reply is lost",
-];
+const PASSING_REFUSALS: [&str; 7] =
+    ["READONLY", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "NOREPLICAS", "UNCERTAIN"];
 
 pub(super) struct Worker<'a> {
     load: &'a Load,

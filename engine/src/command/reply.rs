@@ -182,9 +182,7 @@ pub enum CommandError {
         max: usize,
     },
     /// In place of a reply for which there is no room among those of its batch, or those that clients have not read.
-    #[error(
-        "the command was executed, and its reply is lost: there is no room for it among the long replies that wait"
-    )]
+    #[error("the reply was dropped: too much memory is held by large replies that clients have not read yet")]
     ReplyLost,
     /// In place of the reply to a read behind a write that met damage, as [`Fault::Corrupt`](crate::error::Fault::Corrupt) has it. Other
     /// replicas execute no such read.

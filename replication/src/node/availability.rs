@@ -1,10 +1,10 @@
 //! Whether requests are taken: a majority that can't be reached, a state that isn't here, a replica that was removed.
 
+use super::batches::PendingReply;
 use super::reads::Passing;
 use super::{Node, Output, Passes, Question, View};
-use crate::batch::Refusal;
+use crate::batch::{Refusal, WriteError};
 use crate::paxos::{Event, ReplicaId};
-use crate::replica::BatchReply;
 use crate::status::Condition;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -77,7 +77,7 @@ impl Node {
                 true => "no leader can be reached from this replica",
                 false => "no majority of the replicas can be reached",
             };
-            return Some(Refusal::NoMajority(format!("{what}; nothing of this request has happened, try again later")));
+            return Some(Refusal::NoMajority(format!("{what}; the request was not executed, try again later")));
         }
         if self.batches.incarnation().is_none() {
             return Some(Refusal::NoMajority(
@@ -118,11 +118,12 @@ impl Node {
             );
             self.outputs.push(Output::Pass(tell, passes, Err(Refusal::CatchingUp(why))));
         }
-        for reply in batches.decided {
-            let why = format!(
-                "this replica{is_why} has not executed the command within {ms} ms; it will be executed, and its reply is lost"
+        if !batches.decided.is_empty() {
+            let state = if is_full { "has a full disk" } else { "is catching up" };
+            self.answer_uncertain(
+                batches.decided,
+                &format!("this replica {state} and did not execute the write within {ms} ms"),
             );
-            self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why))));
         }
         // Somebody leads, and has said so.
         for tell in reads.without_headers {
@@ -143,10 +144,7 @@ impl Node {
             return self.tell_of_hindrance(batches, ms);
         }
         let why = format!("no majority of the replicas answered within {ms} ms");
-        let unknown = format!("{why}; the command may still be executed, now or later");
-        for reply in batches {
-            self.outputs.push(Output::Answer(reply, Err(Refusal::NoMajority(unknown.clone()))));
-        }
+        self.answer_uncertain(batches, &why);
         for tell in reads {
             self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::NoMajority(why.clone()))));
         }
@@ -191,20 +189,21 @@ impl Node {
     }
 
     /// A majority is there, and the order is not as fast as what clients want.
-    fn tell_of_hindrance(&mut self, batches: Vec<BatchReply>, ms: u128) {
+    fn tell_of_hindrance(&mut self, batches: Vec<PendingReply>, ms: u128) {
         let why = self.hindrance();
         tracing::warn!(batches = batches.len(), "{why}: commands got no place in the order within {ms} ms");
-        for reply in batches {
-            let why = format!("{why}: the command was not seen to be ordered within {ms} ms; it may still be executed");
-            self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why))));
-        }
+        self.answer_uncertain(batches, &format!("{why}: the write was not ordered within {ms} ms"));
+    }
+
+    fn answer_uncertain(&mut self, batches: impl IntoIterator<Item = PendingReply>, cause: &str) {
+        self.outputs.extend(batches.into_iter().map(|reply| reply.uncertain(cause)));
     }
 
     /// Why a write is not taken: what is handed in while others have waited in vain would only wait behind them, and take memory.
     pub(super) fn write_refusal(&self) -> Option<Refusal> {
         let hindered = || {
             Refusal::CatchingUp(format!(
-                "{}: commands of before are not executed yet; nothing of this request has happened, try again later",
+                "{}: commands of before are not executed yet; the request was not executed, try again later",
                 self.hindrance()
             ))
         };
@@ -219,10 +218,8 @@ impl Node {
         }
         let ticks = self.options.ticks(self.options.request_timeout);
         let (late, begun) = (self.batches.expired(self.now, ticks), self.execution.take_late(self.now, ticks));
-        let why = "the disk is full: the command waits for room, and may still be executed when there is some; its reply is lost";
-        for reply in late.decided.into_iter().chain(late.unknown).chain(begun) {
-            self.outputs.push(Output::Answer(reply, Err(Refusal::DiskFull(why.into()))));
-        }
+        let waiting = late.decided.into_iter().chain(late.unknown).chain(begun);
+        self.answer_uncertain(waiting, "the disk is full, and the write is waiting for free space");
         for Passing { tell, passes, .. } in self.reads.expired_parked(self.now, ticks) {
             let why = "the disk is full: older commands on these keys wait for room; free some space";
             self.outputs.push(Output::Pass(tell, passes, Err(Refusal::DiskFull(why.into()))));
@@ -233,19 +230,18 @@ impl Node {
     /// order without that it knows.
     pub(super) fn refuse_all(&mut self) {
         let text = self.removed_text();
-        let unknown = Refusal::NoMajority(format!("{text}; the command may have been executed"));
         self.checkpoints.refuse(&text);
-        self.refuse_waiting(&Refusal::NoMajority(text), &unknown);
+        self.refuse_waiting(&Refusal::NoMajority(text.clone()), &text);
         self.down = None;
     }
 
     /// The last cycle is over: all who still wait are told, and need not wait for the last checkpoint to hear nothing.
     pub fn shut_down(&mut self) {
         self.send_all_decisions();
-        let unknown = Refusal::Late("the server is shutting down; the command may still be executed".into());
-        self.refuse_waiting(&Refusal::ShuttingDown, &unknown);
-        self.checkpoints.refuse("the server is shutting down");
-        self.end_change(Err("the server is shutting down; the change may still come: see SHOW REPLICAS".into()));
+        let cause = "the server is shutting down";
+        self.refuse_waiting(&Refusal::ShuttingDown, cause);
+        self.checkpoints.refuse(cause);
+        self.end_change(Err(WriteError::Uncertain(cause.into())));
     }
 
     /// For a stop in order: else damage of the last write, in all the time until the next start, would pass for a torn one.
@@ -256,13 +252,12 @@ impl Node {
         if self.has_unread_log() { Ok(()) } else { self.log.seal() }
     }
 
-    /// `unknown` is for writes, of which nobody can say that nothing has happened.
-    fn refuse_waiting(&mut self, untouched: &Refusal, unknown: &Refusal) {
-        for reply in self.batches.give_up().into_iter().chain(self.execution.take_late(self.now, 0)) {
-            self.outputs.push(Output::Answer(reply, Err(unknown.clone())));
-        }
+    /// Fails every waiting request: proposed writes as uncertain with this cause, all others with the refusal.
+    fn refuse_waiting(&mut self, untouched: &Refusal, cause: &str) {
+        let proposed = self.batches.give_up().into_iter().chain(self.execution.take_late(self.now, 0));
+        self.answer_uncertain(proposed, cause);
         for reply in self.handoffs.batches.give_up() {
-            self.outputs.push(Output::Answer(reply, Err(untouched.clone())));
+            self.outputs.push(Output::Answer(reply, Err(untouched.clone().into())));
         }
         for tell in self.reads.drain() {
             self.outputs.push(Output::Pass(tell, Passes::Rest, Err(untouched.clone())));

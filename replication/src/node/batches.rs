@@ -8,11 +8,13 @@
 //! A batch stays here until it was executed, also when its client was told that it took too long: a gap in the
 //! sequence would hold up all later ones (O3).
 
+use super::Output;
 use super::latency::Latency;
-use crate::batch::{LocalBatch, LocalCommand};
+use crate::batch::{LocalBatch, LocalCommand, WriteError};
 use crate::header::{BatchId, Header};
 use crate::replica::BatchReply;
 use bytes::Bytes;
+use skink_engine::command::Reply;
 use skink_engine::env::Clock;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap};
@@ -22,13 +24,33 @@ use std::time::Duration;
 /// Bytes of batches that nobody waits for any more, and that are not executed yet, from which on no more are taken.
 const MAX_UNAWAITED: usize = 32 << 20;
 
+/// Why a write has no reply when it is part of a state that came from a donor.
+pub(super) const STATE_REPLACED: &str = "the reply was lost when this replica took over the state of another";
+
+/// The reply callback of a batch that has an id, and so may reach the log.
+///
+/// Such a batch can no longer be refused: this type only offers the two answers that are still true.
+pub(super) struct PendingReply(BatchReply);
+
+impl PendingReply {
+    /// Answers with the replies of the executed batch.
+    pub(super) fn executed(self, replies: Vec<Reply>) -> Output {
+        Output::Answer(self.0, Ok(replies))
+    }
+
+    /// Answers that the outcome of the batch is unknown.
+    pub(super) fn uncertain(self, cause: &str) -> Output {
+        Output::Answer(self.0, Err(WriteError::Uncertain(cause.to_owned())))
+    }
+}
+
 /// A batch that was not executed yet.
 pub(super) struct Outstanding {
     pub(super) header: Arc<Header>,
     pub(super) payload: Bytes,
     pub(super) commands: Vec<LocalCommand>,
     /// Who gets the answer; nobody any more, or never.
-    pub(super) reply: Option<BatchReply>,
+    pub(super) reply: Option<PendingReply>,
     submitted: u64,
     /// The same, more exactly.
     came: Duration,
@@ -43,14 +65,14 @@ pub(super) struct Outstanding {
 
 /// Who waits for the answer to a batch that is being executed.
 pub(super) struct Asker {
-    pub(super) reply: BatchReply,
+    pub(super) reply: PendingReply,
     /// Tick at which it came.
     submitted: u64,
 }
 
 impl Asker {
     /// Takes out who has waited so long.
-    pub(super) fn take_late(asker: &mut Option<Asker>, now: u64, ticks: u64) -> Option<BatchReply> {
+    pub(super) fn take_late(asker: &mut Option<Asker>, now: u64, ticks: u64) -> Option<PendingReply> {
         asker.take_if(|asker| now.saturating_sub(asker.submitted) >= ticks).map(|asker| asker.reply)
     }
 }
@@ -72,9 +94,9 @@ impl Outstanding {
 #[derive(Default)]
 pub(super) struct Late {
     /// The batch has its place in the order, and will be executed here.
-    pub(super) decided: Vec<BatchReply>,
+    pub(super) decided: Vec<PendingReply>,
     /// Nobody knows.
-    pub(super) unknown: Vec<BatchReply>,
+    pub(super) unknown: Vec<PendingReply>,
 }
 
 /// The batches of this replica's proxies.
@@ -82,8 +104,6 @@ pub(super) struct OwnBatches {
     /// Number of this start of the process; `None` while it can't be known which ones were used.
     incarnation: Option<u64>,
     sequences: HashMap<u32, u64>,
-    /// Of each proxy, the sequence of the first batch that was seen in the order as it was made here.
-    first_seen: HashMap<u32, u64>,
     outstanding: BTreeMap<BatchId, Outstanding>,
     clock: Arc<dyn Clock>,
     latency: Latency,
@@ -91,8 +111,8 @@ pub(super) struct OwnBatches {
 
 impl OwnBatches {
     pub(super) fn new(incarnation: Option<u64>, clock: Arc<dyn Clock>) -> OwnBatches {
-        let (sequences, first_seen, outstanding) = (HashMap::new(), HashMap::new(), BTreeMap::new());
-        OwnBatches { incarnation, sequences, first_seen, outstanding, clock, latency: Latency::default() }
+        let (sequences, outstanding) = (HashMap::new(), BTreeMap::new());
+        OwnBatches { incarnation, sequences, outstanding, clock, latency: Latency::default() }
     }
 
     pub(super) fn incarnation(&self) -> Option<u64> {
@@ -127,7 +147,7 @@ impl OwnBatches {
             header,
             payload,
             commands,
-            reply,
+            reply: reply.map(PendingReply),
             submitted: now,
             came: self.clock.elapsed(),
             proposed: now,
@@ -205,7 +225,6 @@ impl OwnBatches {
         for id in ids {
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
                 (outstanding.is_decided, outstanding.is_given_up) = (true, false);
-                self.first_seen.entry(id.proxy).or_insert(id.sequence);
             }
         }
     }
@@ -238,19 +257,16 @@ impl OwnBatches {
     }
 
     /// Nobody proposes them any more; those who wait are to be told.
-    pub(super) fn give_up(&mut self) -> Vec<BatchReply> {
+    pub(super) fn give_up(&mut self) -> Vec<PendingReply> {
         let replies = self.outstanding.values_mut().filter_map(|outstanding| outstanding.reply.take()).collect();
         // What is begun ahead of order is known by its positions among all commands, and the payload lacks the reads.
         self.outstanding.retain(|_, it| it.is_decided && it.commands.iter().any(|local| !local.is_ordered));
         replies
     }
 
-    /// Batches with these ids were executed elsewhere: nobody here knows what came of them. Answers with who waits, and whether it is sure that
-    /// the batch was this one: on an [older copy](super::older_copy) of the data directory, the first ids of a proxy may have been used before.
-    pub(super) fn executed_elsewhere(&mut self, is_executed: impl Fn(&BatchId) -> bool) -> Vec<(BatchReply, bool)> {
-        let gone: Vec<BatchId> = self.outstanding.keys().filter(|id| is_executed(id)).copied().collect();
-        let is_sure = |id: &BatchId| self.first_seen.get(&id.proxy).is_some_and(|first| *first <= id.sequence);
-        gone.iter().filter_map(|id| Some((self.outstanding.remove(id)?.reply?, is_sure(id)))).collect()
+    /// Removes the batches that a state from another replica already covers, and returns their waiting clients.
+    pub(super) fn executed_elsewhere(&mut self, is_executed: impl Fn(&BatchId) -> bool) -> Vec<PendingReply> {
+        self.outstanding.extract_if(.., |id, _| is_executed(id)).filter_map(|(_, batch)| batch.reply).collect()
     }
 }
 

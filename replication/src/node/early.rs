@@ -17,7 +17,7 @@ mod backwards;
 mod loading;
 
 use super::part::{Loaded, LocalReads};
-use super::{Node, Output, ReadKey, Touches};
+use super::{Node, ReadKey, Touches};
 use crate::crew::OnEngine;
 use crate::executor::Work;
 use crate::header::BatchId;
@@ -482,7 +482,7 @@ impl Node {
             && let Some(reply) = self.batches.take(&id).and_then(|own| own.reply)
         {
             self.execution.has_answered = true;
-            self.outputs.push(Output::Answer(reply, Ok(replies)));
+            self.outputs.push(reply.executed(replies));
         }
         Ok(true)
     }

@@ -8,13 +8,13 @@ mod passing;
 mod payload;
 mod slicing;
 
-use super::batches::Asker;
+use super::Node;
+use super::batches::{Asker, PendingReply};
 use super::burst::{Burst, Rest, Turn};
 use super::early::Early;
 use super::parallel::Parallel;
 use super::part::{Loaded, Part};
 use super::plan::Plan;
-use super::{Node, Output};
 use crate::batch::LocalCommand;
 use crate::crew::OnEngine;
 use crate::executor::{Work, execute_in_order};
@@ -23,7 +23,6 @@ use crate::identity::Verdict;
 use crate::paxos::{Barrier, Delivered, DeliveredContent};
 use crate::progress::Progress;
 use crate::read_ahead::ReadAhead;
-use crate::replica::BatchReply;
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
 use skink_engine::log::BodyReader;
@@ -157,7 +156,7 @@ impl Execution {
     }
 
     /// Takes out those who have waited so long for what is begun, and waits for room.
-    pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> Vec<BatchReply> {
+    pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> Vec<PendingReply> {
         let current = self.current.as_mut().and_then(|current| Asker::take_late(&mut current.asker, now, ticks));
         current.into_iter().chain(self.parallel.take_late(now, ticks)).collect()
     }
@@ -441,7 +440,7 @@ impl Node {
         instance: Instance,
         header: &Header,
         commands: usize,
-        answer: Option<(BatchReply, Vec<Reply>)>,
+        answer: Option<(PendingReply, Vec<Reply>)>,
     ) {
         self.execution.progress.deliver(instance, header);
         self.payloads.forget(&header.id);
@@ -449,7 +448,7 @@ impl Node {
         self.execution.batches += 1;
         self.execution.commands += commands as u64;
         if let Some((reply, replies)) = answer {
-            self.outputs.push(Output::Answer(reply, Ok(replies)));
+            self.outputs.push(reply.executed(replies));
         }
     }
 

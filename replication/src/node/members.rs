@@ -11,6 +11,7 @@
 
 use super::message::PeerMessage;
 use super::{Channel, Node, Output};
+use crate::batch::WriteError;
 use crate::header::BatchId;
 use crate::paxos::{
     Ballot, ChangeError, CheckpointFacts, Configuration, Event, MembershipChange, Protocol, ReplicaId, Request, Rule,
@@ -22,7 +23,7 @@ use skink_engine::position::{Instance, LogPosition};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Is told what became of a change: it is in force here, or why not.
-pub type ChangeReply = Box<dyn FnOnce(Result<(), String>) + Send>;
+pub type ChangeReply = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
 /// Ticks after which a change that is not in force is handed in again.
 const REPEAT: u64 = 50;
@@ -41,6 +42,8 @@ struct Pending {
     change: MembershipChange,
     reply: ChangeReply,
     since: u64,
+    /// The ballot in which it was first sent to a leader.
+    proposed_in: Option<Ballot>,
 }
 
 /// What is under way with the members.
@@ -141,22 +144,26 @@ impl Node {
     /// Changes the members; the answer comes when that is in force here.
     pub fn change_members(&mut self, change: MembershipChange, reply: ChangeReply) {
         if let Some(refusal) = self.refusal() {
-            return reply(Err(refusal.to_string()));
+            return reply(Err(refusal.into()));
         }
         if self.members.pending.is_some() {
-            return reply(Err(ChangeError::UnderWay.to_string()));
+            return reply(Err(WriteError::rejected(ChangeError::UnderWay)));
         }
         // It would not see the change come into force.
         if self.handoffs.is_open() {
-            return reply(Err(
-                "this replica is being handed the state: use another one, or wait until it serves".into()
-            ));
+            return reply(Err(WriteError::rejected(
+                "this replica is being handed the state: use another one, or wait until it serves",
+            )));
         }
         if let Err(error) = change.stop_sign(self.configuration()) {
             let is_behind = "the members have changed, and this replica has not got there yet: use another one";
-            return reply(Err(if self.members.have_changed() { is_behind.into() } else { error.to_string() }));
+            return reply(Err(WriteError::rejected(if self.members.have_changed() {
+                is_behind.into()
+            } else {
+                error.to_string()
+            })));
         }
-        self.members.pending = Some(Pending { change, reply, since: self.now });
+        self.members.pending = Some(Pending { change, reply, since: self.now, proposed_in: None });
         self.hand_in_change();
     }
 
@@ -167,13 +174,16 @@ impl Node {
 
     /// Hands the change to whoever leads.
     pub(super) fn hand_in_change(&mut self) {
-        let Some(change) = self.members.pending.as_ref().map(|pending| pending.change.clone()) else { return };
-        match self.leader() {
+        let leader = self.leader();
+        let Some(pending) = &mut self.members.pending else { return };
+        pending.proposed_in = pending.proposed_in.or(leader.map(|_| self.protocol.promise()));
+        let change = pending.change.clone();
+        match leader {
             // A removal that waits for the others to know of it.
             _ if change.is_in_force(self.configuration()) => {}
             Some(leader) if leader == self.own => {
                 if let Err(error) = self.propose_change(&change) {
-                    self.end_change(Err(error.to_string()));
+                    self.reject_change(error.to_string());
                 }
             }
             Some(leader) => self.send(leader, Channel::Control, &PeerMessage::Change(change)),
@@ -182,7 +192,15 @@ impl Node {
         }
     }
 
-    pub(super) fn end_change(&mut self, result: Result<(), String>) {
+    /// The leader rejected the pending change. That is final only if no earlier leader was asked: a later one could
+    /// still adopt what that leader had proposed.
+    fn reject_change(&mut self, reason: String) {
+        let promise = self.protocol.promise();
+        let is_final = self.members.pending.as_ref().is_some_and(|pending| pending.proposed_in == Some(promise));
+        self.end_change(Err(if is_final { WriteError::rejected(reason) } else { WriteError::Uncertain(reason) }));
+    }
+
+    pub(super) fn end_change(&mut self, result: Result<(), WriteError>) {
         if let Some(pending) = self.members.pending.take() {
             self.outputs.push(Output::AnswerChange(pending.reply, result));
         }
@@ -232,7 +250,7 @@ impl Node {
     pub(super) fn change_refused(&mut self, configuration: u32, why: String) {
         let is_in_force = |pending: &Pending| pending.change.is_in_force(self.configuration());
         if configuration == self.configuration().id() && !self.members.pending.as_ref().is_some_and(is_in_force) {
-            self.end_change(Err(why));
+            self.reject_change(why);
         }
     }
 
@@ -304,7 +322,9 @@ impl Node {
         match change {
             MembershipChange::Add { replica, address } => match self.configuration().address(*replica) {
                 Some(other) if other != address => {
-                    self.end_change(Err(format!("replica {replica} was added meanwhile, with the address {other}")));
+                    self.end_change(Err(WriteError::rejected(format!(
+                        "replica {replica} was added meanwhile, with the address {other}"
+                    ))));
                 }
                 _ => self.end_change(Ok(())),
             },
@@ -401,7 +421,7 @@ impl Node {
             if waited >= self.options.ticks(self.options.request_timeout) {
                 let ms = self.options.request_timeout.as_millis();
                 let behind: Vec<String> = self.behind().map(|member| member.to_string()).collect();
-                self.end_change(Err(match is_in_force {
+                self.end_change(Err(WriteError::Uncertain(match is_in_force {
                     true => format!(
                         "replica {} is no member any more, but within {ms} ms too few of the others have said that they know; \
                          before you stop it, see SHOW REPLICAS at replica {}",
@@ -411,10 +431,8 @@ impl Node {
                     false if self.members.have_changed() => format!(
                         "the members have changed, and this replica has not got there within {ms} ms: see SHOW REPLICAS at another one"
                     ),
-                    false => format!(
-                        "the change was not in force here within {ms} ms; it may still come: see SHOW REPLICAS"
-                    ),
-                }));
+                    false => format!("the change did not take effect here within {ms} ms (see SHOW REPLICAS)"),
+                })));
             } else if waited.is_multiple_of(REPEAT) {
                 self.hand_in_change();
             }

@@ -1,7 +1,7 @@
 //! What a node wants done by its runtime, in this order.
 
 use super::{ChangeReply, SyncParts};
-use crate::batch::{BatchOutcome, Refusal};
+use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
 use crate::replica::{BatchReply, CheckpointReply};
 use bytes::Bytes;
@@ -171,5 +171,5 @@ pub enum Output {
     /// The members have changed: talk to these from now on.
     MembersChanged(Configuration),
     /// Answer who asked for that, after it.
-    AnswerChange(ChangeReply, Result<(), String>),
+    AnswerChange(ChangeReply, Result<(), WriteError>),
 }

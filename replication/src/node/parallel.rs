@@ -4,14 +4,13 @@
 //! everything while a read of several keys goes on.
 
 use super::Node;
-use super::batches::Asker;
+use super::batches::{Asker, PendingReply};
 use super::burst::{BRIEF_COMMANDS, MAX_BURST_BYTES, MAX_BURST_COMMANDS};
 use crate::batch::LocalCommand;
 use crate::crew::Crew;
 use crate::header::{Content, Digests, Header};
 use crate::identity::Verdict;
 use crate::paxos::{Delivered, DeliveredContent};
-use crate::replica::BatchReply;
 use crate::workers::{Done, Turns, Work};
 use skink_engine::error::Fault;
 use skink_engine::log::BodyReader;
@@ -59,7 +58,7 @@ impl Parallel {
     }
 
     /// Takes out those who have waited so long for what waits for room.
-    pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> impl Iterator<Item = BatchReply> {
+    pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> impl Iterator<Item = PendingReply> {
         self.in_flight.iter_mut().filter_map(move |it| Asker::take_late(&mut it.asker, now, ticks))
     }
 

@@ -11,10 +11,10 @@
 
 mod donor;
 
+use super::batches::STATE_REPLACED;
 use super::message::{PeerMessage, Transfer};
 use super::start::OrderingFacts;
 use super::{Channel, Node, Output};
-use crate::batch::Refusal;
 use crate::paxos::{Delivered, Event, ReplicaId};
 use crate::progress::Progress;
 use donor::{Donation, Ended, MAX_PAUSE};
@@ -328,13 +328,8 @@ impl Node {
         self.check_ids()?;
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
-        for (reply, is_sure) in self.batches.executed_elsewhere(|id| ids.is_over(id)) {
-            let was = if is_sure { "was" } else { "may have been" };
-            let why = format!(
-                "the command {was} executed, and its reply is lost, as the replica got the state from another one"
-            );
-            self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why))));
-        }
+        let covered = self.batches.executed_elsewhere(|id| ids.is_over(id));
+        self.outputs.extend(covered.into_iter().map(|reply| reply.uncertain(STATE_REPLACED)));
         let is_known = facts.incarnations.iter().any(|(replica, incarnation)| {
             *replica == self.own && Some(*incarnation) == self.protocol.incarnation(self.own)
         });

@@ -305,7 +305,7 @@ impl Runner {
         match job {
             Job::Batch(batch, reply) if self.is_stopping.is_some() => {
                 drop(batch);
-                reply(Err(Refusal::ShuttingDown));
+                reply(Err(Refusal::ShuttingDown.into()));
             }
             Job::Batch(batch, reply) => {
                 let proxy = u16::try_from(batch.proxy).unwrap_or(u16::MAX);

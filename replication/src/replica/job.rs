@@ -42,10 +42,10 @@ impl Job {
     /// For one that the replica does not get to: nothing of it has happened, or will.
     pub(super) fn refuse(self) {
         match self {
-            Job::Batch(_, reply) => reply(Err(Refusal::ShuttingDown)),
+            Job::Batch(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Checkpoint(reply) => reply(Err(SHUTTING_DOWN.into())),
             Job::Current(question) => (question.tell)(Passes::Rest, Err(Refusal::ShuttingDown)),
-            Job::ChangeMembers(_, reply) => reply(Err(SHUTTING_DOWN.into())),
+            Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Pin(_)
             | Job::CheckpointDone(_)
             | Job::IncomingChecked(_)

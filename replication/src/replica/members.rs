@@ -10,6 +10,7 @@
 use super::cluster::Runner;
 use super::joining::Company;
 use super::{Job, Replica};
+use crate::batch::{Refusal, WriteError};
 use crate::formation::{Announcement, Label};
 use crate::node::ChangeReply;
 use crate::paxos::{Configuration, MembershipChange, ReplicaId};
@@ -46,10 +47,12 @@ impl Replica {
     /// Changes the members; `reply` is called when that is in force here, or with why it is not.
     pub fn change_members(&self, change: MembershipChange, reply: ChangeReply) {
         if !self.is_among_others() {
-            return reply(Err("a single replica has no members: a cluster begins with --replica and --cluster".into()));
+            return reply(Err(WriteError::rejected(
+                "a single replica has no members: a cluster begins with --replica and --cluster",
+            )));
         }
         if let Err(Job::ChangeMembers(_, reply)) = self.shared.push(Job::ChangeMembers(change, reply)) {
-            reply(Err("the server is shutting down".into()));
+            reply(Err(Refusal::ShuttingDown.into()));
         }
     }
 }
@@ -85,17 +88,17 @@ impl Runner {
             && let Some((taken, _)) =
                 self.addresses().iter().find(|(other, known)| *other != replica && *known == address)
         {
-            return reply(Err(format!(
+            return reply(Err(WriteError::rejected(format!(
                 "{address} is the address of replica {taken}: name the one where replica {replica} will listen"
-            )));
+            ))));
         }
         if let MembershipChange::Add { replica, address } = &change
             && let Some(told) = self.told_address(*replica).filter(|told| *told != address)
         {
-            return reply(Err(format!(
+            return reply(Err(WriteError::rejected(format!(
                 "this replica was started with {replica}={told} in --cluster, and would look for replica {replica} there: start the \
                  replicas again with the new address, one after the other, or give the new one a number that is not in their lists"
-            )));
+            ))));
         }
         self.node.change_members(change, reply);
     }

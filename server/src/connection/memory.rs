@@ -27,8 +27,7 @@ pub(super) const NO_ROOM: &str =
 pub(super) const NOT_READ: &str =
     "ERR other clients take all memory for long replies, and have not read them yet; try again later";
 /// The same, where the command may have written.
-pub(super) const REPLY_LOST: &str =
-    "ERR the command was executed, and its reply is lost: other clients take all memory for long replies";
+pub(super) const REPLY_LOST: &str = "UNCERTAIN the write was executed, but its reply was dropped: too much memory is held by large replies that clients have not read yet";
 
 impl Connection {
     /// Makes room for the next read from the socket, unless the thread's bound is reached.

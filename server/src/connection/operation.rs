@@ -227,7 +227,7 @@ pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Ope
 pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
-    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.unknown.to_string());
+    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.untouched.to_string());
     Box::pin(async move {
         match done.await {
             Ok(Ok(_)) => OperationResult::Frame(Frame::OK),
@@ -241,11 +241,11 @@ pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
 pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
-    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.unknown.to_string());
+    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.unknown);
     Box::pin(async move {
         match done.await {
             Ok(Ok(())) => OperationResult::Frame(Frame::OK),
-            Ok(Err(what)) => OperationResult::Frame(Frame::error(format!("ERR {what}"))),
+            Ok(Err(error)) => OperationResult::Frame(Frame::error(super::write_error_text(&error))),
             Err(_) => OperationResult::Close,
         }
     })

@@ -9,7 +9,7 @@ use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, RequestError,
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition,
+    Access, Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition,
 };
 use skink_engine::error::Fault;
 use skink_engine::evaluate::oversized_value;
@@ -171,7 +171,8 @@ impl Connection {
         self.most_growth = self.most_growth.max(growth);
         self.waiting_bytes += bytes;
         self.waiting_ordered += 1;
-        self.waiting.push_back(Waiting::Ordered(shape, bytes));
+        let access = if is_ordered { Access::Write } else { Access::Read };
+        self.waiting.push_back(Waiting::Ordered(shape, bytes, access));
         self.context.proxy.submit(command, is_ordered, bytes, &self.mailbox);
     }
 

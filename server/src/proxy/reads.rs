@@ -12,7 +12,7 @@ use super::{Delivery, Mailbox, Outcome, Proxy, at_once};
 use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::ReadTime;
-use skink_replication::batch::Refusal;
+use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{Passes, Question, Touches, View};
 use skink_replication::replica::Replica;
 use smallvec::SmallVec;
@@ -202,7 +202,7 @@ impl Proxy {
         let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
         // A batch does not get the time of a clock that is far off.
         let settled_ms = now_ms.min(self.replica.order_time_ms());
-        result.inspect(|_| of.taker.settled_ms.store(settled_ms, Ordering::Relaxed))
+        result.map_err(WriteError::for_read).inspect(|_| of.taker.settled_ms.store(settled_ms, Ordering::Relaxed))
     }
 
     /// Asks for a connection's next reads if those before them are answered.

@@ -3,7 +3,7 @@
 //! And of one that is slow: it counts a request's time from when it takes it, and in its own turns.
 
 use super::{Delivery, InFlight, Proxy, State};
-use skink_replication::batch::Refusal;
+use skink_replication::batch::{Refusal, WriteError};
 use std::time::{Duration, Instant};
 
 /// How often it is looked at.
@@ -14,7 +14,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// What clients of a replica that has stood still for so long are told: those whose commands it may still execute, and the others.
 pub struct Standstill {
     /// The request may still be executed.
-    pub unknown: Refusal,
+    pub unknown: WriteError,
     /// Nothing of the request has happened.
     pub untouched: Refusal,
 }
@@ -24,9 +24,8 @@ impl Standstill {
     pub fn of(duration: Duration) -> Standstill {
         let why =
             format!("this replica has stood still for {} s; perhaps its disk does not answer", duration.as_secs());
-        let unknown = Refusal::NoMajority(format!("{why}; the command may still be executed: use another replica"));
-        let untouched =
-            Refusal::CatchingUp(format!("{why}; nothing of this request has happened: use another replica"));
+        let untouched = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
+        let unknown = WriteError::Uncertain(why);
         Standstill { unknown, untouched }
     }
 }
@@ -41,16 +40,15 @@ impl State {
         // Their batches keep their slots, so that no more is handed in than before.
         for batch in self.in_flight.values_mut().filter(|batch| is_overdue(batch.until)) {
             for (owner, place) in batch.owners.drain(..) {
-                let unknown = Refusal::Late(format!("{}; it may still be executed", why()));
-                owner.fill(place, Delivery::Reply(Err(unknown), None));
+                owner.fill(place, Delivery::Reply(Err(WriteError::Uncertain(why())), None));
                 count += 1;
             }
         }
         while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.since)) {
             self.bytes -= pending.bytes;
             self.pending_bytes -= pending.bytes;
-            let untouched = Refusal::CatchingUp(format!("{}; nothing of this request has happened", why()));
-            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched), None));
+            let untouched = Refusal::CatchingUp(format!("{}; the request was not executed", why()));
+            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.into()), None));
             count += 1;
         }
         count
@@ -82,7 +80,7 @@ impl Proxy {
         state.pending_bytes = 0;
         for pending in state.pending.drain(..) {
             state.bytes -= pending.bytes;
-            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone()), None));
+            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone().into()), None));
         }
         state.bytes -= state.reads.refuse(&untouched);
     }
@@ -92,7 +90,7 @@ impl Proxy {
 mod tests {
     use super::super::{Delivery, InFlight, Mailbox, Pending, State};
     use skink_engine::command::Command;
-    use skink_replication::batch::{LocalCommand, Refusal};
+    use skink_replication::batch::{LocalCommand, Refusal, WriteError};
     use std::rc::Rc;
     use std::time::{Duration, Instant};
 
@@ -115,8 +113,8 @@ mod tests {
         (state.bytes, state.pending_bytes) = (24, 14);
         let counts = [11, 12, 13, 14].map(|now| state.give_up_overdue(at(now), Duration::from_secs(10)));
         assert_eq!(counts, [0, 1, 1, 0]);
-        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(Refusal::Late(_)), _))));
-        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(Refusal::CatchingUp(_)), _))));
+        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Uncertain(_)), _))));
+        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::CatchingUp(_))), _))));
         assert!(mailbox.take().is_none());
         assert_eq!((state.in_flight.len(), state.pending.len(), state.bytes, state.pending_bytes), (1, 1, 17, 7));
     }

@@ -112,7 +112,7 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
 /// The answer to a bug of the server's, which should cost neither this connection nor others.
 fn write_mismatch(reply: &dyn Debug, shape: &Shape, writer: &mut ReplyWriter<'_>) {
     debug_assert!(false, "no reply {reply:?} in the shape {shape:?}");
-    writer.error("ERR internal error: the command was executed, but its reply has no encoding");
+    writer.error("UNCERTAIN internal error: the command was executed, but its reply has no encoding");
 }
 
 /// The replies of the commands that one shape is for.
@@ -147,6 +147,7 @@ fn code(error: &CommandError) -> &'static str {
         CommandError::KeyExists => "KEYEXISTS",
         CommandError::KeyMissing => "NOTFOUND",
         CommandError::ConditionFailed { .. } => "CONDITIONFAILED",
+        CommandError::ReplyLost => "UNCERTAIN",
         CommandError::NotAnInteger
         | CommandError::IntegerOverflow
         | CommandError::KeyTooLong { .. }
@@ -154,7 +155,6 @@ fn code(error: &CommandError) -> &'static str {
         | CommandError::TooManyKeys { .. }
         | CommandError::ReplyTooLong { .. }
         | CommandError::TooMuchRewritten { .. }
-        | CommandError::ReplyLost
         | CommandError::Damaged(_)
         | CommandError::TooManyRows { .. }
         | CommandError::InvalidExpiry

@@ -332,15 +332,11 @@ fn outcome(reply: Vec<u8>) -> Outcome {
         return Outcome::Done(reply);
     }
     let text = String::from_utf8_lossy(&reply).into_owned();
-    let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
-    if says(&["may still be executed", "may have been executed", "its reply is lost"]) {
+    if text.starts_with("-UNCERTAIN ") {
         return Outcome::InDoubt;
     }
-    // The third one is that of reads.
-    let refusals =
-        ["nothing of this request has happened", "has not got the state yet", "no majority of the", "shutting down"];
-    let is_refusal = ["-DISKFULL ", "-TRYAGAIN "].iter().any(|code| text.starts_with(code));
-    assert!(says(&refusals) || is_refusal, "{text}");
+    let refusals = ["-CLUSTERDOWN ", "-TRYAGAIN ", "-DISKFULL ", "-ERR the server is shutting down"];
+    assert!(refusals.iter().any(|start| text.starts_with(start)), "{text}");
     Outcome::Refused
 }
 

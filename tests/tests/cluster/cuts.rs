@@ -30,7 +30,7 @@ fn a_leader_that_is_cut_off_answers_nothing_and_a_majority_goes_on() {
             let read = cluster.wire(leader).say("GET k");
             assert!(is_refused(&read), "{read}");
             let write = cluster.wire(leader).say("INCR n");
-            assert!(write.starts_with("-CLUSTERDOWN "), "{write}");
+            assert!(write.starts_with("-CLUSTERDOWN ") || write.starts_with("-UNCERTAIN "), "{write}");
         }
         assert_eq!(cluster.wire(others[1]).insist_on("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         cluster.network().heal();

@@ -181,7 +181,8 @@ fn a_replica_without_its_disk_makes_no_majority() {
         for replica in [behind, lost] {
             for words in ["SET k v", "SET k v", "GET counter"] {
                 let reply = cluster.wire(replica).say(words);
-                assert!(reply.starts_with("-CLUSTERDOWN "), "{words} at replica {replica}: {reply}");
+                let is_uncertain = words.starts_with("SET") && reply.starts_with("-UNCERTAIN ");
+                assert!(reply.starts_with("-CLUSTERDOWN ") || is_uncertain, "{words} at replica {replica}: {reply}");
             }
         }
         cluster.restart(has_all);

@@ -1,6 +1,7 @@
 //! One replica without the others: it says so in time, gives no wrong answer, and goes on by itself when one is back.
 
 use crate::SMALL;
+use crate::client::is_refused;
 use crate::load::Load;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::wire::{pipeline, request};
@@ -23,8 +24,10 @@ fn a_replica_alone_refuses_and_goes_on_when_one_is_back() {
         assert_eq!(cluster.wire(alone).insist_on("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         gone.iter().for_each(|replica| cluster.kill9(*replica));
         let mut wire = cluster.wire(alone);
-        let write = wire.say("SET k new");
-        assert!(write.starts_with("-CLUSTERDOWN ") && write.contains("may still be executed"), "{write}");
+        wire.send(&pipeline(&["SET k new", "GET k"]));
+        let [write, read] = [(); 2].map(|()| wire.reply().escape_ascii().to_string());
+        assert!(is_refused(&read), "a read is never uncertain, even in the batch of a write: {read}");
+        assert!(write.starts_with("-UNCERTAIN "), "{write}");
         for words in ["GET k", "SET k newer", "DBSIZE", "KEYS *", "SCAN 0", "MGET k none", "INCR n", "CHECKPOINT"] {
             let reply = wire.say(words);
             assert!(
@@ -155,6 +158,7 @@ fn who_waits_for_a_majority_is_told_when_the_replica_stops() {
     for (words, wire) in &mut wires {
         let reply = wire.reply().escape_ascii().to_string();
         assert!(reply.contains("the server is shutting down"), "{words}: {reply}");
+        assert_eq!(reply.starts_with("-UNCERTAIN "), *words == "SET k w", "{words}: {reply}");
     }
     cluster.restart_all();
     cluster.finish();

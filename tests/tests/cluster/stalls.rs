@@ -33,7 +33,9 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         [[b"SET".as_slice(), b"k", b"unknown"].as_slice(), &[b"GET", b"k"], &[b"GET", b"k"]]
             .iter()
             .for_each(|words| asked.send(&request(words)));
-        for _ in 0..3 {
+        let write = asked.reply().escape_ascii().to_string();
+        assert!(write.starts_with("-UNCERTAIN ") || write.starts_with("-TRYAGAIN "), "{write}");
+        for _ in 0..2 {
             let reply = asked.reply().escape_ascii().to_string();
             assert!(is_refused(&reply), "{reply}");
         }
@@ -41,9 +43,9 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
             let reply = cluster.wire(STALLED).say(words);
             assert!(is_refused(&reply), "{words}: {reply}");
         }
-        for words in ["CHECKPOINT", "REPLICA REMOVE 9"] {
+        for (words, code) in [("CHECKPOINT", "-ERR "), ("REPLICA REMOVE 9", "-UNCERTAIN ")] {
             let reply = cluster.wire(STALLED).say(words);
-            assert!(reply.starts_with("-ERR ") && reply.contains("stood still"), "{words}: {reply}");
+            assert!(reply.starts_with(code) && reply.contains("stood still"), "{words}: {reply}");
         }
         let mut saver = cluster.wire(STALLED);
         assert!((0..200).any(|_| saver.say("BGSAVE").contains("already in progress")), "they pile up");

@@ -303,7 +303,7 @@ fn long_replies_behind_writes_that_nobody_reads_take_bounded_memory() {
     assert!(taken < 4 * MOST, "{} MiB", taken >> 20);
     let replies = wires.iter_mut().map(|wire| wire.reply());
     let lost =
-        replies.filter(|reply| reply.starts_with(b"-ERR the command was executed, and its reply is lost")).count();
+        replies.filter(|reply| reply.starts_with(b"-ERR other clients take all memory for long replies")).count();
     assert!(lost >= 10, "{lost} of 30 are lost");
 }
 

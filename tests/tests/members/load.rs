@@ -75,12 +75,7 @@ fn write(writer: usize, clients: &Clients, is_over: &AtomicBool, done: &AtomicUs
             }
             // The replica was killed or removed, or finds no majority: another one may do better.
             Ok(reply) => {
-                let usual = [
-                    "-CLUSTERDOWN",
-                    "-ERR the server is",
-                    "-ERR the command was executed",
-                    "-ERR the command may have been executed",
-                ];
+                let usual = ["-CLUSTERDOWN", "-ERR the server is", "-UNCERTAIN"];
                 assert!(usual.iter().any(|it| reply.starts_with(it.as_bytes())), "{}", reply.escape_ascii());
                 wire = None;
             }

@@ -10,7 +10,7 @@ use crate::plan::{MS, Plan};
 use crate::process::PROXIES;
 use crate::world::{Next, Told, World};
 use skink_engine::command::Reply;
-use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal};
+use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
 use std::collections::BTreeMap;
 
 /// Batches of a proxy that are under way at the same time.
@@ -182,6 +182,7 @@ impl World {
             let reply = Box::new(move |mut outcome: BatchOutcome| {
                 match (mistake, &mut outcome) {
                     (Some(Mistake::RepliesAreTurned), Ok(replies)) => replies.reverse(),
+                    (Some(Mistake::UncertainIsRefused), Err(error)) => *error = error.clone().for_read().into(),
                     (Some(Mistake::AnswersComeTwice), same) => {
                         _ = teller.send(Told::Batch { number, outcome: same.clone() })
                     }
@@ -191,7 +192,7 @@ impl World {
             });
             // What is known of the room is some milliseconds old.
             if !has_room && !self.random.percent(10) {
-                reply(Err(Refusal::DiskFull("there is no room".into())));
+                reply(Err(Refusal::DiskFull("there is no room".into()).into()));
                 continue;
             }
             let commands = self.batches.commands(number).unwrap_or_default().to_vec();
@@ -226,8 +227,8 @@ impl World {
         let operations = batch.operations.clone();
         batch.fate = match &outcome {
             Ok(_) => Fate::Answered,
-            Err(refusal) if may_have_happened(refusal) => Fate::Open,
-            Err(_) => Fate::Refused,
+            Err(WriteError::Uncertain(_)) => Fate::Open,
+            Err(WriteError::Refused(_)) => Fate::Refused,
         };
         let fate = batch.fate;
         let proxy = batch.proxy;
@@ -342,16 +343,5 @@ impl World {
         for operation in lost {
             self.gives_up(operation);
         }
-    }
-}
-
-/// Whether a refused batch may have been executed, or may still be.
-fn may_have_happened(refusal: &Refusal) -> bool {
-    match refusal {
-        Refusal::Late(_) => true,
-        Refusal::NoMajority(text) | Refusal::DiskFull(text) => {
-            text.contains("may still be executed") || text.contains("may have been executed")
-        }
-        _ => false,
     }
 }

@@ -33,10 +33,12 @@ pub enum Mistake {
     BatchesGetTwoIds,
     /// All replicas begin with a key that nobody wrote.
     StateIsNotEmpty,
+    /// A write with an uncertain outcome is reported as not executed.
+    UncertainIsRefused,
 }
 
 impl Mistake {
-    pub const ALL: [Mistake; 12] = [
+    pub const ALL: [Mistake; 13] = [
         Mistake::LogIsNotDurable,
         Mistake::ReadsDoNotWait,
         Mistake::CheckpointIsDoneEarly,
@@ -49,6 +51,7 @@ impl Mistake {
         Mistake::AnswersComeTwice,
         Mistake::BatchesGetTwoIds,
         Mistake::StateIsNotEmpty,
+        Mistake::UncertainIsRefused,
     ];
 
     /// The checker that must be the one to notice it, where it is made for the sake of one.
@@ -58,6 +61,7 @@ impl Mistake {
             Mistake::AnswersComeTwice => Some("E3"),
             Mistake::BatchesGetTwoIds => Some("O3"),
             Mistake::StateIsNotEmpty => Some("S2"),
+            Mistake::UncertainIsRefused => Some("REFUSED"),
             _ => None,
         }
     }

@@ -14,6 +14,7 @@ use crate::world::{Next, Told, World};
 use bytes::Bytes;
 use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
+use skink_replication::batch::WriteError;
 use skink_replication::node::{Channel as NodeChannel, Output};
 use skink_replication::paxos::{MembershipChange, Rules};
 use skink_replication::wire::WireVersion;
@@ -144,7 +145,8 @@ impl World {
                 Input::Change(change) => {
                     let (teller, whose) = (self.teller.clone(), index(change.replica()));
                     let is_removal = matches!(change, MembershipChange::Remove { .. });
-                    let tell = move |result: Result<(), String>| {
+                    let tell = move |result: Result<(), WriteError>| {
+                        let result = result.map_err(|error| error.to_string());
                         if result.is_ok() && is_removal {
                             let _ = teller.send(Told::Removed(whose));
                         }

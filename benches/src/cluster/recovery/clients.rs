@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Whether a refusal says that it took too long.
 fn is_late(refusal: &[u8]) -> bool {
     let text = String::from_utf8_lossy(refusal);
-    text.starts_with("TRYAGAIN") || text.contains("its reply is lost") || text.contains("it may still be executed")
+    text.starts_with("TRYAGAIN") || text.starts_with("UNCERTAIN")
 }
 
 /// How many there are.

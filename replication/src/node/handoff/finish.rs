@@ -1,8 +1,8 @@
 //! The end of a hand-off: all is here, or another state took its place.
 
-use super::super::{Node, Output};
+use super::super::Node;
+use super::super::batches::STATE_REPLACED;
 use super::Receiving;
-use crate::batch::Refusal;
 use crate::header::Content;
 use crate::identity::Verdict;
 use crate::paxos::{Delivered, DeliveredContent};
@@ -59,8 +59,7 @@ impl Node {
                 if header.content != Content::CheckpointMarker
                     && let Some(reply) = own.and_then(|own| own.reply)
                 {
-                    let why = "the command was executed, and its reply is lost, as the replica got the state from another one";
-                    self.outputs.push(Output::Answer(reply, Err(Refusal::Late(why.into()))));
+                    self.outputs.push(reply.uncertain(STATE_REPLACED));
                 }
                 Ok(())
             }

@@ -4,7 +4,7 @@ use super::cluster::{Answer, Cluster, id};
 use super::handoff::{busy, missed, slow};
 use super::logged::Logged;
 use super::members::{add, cluster, remove};
-use crate::batch::{BatchOutcome, Refusal};
+use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::status::Condition;
 use skink_engine::command::{Command, Put, PutMode};
 use std::sync::Arc;
@@ -17,12 +17,12 @@ fn three() -> (Cluster, [u8; 3]) {
     (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
-fn refusal(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Refusal {
+fn refusal(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> WriteError {
     cluster.until("a write is answered", |_| answer.lock().is_some());
     answer.lock().take().unwrap().unwrap_err()
 }
 
-fn refused_write(cluster: &mut Cluster, number: u8) -> Refusal {
+fn refused_write(cluster: &mut Cluster, number: u8) -> WriteError {
     let answer = cluster.write(number, "refused");
     refusal(cluster, &answer)
 }
@@ -43,10 +43,9 @@ fn beside_a_replica_without_its_disk_there_is_no_majority_also_for_who_only_writ
     cluster.start_empty(lost, left);
     cluster.run(150);
     assert_eq!((condition(&mut cluster, left), cluster.node(left).is_ready()), (Condition::NoMajority, false));
-    for _ in 0..2 {
-        let refusal = refused_write(&mut cluster, left);
-        assert!(matches!(refusal, Refusal::NoMajority(_)), "{refusal:?}");
-    }
+    assert!(matches!(refused_write(&mut cluster, left), WriteError::Uncertain(why) if why.contains("no majority")));
+    let refusal = refused_write(&mut cluster, left);
+    assert!(matches!(refusal, WriteError::Refused(Refusal::NoMajority(_))), "{refusal:?}");
     cluster.heal();
     takes_writes_again(&mut cluster, left);
 }
@@ -62,9 +61,12 @@ fn who_reaches_a_majority_and_not_its_leader_says_so() {
     cluster.apart = Some((leader.min(apart), leader.max(apart)));
     cluster.run(150);
     assert_eq!((cluster.leader(), cluster.node(apart).is_ready()), (Some(leader), false));
-    assert!(matches!(refused_write(&mut cluster, apart), Refusal::NoMajority(_)));
+    assert!(matches!(refused_write(&mut cluster, apart), WriteError::Uncertain(_)));
     let refusal = refused_write(&mut cluster, apart);
-    assert!(matches!(&refusal, Refusal::NoMajority(why) if why.contains("no leader can be reached")), "{refusal:?}");
+    assert!(
+        matches!(&refusal, WriteError::Refused(Refusal::NoMajority(why)) if why.contains("no leader can be reached")),
+        "{refusal:?}"
+    );
     cluster.put(third, "meanwhile");
     cluster.run(20);
     let (logged, _guard) = Logged::start();
@@ -101,7 +103,7 @@ fn a_full_disk_that_is_needed_for_a_majority_is_named_and_so_is_the_loss_of_that
     assert!(!cluster.node(leader).is_down(), "not for a moment without a session");
     cluster.run(100);
     let refusal = refused_write(&mut cluster, leader);
-    assert!(matches!(refusal, Refusal::NoMajority(_)), "{refusal:?}");
+    assert!(matches!(refusal, WriteError::Refused(Refusal::NoMajority(_))), "{refusal:?}");
 }
 
 /// Of four, one was away when another one was removed, and is back.
@@ -159,7 +161,7 @@ fn a_write_that_is_in_a_checkpoint_from_elsewhere_was_executed() {
     cluster.has(leader, &["ordered".into()]);
     cluster.heal();
     let refusal = refusal(&mut cluster, &answer);
-    assert!(matches!(&refusal, Refusal::Late(why) if why.contains("the command was executed")), "{refusal:?}");
+    assert!(matches!(&refusal, WriteError::Uncertain(_)), "{refusal:?}");
 }
 
 /// The start that is forgotten had used one id, and the write gets the same.
@@ -180,7 +182,7 @@ fn on_an_older_copy_of_a_directory_a_write_is_not_said_to_be_executed_by_its_id_
     let answer = cluster.write(copied, "never");
     cluster.heal();
     let refusal = refusal(&mut cluster, &answer);
-    assert!(matches!(&refusal, Refusal::Late(why) if why.contains("may have been executed")), "{refusal:?}");
+    assert!(matches!(&refusal, WriteError::Uncertain(_)), "{refusal:?}");
     assert_eq!(cluster.node(leader).engine.revision_of(b"never"), None);
 }
 

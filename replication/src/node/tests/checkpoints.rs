@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
-use crate::batch::Refusal;
+use crate::batch::{Refusal, WriteError};
 use crate::paxos::Request;
 use parking_lot::Mutex;
 use skink_engine::command::Command;
@@ -50,9 +50,16 @@ fn who_waits_for_a_checkpoint_that_takes_for_ever_hears_of_overload_and_not_of_a
     }
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let late = answers.iter().filter_map(|answer| answer.lock().take().unwrap().err()).collect::<Vec<_>>();
-    assert!(!late.is_empty() && late.iter().all(|refusal| matches!(refusal, Refusal::Late(_))), "{:?}", late.first());
+    assert!(
+        !late.is_empty() && late.iter().all(|refusal| matches!(refusal, WriteError::Uncertain(_))),
+        "{:?}",
+        late.first()
+    );
     let refused = cluster.write(leader, "more").lock().take();
-    assert!(matches!(&refused, Some(Err(Refusal::CatchingUp(why))) if why.contains("too much to do")), "{refused:?}");
+    assert!(
+        matches!(&refused, Some(Err(WriteError::Refused(Refusal::CatchingUp(why)))) if why.contains("too much to do")),
+        "{refused:?}"
+    );
     cluster.is_there(leader, &["before".to_string()]);
     cluster.speed_up();
     cluster.until("writes are taken again", |cluster| cluster.node(leader).write_refusal().is_none());

@@ -108,7 +108,7 @@ fn who_waits_for_what_was_begun_is_told_when_it_takes_too_long() {
         cluster.until("all are told", |_| answers.iter().all(|answer| answer.lock().is_some()));
         for answer in answers {
             let refusal = answer.lock().take().unwrap().unwrap_err().to_string();
-            assert!(refusal.contains("its reply is lost") && refusal.contains("disk"), "{refusal}");
+            assert!(refusal.contains("may have been executed") && refusal.contains("disk"), "{refusal}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A replica that comes back, while it has old commands to execute: what its clients need is executed first.
 
 use super::cluster::{Cluster, id};
-use crate::batch::{LocalCommand, Refusal};
+use crate::batch::{LocalCommand, Refusal, WriteError};
 use crate::node::{Passes, Question, Touches, View};
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
@@ -263,7 +263,7 @@ fn a_write_that_waits_too_long_for_old_commands_is_said_to_be_late() {
     cluster.node(3).options.early_lag = usize::MAX;
     cluster.until("it is answered", |_| answer.lock().is_some());
     let answer = answer.lock().take().unwrap();
-    assert!(matches!(&answer, Err(Refusal::Late(what)) if what.contains("will be executed")), "{answer:?}");
+    assert!(matches!(&answer, Err(WriteError::Uncertain(what)) if what.contains("catching up")), "{answer:?}");
     assert!(!cluster.node(3).is_down());
     cluster.node(3).options.burst = 8;
     cluster.check_equal(&[1, 2, 3]);

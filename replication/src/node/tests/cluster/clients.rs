@@ -1,7 +1,7 @@
 //! What clients ask of the nodes: writes, reads, changes of members; and what happens to disks.
 
 use super::{Answer, Cluster, Told, id};
-use crate::batch::{BatchOutcome, LocalBatch, LocalCommand};
+use crate::batch::{BatchOutcome, LocalBatch, LocalCommand, WriteError};
 use crate::header::Header;
 use crate::node::{Jump, Passes, Question, Touches, View};
 use crate::paxos::MembershipChange;
@@ -160,7 +160,12 @@ impl Cluster {
     ) -> Answer<Result<(), String>> {
         let answer: Answer<Result<(), String>> = Answer::default();
         let told = Arc::clone(&answer);
-        self.node(number).change_members(change, Box::new(move |result| *told.lock() = Some(result)));
+        self.node(number).change_members(
+            change,
+            Box::new(move |result: Result<(), WriteError>| {
+                *told.lock() = Some(result.map_err(|error| error.to_string()))
+            }),
+        );
         self.take(id(number));
         answer
     }

@@ -12,6 +12,7 @@ mod clocks;
 mod courtesy;
 mod cycle;
 mod digests;
+mod divergence;
 mod early;
 mod execution;
 mod flow;
@@ -43,6 +44,7 @@ mod unfit;
 mod unread;
 
 pub(crate) use checkpoints::max_sync_len;
+pub use divergence::{Fingerprints, LogHistory, LogSummary};
 pub(crate) use handoff::PartReader;
 pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
 pub use members::ChangeReply;
@@ -62,6 +64,7 @@ use batches::OwnBatches;
 use bytes::Bytes;
 use checkpoints::Checkpoints;
 use digests::StateDigests;
+use divergence::DivergenceDetector;
 use execution::Execution;
 use handoff::Handoffs;
 use inbox::Inbox;
@@ -172,6 +175,7 @@ pub struct Node {
     execution: Execution,
     checkpoints: Checkpoints,
     digests: StateDigests,
+    divergence: DivergenceDetector,
     transfers: Transfers,
     handoffs: Handoffs,
     statuses: PeerStatuses,
@@ -241,6 +245,9 @@ impl Node {
         self.tick_transfers();
         self.tick_handoffs();
         self.tick_members();
+        for (peer, session) in self.divergence.due_for_retry(self.now) {
+            self.outputs.push(Output::RestartSession { peer, session, reason: "the logs are compared again" });
+        }
         self.is_stirred = true;
         Ok(())
     }
@@ -251,6 +258,8 @@ impl Node {
         self.sessions.insert(peer, PeerSession { since: self.now, opened, number: session, incarnation, version });
         self.gathered_syncs.remove(&peer);
         self.piggybacks.remove(&peer);
+        self.divergence.forget(peer);
+        self.send(peer, Channel::Control, &PeerMessage::Summary(self.divergence.summary(&self.protocol)));
         self.transfer_session_ended(peer);
         self.handoff_session_ended(peer);
         self.meet(peer, session, incarnation);
@@ -269,7 +278,8 @@ impl Node {
 
     /// A session is over.
     pub fn disconnected(&mut self, peer: ReplicaId, session: SessionNumber) {
-        if self.is_in(peer, session) {
+        if self.is_in(peer, session) || self.divergence.suspended(peer) == Some(session) {
+            self.divergence.forget(peer);
             self.sessions.remove(&peer);
             self.gathered_syncs.remove(&peer);
             self.piggybacks.remove(&peer);
@@ -278,6 +288,22 @@ impl Node {
             self.statuses.lost(peer);
         }
         self.part(peer, session);
+    }
+
+    /// Suspends the sessions of peers whose decided logs contradict this one.
+    fn isolate_diverged_peers(&mut self) {
+        for (peer, instance) in self.divergence.find_contradictions(&self.protocol) {
+            self.send(peer, Channel::Control, &PeerMessage::Diverged(instance));
+            self.isolate(peer, instance);
+        }
+    }
+
+    /// Treats a peer as disconnected while its connection stays open, so that the peer hears why.
+    fn isolate(&mut self, peer: ReplicaId, instance: Instance) {
+        let Some(session) = self.sessions.get(&peer).map(|open| open.number) else { return };
+        self.disconnected(peer, session);
+        self.divergence.suspend(peer, session, instance, self.now);
+        self.outputs.push(Output::Diverged { peer, instance });
     }
 
     /// A message came. One that can't be decoded, or that nobody sends, ends the session.
@@ -305,6 +331,11 @@ impl Node {
             PeerMessage::SyncPart(part) => self.sync_part_arrived(peer, session, part, body.len()),
             PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
             PeerMessage::Digest(digest) if self.digests.has_cut_with(peer) => self.digest_heard(peer, digest),
+            PeerMessage::Summary(summary) => {
+                self.divergence.summary_received(peer, summary);
+                self.isolate_diverged_peers();
+            }
+            PeerMessage::Diverged(instance) => self.isolate(peer, instance),
             // Who is no member is on its way in or out; what it wants comes again if it is still there.
             _ if !self.configuration().has_member(peer) => {}
             PeerMessage::Propose(headers) => self.proposed(headers),
@@ -323,7 +354,9 @@ impl Node {
 
     /// A heartbeat came, in a session of this version. One that can't be decoded is worth nothing.
     pub fn heartbeat_received(&mut self, peer: ReplicaId, bytes: &[u8], version: WireVersion) {
-        if let Ok(heartbeat) = paxos::Heartbeat::decode(bytes, version) {
+        if let Ok(heartbeat) = paxos::Heartbeat::decode(bytes, version)
+            && self.divergence.suspended(peer).is_none()
+        {
             self.heard_of(peer, heartbeat.configuration);
             self.protocol.handle(Event::HeartbeatReceived { peer, heartbeat });
             self.is_stirred = true;
@@ -364,6 +397,7 @@ impl Node {
             if effects.is_empty() {
                 break;
             }
+            self.isolate_diverged_peers();
             for effect in effects {
                 self.perform(effect)?;
             }

@@ -138,6 +138,7 @@ impl Node {
         self.pass_reads()?;
         self.pull();
         self.ask_donor_when_answered();
+        self.divergence.check_majority(self.protocol.configuration(), &self.engine)?;
         self.compare_digests()
     }
 }

@@ -7,10 +7,10 @@
 //! Who was away at a cut, or gets there late, is told too: the last digest goes to whoever comes, and one that differs is
 //! answered with one's own. After a start the last digest is that of the checkpoint.
 
+use super::divergence::mark_diverged;
 use super::message::{PeerMessage, StateDigest};
 use super::{Channel, Node};
 use crate::paxos::{Configuration, ReplicaId};
-use skink_engine::catalog::Catalog;
 use skink_engine::error::Fault;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
@@ -18,14 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Digests that are kept to be compared.
 const MAX_DIGESTS: usize = 16;
-/// The catalog's fact: why the replica stopped.
-const FACT: &str = "diverged";
-
-/// # Errors
-/// The state in this directory was found to differ before.
-pub(super) fn check(catalog: &Catalog) -> Result<(), Fault> {
-    catalog.get(FACT).map_or(Ok(()), |why| Err(Fault::Refused(String::from_utf8_lossy(&why).into_owned())))
-}
 
 /// The last digests of all.
 #[derive(Default)]
@@ -131,11 +123,7 @@ impl Node {
                      {right:016x}): it stops so that it gives no wrong answers; start it with an empty data directory to \
                      get the state from the others, and keep this one to find out why"
                 );
-                let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog());
-                if let Err(fault) = catalog.and_then(|catalog| catalog.put(FACT, why.as_bytes())) {
-                    tracing::error!(%fault, "it can't be noted that this data directory must not be started again");
-                }
-                return Err(Fault::Refused(why));
+                return Err(mark_diverged(&self.engine, why));
             }
             for (peer, digest) in peers.iter().filter(|(_, digest)| *digest != own) {
                 if !told.insert((*instance, *peer, right.is_some())) {

@@ -13,6 +13,7 @@
 //! on the word of a length.
 
 use super::SyncPart;
+use super::divergence::LogSummary;
 use super::handoff::message::Handoff;
 use crate::encoding::extend;
 use crate::header::{BatchId, Header};
@@ -72,6 +73,10 @@ pub enum PeerMessage {
         /// Why.
         why: String,
     },
+    /// What the sender has decided; the first message of a session.
+    Summary(LogSummary),
+    /// The receiver's summary contradicts the sender's log at this instance; the last message of a session.
+    Diverged(Instance),
 }
 
 /// The sum of the segments' digests at an instance.
@@ -135,6 +140,8 @@ mod kind {
     pub const ASK_OLD: u8 = 13;
     pub const TRANSFER_DECLINED: u8 = 14;
     pub const SYNC_PART: u8 = 15;
+    pub const SUMMARY: u8 = 16;
+    pub const DIVERGED: u8 = 17;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -180,6 +187,8 @@ impl PeerMessage {
                     None => (fields, none),
                 }
             }
+            PeerMessage::Summary(summary) => (extend(head(kind::SUMMARY), summary), none),
+            PeerMessage::Diverged(instance) => (extend(head(kind::DIVERGED), instance), none),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -232,6 +241,8 @@ impl PeerMessage {
             kind::TRANSFER_END => PeerMessage::Transfer(Transfer::End { instance: whole(&rest)? }),
             kind::TRANSFER_DECLINED => PeerMessage::Transfer(Transfer::Declined { instance: whole(&rest)? }),
             kind::HANDOFF => PeerMessage::Handoff(handoff(&rest, version)?),
+            kind::SUMMARY => PeerMessage::Summary(whole(&rest)?),
+            kind::DIVERGED => PeerMessage::Diverged(whole(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

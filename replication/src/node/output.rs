@@ -8,6 +8,7 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Footprint};
 use skink_engine::engine::{CheckedIncoming, Cut, Incoming};
 use skink_engine::key::KeyHash;
+use skink_engine::position::Instance;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -143,6 +144,13 @@ pub enum Output {
         peer: ReplicaId,
         /// The incarnation that its disk should have, or more.
         known: u64,
+    },
+    /// A peer's decided log contradicts this replica's; the session with it is suspended.
+    Diverged {
+        /// The peer.
+        peer: ReplicaId,
+        /// The first instance that is known to differ.
+        instance: Instance,
     },
     /// Say that a peer's disk has forgotten something.
     Forgot {

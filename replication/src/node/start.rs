@@ -3,7 +3,8 @@
 use super::checkpoints::Checkpoints;
 use super::clocks::Clocks;
 use super::courtesy::Courtesy;
-use super::digests::{self, StateDigests};
+use super::digests::StateDigests;
+use super::divergence::{DivergenceDetector, LogHistory, check_not_diverged};
 use super::execution::Execution;
 use super::handoff::{Handoffs, Jump};
 use super::inbox::Inbox;
@@ -49,7 +50,7 @@ pub struct Membership {
     pub configuration: Configuration,
 }
 
-/// What the order keeps with a checkpoint, in its manifest: a version, 2, then postcard.
+/// What the order keeps with a checkpoint, in its manifest: a version, 3, then postcard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderingFacts {
     /// The members at the cut.
@@ -58,25 +59,11 @@ pub struct OrderingFacts {
     pub promise: Ballot,
     /// What the members' disks are known by (rule 14).
     pub incarnations: Vec<(ReplicaId, u64)>,
+    /// What is needed to compare logs after the entries before the cut are gone.
+    pub history: LogHistory,
 }
 
-const VERSION: u8 = 2;
-
-/// As version 1 has them: without addresses of members, as nobody was ever added.
-#[derive(Deserialize)]
-struct FactsV1 {
-    configuration: (u32, Vec<ReplicaId>, Instance),
-    promise: Ballot,
-    incarnations: Vec<(ReplicaId, u64)>,
-}
-
-impl FactsV1 {
-    fn upgrade(self) -> Result<OrderingFacts, String> {
-        let FactsV1 { configuration: (id, members, start), promise, incarnations } = self;
-        let configuration = Configuration::new(id, members, start).ok_or("the members are none that can be")?;
-        Ok(OrderingFacts { configuration, promise, incarnations })
-    }
-}
+const VERSION: u8 = 3;
 
 fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(body) {
@@ -100,8 +87,10 @@ impl OrderingFacts {
         match bytes.split_first() {
             None => Ok(None),
             Some((&VERSION, body)) => decode(body).map(Some),
-            Some((1, body)) => decode::<FactsV1>(body)?.upgrade().map(Some),
-            Some((version, _)) => Err(format!("what the order keeps has version {version}")),
+            Some((version, _)) => Err(format!(
+                "the checkpoint was written by another build of Skink: its consensus state has format version {version}, \
+                 and this build reads only version {VERSION}"
+            )),
         }
     }
 
@@ -186,10 +175,10 @@ impl Node {
         let refused = |what: String| Fault::corrupt(&Manifest::path(&manifest_folder(&engine, &manifest)), 0, what);
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
         older_copy::check(&catalog, membership.own)?;
-        digests::check(&catalog)?;
+        check_not_diverged(&catalog)?;
         let jump = Jump::load(&catalog, manifest.instance).map_err(refused)?;
         let ordering = jump.as_ref().map_or(&manifest.ordering, |jump| &jump.ordering);
-        let facts = OrderingFacts::decode(ordering).map_err(refused)?;
+        let facts = OrderingFacts::decode(ordering).map_err(Fault::Refused)?;
         let progress = jump.as_ref().map_or_else(|| Progress::at(&manifest), Jump::progress);
         let (own, incarnation) = (membership.own, membership.incarnation);
         let known = facts.iter().flat_map(|facts| &facts.incarnations).find(|(replica, _)| *replica == own);
@@ -249,6 +238,8 @@ impl Node {
             }
         };
         let batches = OwnBatches::new(incarnation_of_batches, Arc::clone(&engine.environment().clock));
+        let mut divergence = DivergenceDetector::default();
+        divergence.adopt(facts.map(|facts| facts.history).unwrap_or_default());
         let mut node = Node {
             own,
             old: protocol.accepted(),
@@ -258,6 +249,7 @@ impl Node {
             unread: is_unread.then(|| Unread::new(origin, scan)),
             checkpoints: Checkpoints::new(manifest.instance, manifest.log_position),
             digests: StateDigests::at(&manifest),
+            divergence,
             execution: Execution::new(progress),
             options,
             engine,
@@ -304,6 +296,7 @@ impl Node {
             configuration: self.protocol.configuration().clone(),
             promise: self.protocol.manifest_promise(),
             incarnations: self.known_incarnations(),
+            history: self.divergence.history_at(&self.protocol, self.executed()),
         }
     }
 }
@@ -323,18 +316,21 @@ fn manifest_folder(engine: &Engine, manifest: &Manifest) -> std::path::PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ballot, Configuration, Instance, OrderingFacts, ReplicaId};
+    use super::{Ballot, Configuration, Instance, LogHistory, OrderingFacts, ReplicaId};
+    use crate::node::Fingerprints;
 
     #[test]
-    fn facts_are_version_2_and_those_of_version_1_are_read() {
+    fn facts_have_a_stable_encoding_and_other_versions_are_refused() {
         let replica = |number| ReplicaId::new(number).unwrap();
         let configuration = Configuration::new(3, vec![replica(1), replica(4)], Instance::new(300).unwrap()).unwrap();
         let promise = Ballot::new(7, replica(4));
-        let facts = |configuration| OrderingFacts { configuration, promise, incarnations: vec![(replica(4), 300)] };
-        let old = [1, 3, 2, 1, 4, 172, 2, 7, 4, 1, 4, 172, 2];
-        assert_eq!(OrderingFacts::decode(&old), Ok(Some(facts(configuration.clone()))));
-        let new = facts(configuration.with_addresses(vec![(replica(4), "c:1".into())]).unwrap());
-        let bytes = [2, 3, 2, 1, 4, 172, 2, 1, 4, 3, b'c', b':', b'1', 7, 4, 1, 4, 172, 2];
+        let configuration = configuration.with_addresses(vec![(replica(4), "c:1".into())]).unwrap();
+        let decided = Fingerprints { last: Instance::new(301).unwrap(), newest_first: vec![5] };
+        let history = LogHistory { decided, configuration: 3, ballots: vec![(promise, configuration.start())] };
+        let new = OrderingFacts { configuration, promise, incarnations: vec![(replica(4), 300)], history };
+        let bytes =
+            [3, 3, 2, 1, 4, 172, 2, 1, 4, 3, b'c', b':', b'1', 7, 4, 1, 4, 172, 2, 173, 2, 1, 5, 3, 1, 7, 4, 172, 2];
+        assert!(OrderingFacts::decode(&[2, 3]).unwrap_err().contains("format version 2"));
         assert_eq!(new.encode(), bytes);
         assert_eq!(OrderingFacts::decode(&bytes), Ok(Some(new)));
         for len in 1..bytes.len() {

@@ -13,6 +13,7 @@ mod comeback;
 mod crew;
 mod cycle;
 mod digests;
+mod divergence;
 mod flow;
 mod full;
 mod garbage;

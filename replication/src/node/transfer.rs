@@ -326,6 +326,7 @@ impl Node {
     /// is in it or never will be.
     pub(super) fn state_came(&mut self, facts: &OrderingFacts) -> Result<(), Fault> {
         self.check_ids()?;
+        self.divergence.adopt(facts.history.clone());
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
         let covered = self.batches.executed_elsewhere(|id| ids.is_over(id));

@@ -55,6 +55,7 @@ impl Node {
             // It is held back with its session.
             PeerMessage::Order(_) | PeerMessage::SyncPart(_) => Ok(()),
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => Ok(()),
+            PeerMessage::Summary(_) | PeerMessage::Diverged(_) => Ok(()),
             PeerMessage::Handoff(Handoff::Pinned { instance, jump: Some(jump), .. }) if jump.instance == *instance => {
                 Ok(())
             }
@@ -67,6 +68,7 @@ impl Node {
         let Some(Unread { origin, mut tail, .. }) = self.unread.take() else { return Ok(()) };
         let (state, last) = origin.recover(self.engine.log_files(), &mut tail)?;
         self.protocol = origin.protocol(state);
+        self.divergence.recheck();
         self.log.go_on_after(&tail, last);
         self.count_with(&Catalog::open(self.engine.environment(), &self.engine.directory().catalog())?, None)?;
         tracing::info!(frames = tail.frames.len(), "the log is read");

@@ -41,6 +41,22 @@ impl Entry {
         }
     }
 
+    /// A checksum that tells this entry from another one at the same instance. Checkpoints store it: it is a format.
+    pub(super) fn fingerprint(&self) -> u32 {
+        let words = match self {
+            Entry::Header(header) => {
+                let BatchId { proxy, incarnation, sequence } = header.id;
+                let payload_crc = match header.content {
+                    Content::Commands { payload_crc, .. } => payload_crc,
+                    Content::CheckpointMarker => 0,
+                };
+                [u64::from(proxy) << 32 | u64::from(payload_crc), incarnation, sequence, header.time_ms]
+            }
+            Entry::Barrier(Barrier { replica, incarnation }) => [u64::from(replica.get()), *incarnation, 0, 0],
+        };
+        crc32fast::hash(words.map(u64::to_le_bytes).as_flattened())
+    }
+
     /// The id of the payload that the entry needs.
     pub fn payload(&self) -> Option<BatchId> {
         match self {

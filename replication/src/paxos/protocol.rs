@@ -258,6 +258,17 @@ impl Protocol {
         self.role.promise
     }
 
+    /// The ballot in which the log was last synchronized with a leader's.
+    pub fn accepted_round(&self) -> Ballot {
+        self.log.lock().accepted_round()
+    }
+
+    /// The fingerprint of the entry at this instance, if the log still holds it.
+    pub fn fingerprint(&self, instance: Instance) -> Option<u32> {
+        let position = self.configuration.len_at(instance)?.checked_sub(1)?;
+        self.log.lock().entry(position).map(|(entry, _)| entry.fingerprint())
+    }
+
     /// Batches that have a place in the log behind this instance, decided or not, in their order.
     pub fn ids_after(&self, instance: Instance) -> Vec<BatchId> {
         let state = self.log.lock();

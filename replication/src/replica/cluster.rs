@@ -382,6 +382,11 @@ impl Runner {
                     "replica {peer} no longer has what it had said to be durable: its data directory was put back to an older copy, or its disk \
                      loses what is written; start it with an empty directory, on a disk that does not"
                 ),
+                Output::Diverged { peer, instance } => tracing::error!(
+                    "the log of replica {peer} differs from this replica's at instance {instance}: a data directory was \
+                     probably rolled back to an older copy. The two do not work together; the one that differs from a \
+                     majority will stop"
+                ),
                 Output::Answer(reply, outcome) => {
                     if outcome.is_ok() {
                         self.watch.answered();

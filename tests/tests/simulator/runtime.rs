@@ -293,6 +293,9 @@ impl World {
                 return Err(format!("O2: {at} says that {peer} has forgotten something"));
             }
             Output::Forgot { .. } => {}
+            Output::Diverged { peer, instance } => {
+                return Err(format!("AGREEMENT: {at} finds that the log of {peer} differs at {instance}"));
+            }
             Output::RefusePeer { peer, known } => {
                 self.note(|| format!("{at} refuses {peer}, known is {known}"));
                 self.refuse(at, index(peer));

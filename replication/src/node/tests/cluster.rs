@@ -71,6 +71,8 @@ pub(super) struct Cluster {
     pub(super) turns: Vec<(u8, u32)>,
     /// The version of all new sessions, where they are not to take turns.
     pub(super) speaks: Option<WireVersion>,
+    /// Whether a data directory was rolled back, so that logs may differ.
+    pub(super) has_rollback: bool,
     /// Which messages get lost.
     pub(super) loses: Option<fn(&PeerMessage) -> bool>,
 }
@@ -140,6 +142,7 @@ impl Cluster {
             slow: None,
             turns: Vec::new(),
             speaks: None,
+            has_rollback: false,
             loses: None,
         };
         for own in members.iter().copied() {
@@ -366,6 +369,8 @@ impl Cluster {
                 Output::RestartSession { peer, session, .. } => {
                     self.disconnect(own.min(peer), own.max(peer), session);
                 }
+                Output::Diverged { .. } | Output::Forgot { .. } if self.has_rollback => {}
+                Output::Diverged { peer, instance } => panic!("the logs of {own} and {peer} differ at {instance}"),
                 Output::Forgot { peer } => panic!("{own} says that {peer} has forgotten something"),
                 // It may have another disk by now.
                 Output::RefusePeer { peer, known } if known <= self.machines[&peer].membership.incarnation => {}

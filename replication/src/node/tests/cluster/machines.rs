@@ -63,7 +63,15 @@ impl Cluster {
         for (path, _) in self.copy_files(number) {
             disk.remove_file(&path).unwrap();
         }
+        // A checkpoint may have replaced the ones in the copy.
+        let checkpoints = Directory::at(Path::new("/data")).checkpoints();
+        for name in disk.list(&checkpoints).unwrap() {
+            disk.remove_folder(&checkpoints.join(name)).unwrap();
+        }
         for (path, bytes) in files {
+            if let Some(folder) = path.parent().filter(|folder| disk.metadata(folder).is_err()) {
+                disk.create_folder(folder).unwrap();
+            }
             disk.open(&path, Open::CreateNew).unwrap().write_all_at(&bytes, 0).unwrap();
         }
         self.start(number);

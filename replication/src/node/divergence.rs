@@ -1,0 +1,240 @@
+//! Detects replicas whose decided logs contradict each other.
+//!
+//! Paxos assumes that no acceptor forgets a vote. A data directory that is rolled back to an older copy breaks that
+//! assumption: a quorum can then decide an instance a second time, differently. Paxos itself never notices, because it
+//! only synchronizes the entries after a follower's decided index.
+//!
+//! So the first message of every session is a [`LogSummary`]. The receiver keeps it until its own log has reached the
+//! same length, and looks for two kinds of contradiction:
+//!
+//! - **Different entries.** An instance that both replicas have decided has different fingerprints.
+//! - **Missing entries.** The leader of a ballot has every entry that was decided in lower ballots. If a ballot above the
+//!   peer's promise began with a shorter log than the peer has decided, those entries were lost. This check also works
+//!   after the logs have ceased to overlap.
+//!
+//! Two replicas that contradict each other stop exchanging messages, so they never form a quorum together. A replica
+//! that a majority contradicts stops for good and keeps its data.
+
+use crate::paxos::{Ballot, Configuration, Leadership, Protocol, ReplicaId, SessionNumber};
+use serde::{Deserialize, Serialize};
+use skink_engine::catalog::Catalog;
+use skink_engine::engine::Engine;
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use std::collections::BTreeMap;
+
+/// Fingerprints in a summary or a checkpoint: about 5 KiB when encoded.
+const MAX_FINGERPRINTS: usize = 1024;
+/// Ballots whose start is remembered.
+const MAX_BALLOTS: usize = 64;
+/// Ticks after which two replicas that contradict each other reconnect and compare again.
+const RETRY_TICKS: u64 = 500;
+/// The catalog key under which a diverged replica records why it stopped.
+const CATALOG_KEY: &str = "diverged";
+
+/// Refuses to start on a data directory that was found to have diverged.
+pub(super) fn check_not_diverged(catalog: &Catalog) -> Result<(), Fault> {
+    catalog.get(CATALOG_KEY).map_or(Ok(()), |reason| Err(Fault::Refused(String::from_utf8_lossy(&reason).into_owned())))
+}
+
+/// Marks the data directory as diverged, and returns the fault that stops the replica.
+pub(super) fn mark_diverged(engine: &Engine, reason: String) -> Fault {
+    let catalog = Catalog::open(engine.environment(), &engine.directory().catalog());
+    if let Err(fault) = catalog.and_then(|catalog| catalog.put(CATALOG_KEY, reason.as_bytes())) {
+        tracing::error!(%fault, "failed to mark the data directory as diverged");
+    }
+    Fault::Refused(reason)
+}
+
+/// Fingerprints of the most recent decided entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprints {
+    /// The last decided instance.
+    pub last: Instance,
+    /// One per instance, from `last` backwards. There may be none.
+    pub newest_first: Vec<u32>,
+}
+
+impl Fingerprints {
+    fn get(&self, instance: Instance) -> Option<u32> {
+        let age = self.last.get().checked_sub(instance.get())?;
+        self.newest_first.get(usize::try_from(age).ok()?).copied()
+    }
+}
+
+/// What a replica has decided. It is the first message of every session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSummary {
+    /// The configuration that `promise` belongs to.
+    pub configuration: u32,
+    /// The sender's promise. All of its decided entries were decided in this ballot or a lower one.
+    pub promise: Ballot,
+    /// The end of its decided log.
+    pub decided: Fingerprints,
+}
+
+/// What a checkpoint remembers of the log that it replaces.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogHistory {
+    /// The entries just before the cut.
+    pub decided: Fingerprints,
+    /// The configuration that `ballots` belong to.
+    pub configuration: u32,
+    /// Ascending ballots, each with an upper bound of the log length that its leader began with.
+    pub ballots: Vec<(Ballot, Instance)>,
+}
+
+/// A peer's summary, and how much of it has been compared.
+struct Claim {
+    summary: LogSummary,
+    /// No contradiction was found up to this instance; `None` before the first comparison.
+    checked: Option<Instance>,
+}
+
+/// A session that is suspended because the peer's log contradicts this one.
+struct Conflict {
+    session: SessionNumber,
+    instance: Instance,
+    since_tick: u64,
+}
+
+/// Compares the summaries of connected peers with this replica's log.
+#[derive(Default)]
+pub(super) struct DivergenceDetector {
+    history: LogHistory,
+    claims: BTreeMap<ReplicaId, Claim>,
+    conflicts: BTreeMap<ReplicaId, Conflict>,
+}
+
+impl DivergenceDetector {
+    /// Continues from the history of a checkpoint: this replica's own at start-up, or a donor's.
+    pub(super) fn adopt(&mut self, history: LogHistory) {
+        self.history = history;
+        self.recheck();
+    }
+
+    /// Compares all summaries again, because more of this replica's log has become known.
+    pub(super) fn recheck(&mut self) {
+        self.claims.values_mut().for_each(|claim| claim.checked = None);
+    }
+
+    /// The history to store in a checkpoint that ends at `cut`.
+    pub(super) fn history_at(&self, protocol: &Protocol, cut: Instance) -> LogHistory {
+        let LogHistory { configuration, ballots, .. } = &self.history;
+        LogHistory {
+            decided: self.fingerprints(protocol, cut),
+            configuration: *configuration,
+            ballots: ballots.clone(),
+        }
+    }
+
+    /// The summary to send to a peer that has just connected.
+    pub(super) fn summary(&self, protocol: &Protocol) -> LogSummary {
+        LogSummary {
+            configuration: protocol.configuration().id(),
+            promise: protocol.promise(),
+            decided: self.fingerprints(protocol, protocol.deliverable()),
+        }
+    }
+
+    fn fingerprint(&self, protocol: &Protocol, instance: Instance) -> Option<u32> {
+        protocol.fingerprint(instance).or_else(|| self.history.decided.get(instance))
+    }
+
+    fn fingerprints(&self, protocol: &Protocol, last: Instance) -> Fingerprints {
+        let instances = (1..=last.get()).rev().take(MAX_FINGERPRINTS).filter_map(Instance::new);
+        Fingerprints { last, newest_first: instances.map_while(|at| self.fingerprint(protocol, at)).collect() }
+    }
+
+    pub(super) fn summary_received(&mut self, peer: ReplicaId, mut summary: LogSummary) {
+        summary.decided.newest_first.truncate(MAX_FINGERPRINTS);
+        self.claims.insert(peer, Claim { summary, checked: None });
+    }
+
+    /// Forgets a peer's summary, and any conflict with it, when its session ends.
+    pub(super) fn forget(&mut self, peer: ReplicaId) {
+        self.claims.remove(&peer);
+        self.conflicts.remove(&peer);
+    }
+
+    /// Returns the peers whose summaries contradict the log as it is now, each with the first such instance.
+    ///
+    /// Call it before any message of the protocol leaves, so that a diverged peer is never synchronized.
+    pub(super) fn find_contradictions(&mut self, protocol: &Protocol) -> Vec<(ReplicaId, Instance)> {
+        self.record_ballot(protocol);
+        let mut claims = std::mem::take(&mut self.claims);
+        let pending = claims.iter_mut().filter(|(_, claim)| claim.checked < Some(claim.summary.decided.last));
+        let found = pending.filter_map(|(peer, claim)| Some((*peer, self.contradiction(protocol, claim)?))).collect();
+        self.claims = claims;
+        found
+    }
+
+    fn record_ballot(&mut self, protocol: &Protocol) {
+        let LogHistory { configuration, ballots, .. } = &mut self.history;
+        if *configuration != protocol.configuration().id() {
+            *configuration = protocol.configuration().id();
+            ballots.clear();
+        }
+        let round = protocol.accepted_round();
+        if round > ballots.last().map_or(Ballot::NONE, |(ballot, _)| *ballot) {
+            ballots.push((round, protocol.accepted()));
+            ballots.drain(..ballots.len().saturating_sub(MAX_BALLOTS));
+        }
+    }
+
+    fn contradiction(&self, protocol: &Protocol, claim: &mut Claim) -> Option<Instance> {
+        let LogSummary { configuration, promise, decided } = &claim.summary;
+        // Ballots of different configurations cannot be compared.
+        let is_comparable = *configuration == protocol.configuration().id();
+        let leads = protocol.leadership() == Leadership::Leads;
+        let round = protocol.accepted_round();
+        // Such a log holds everything that the peer can know to be decided, even if this replica does not know it yet.
+        let is_complete = is_comparable && (round > *promise || leads && round == *promise);
+        let end = if is_complete { protocol.accepted() } else { protocol.deliverable() }.min(decided.last);
+
+        let before_first = decided.last.get().saturating_sub(decided.newest_first.len() as u64);
+        let from = before_first.max(claim.checked.map_or(0, Instance::get)) + 1;
+        let differs = |at: &Instance| self.fingerprint(protocol, *at).is_some_and(|own| Some(own) != decided.get(*at));
+        if let Some(instance) = (from..=end.get()).filter_map(Instance::new).find(differs) {
+            return Some(instance);
+        }
+        claim.checked = claim.checked.max(Some(end));
+
+        let later = self.history.ballots.iter().filter(|(ballot, _)| is_comparable && ballot > promise);
+        let shortest = later.map(|(_, len)| *len).chain(is_complete.then_some(end)).min()?;
+        (shortest < decided.last).then(|| shortest.next())
+    }
+
+    /// Records that a session is suspended because the logs contradict each other at `instance`.
+    pub(super) fn suspend(&mut self, peer: ReplicaId, session: SessionNumber, instance: Instance, now: u64) {
+        self.conflicts.insert(peer, Conflict { session, instance, since_tick: now });
+    }
+
+    /// The suspended session with this peer, if there is one.
+    pub(super) fn suspended(&self, peer: ReplicaId) -> Option<SessionNumber> {
+        self.conflicts.get(&peer).map(|conflict| conflict.session)
+    }
+
+    /// Suspended sessions that should now be restarted. One of the two logs may have been repaired by a third replica.
+    pub(super) fn due_for_retry(&self, now: u64) -> Vec<(ReplicaId, SessionNumber)> {
+        let due = self.conflicts.iter().filter(|(_, conflict)| now == conflict.since_tick + RETRY_TICKS);
+        due.map(|(peer, conflict)| (*peer, conflict.session)).collect()
+    }
+
+    /// Stops the replica for good if a majority of the members contradicts its log.
+    pub(super) fn check_majority(&self, configuration: &Configuration, engine: &Engine) -> Result<(), Fault> {
+        let conflicts = || self.conflicts.iter().filter(|(peer, _)| configuration.has_member(**peer));
+        match conflicts().map(|(_, conflict)| conflict.instance).min() {
+            Some(instance) if conflicts().count() >= configuration.majority() => Err(mark_diverged(
+                engine,
+                format!(
+                    "this replica's log differs from that of a majority at instance {instance}, so it has stopped \
+                     serving. A data directory was probably rolled back to an older copy. This one is unchanged and may \
+                     hold acknowledged writes that the others lost: move it aside (`skink restore DIR --data NEW \
+                     --force-new-cluster` makes it readable), then start the replica with an empty data directory"
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+}

@@ -20,6 +20,7 @@ mod requests;
 mod session;
 mod statements;
 
+use crate::admission::Slot;
 use crate::io_thread::ThreadContext;
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox};
 use crate::redis::{self, Request, Shape, encode_reply};
@@ -70,6 +71,7 @@ enum Freshness {
 pub(crate) struct Connection {
     context: Rc<ThreadContext>,
     socket: Socket,
+    slot: Rc<Slot>,
     decoder: RequestDecoder,
     input: BytesMut,
     /// Bytes of the memory that it is in, at most: a short rest keeps all of it.
@@ -101,6 +103,8 @@ pub(crate) struct Connection {
     session: Session,
     /// Until when the client must have said who it is.
     deadline: Option<Pin<Box<Sleep>>>,
+    /// The delay of a throttled `AUTH`. Until it ends, no reply is sent and no request begins.
+    auth_delay: Option<Pin<Box<Sleep>>>,
     version: ProtocolVersion,
     is_closing: bool,
     /// It closes because of what the client sent, who may still be sending.
@@ -124,10 +128,11 @@ enum End {
 
 impl Connection {
     /// The connection with this number.
-    pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, id: u64) -> Connection {
+    pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, id: u64) -> Connection {
         let is_known = context.server.passwords.is_none();
         Connection {
             socket,
+            slot,
             decoder: RequestDecoder::new(identity::request_limits(&context, is_known)),
             input: BytesMut::new(),
             input_memory: 0,
@@ -147,6 +152,7 @@ impl Connection {
             operation: None,
             session: Session::new(id, is_known),
             deadline: identity::deadline(is_known),
+            auth_delay: None,
             version: ProtocolVersion::default(),
             is_closing: false,
             is_refused: false,
@@ -196,6 +202,7 @@ impl Connection {
                 && self.waiting_bytes < MAX_CONNECTION_BYTES
                 && self.context.proxy.bytes() < MAX_THREAD_BYTES;
         let may_begin = self.operation.is_none()
+            && self.auth_delay.is_none()
             && !self.is_closing
             && has_room
             && self.has_room_for_replies()
@@ -343,10 +350,13 @@ impl Connection {
                 Some(_) => self.mailbox.poll(context).is_ready(),
             };
         }
-        match self.socket.poll_send(context, &mut self.output) {
-            Poll::Ready(Ok(())) => happened = true,
-            Poll::Ready(Err(_)) => return Poll::Ready(Err(End::Closed)),
-            Poll::Pending => {}
+        happened |= self.auth_delay.take_if(|delay| delay.as_mut().poll(context).is_ready()).is_some();
+        if self.auth_delay.is_none() {
+            match self.socket.poll_send(context, &mut self.output) {
+                Poll::Ready(Ok(())) => happened = true,
+                Poll::Ready(Err(_)) => return Poll::Ready(Err(End::Closed)),
+                Poll::Pending => {}
+            }
         }
         if self.output.is_empty() && self.output.capacity() > KEEP_BUFFER {
             self.output = BytesMut::new();

@@ -16,16 +16,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-/// Connections at the same time; others wait.
-const MAX_CONNECTIONS: usize = 64;
+/// Connections at the same time. A new one evicts the oldest, so that idle sockets cannot keep a health check waiting.
+pub(crate) const MAX_CONNECTIONS: usize = 64;
 /// How long one may take, from its beginning to its end.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long it may say nothing, or only a part of its question: who does so takes the place of somebody else.
@@ -50,6 +51,7 @@ impl Monitor {
     /// The address can't be listened on, or the system gives no thread.
     pub(crate) fn open(address: SocketAddr) -> io::Result<Monitor> {
         let listener = TcpListener::bind(address)?;
+        rustix::net::listen(&listener, crate::server::BACKLOG)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
@@ -83,17 +85,23 @@ impl Monitor {
 
 async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver<()>) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut connections: VecDeque<tokio::task::JoinHandle<()>> = VecDeque::new();
     let accept = async {
         loop {
-            let place = Arc::clone(&room).acquire_owned().await;
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
             let server = Arc::clone(&server);
-            tokio::task::spawn_local(async move {
-                let _place = place;
+            connections.retain(|connection| !connection.is_finished());
+            if connections.len() >= MAX_CONNECTIONS
+                && let Some(oldest) = connections.pop_front()
+            {
+                oldest.abort();
+                // The task closes its socket when it is cancelled.
+                let _ = oldest.await;
+            }
+            connections.push_back(tokio::task::spawn_local(async move {
                 let answer = service_fn(|request: Request<Incoming>| {
                     let answer = answer(request.method(), request.uri().path(), server.get());
                     async { Ok::<_, Infallible>(answer) }
@@ -103,7 +111,7 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
                 let connection = server.serve_connection(TokioIo::new(stream), answer);
                 // Whoever breaks off has what it wanted.
                 let _ = tokio::time::timeout(PATIENCE, connection).await;
-            });
+            }));
         }
     };
     tokio::select! {

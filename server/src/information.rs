@@ -60,7 +60,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         (
             "Clients",
             vec![
-                ("connected_clients", server.connections.load(Ordering::Relaxed).to_string()),
+                ("connected_clients", server.admission.counts().open.to_string()),
                 ("maxclients", server.config.max_connections.to_string()),
                 // No command waits for others' commands.
                 ("blocked_clients", "0".to_string()),
@@ -89,7 +89,8 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             vec![
                 ("total_connections_received", count(&server.connections_total)),
                 ("total_commands_processed", count(&server.requests)),
-                ("rejected_connections", count(&server.connections_refused)),
+                ("rejected_connections", server.admission.counts().refused.to_string()),
+                ("evicted_clients", server.admission.counts().evicted.to_string()),
                 ("acl_access_denied_auth", server.passwords.as_ref().map_or(0, |it| it.refused()).to_string()),
                 ("ordered_commands", count(&statistics.commands)),
                 ("ordered_batches", count(&statistics.batches)),

@@ -1,5 +1,6 @@
 //! IO threads: each runs its connections and its proxy on an event loop of its own.
 
+use crate::admission::{Admission, Slot};
 use crate::config::ServerConfig;
 use crate::connection::Connection;
 use crate::encryption::Encryption;
@@ -14,7 +15,7 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, mpsc};
@@ -35,12 +36,10 @@ pub struct ServerContext {
     pub address: std::net::SocketAddr,
     /// When the process started to serve.
     pub started: Instant,
-    /// Connections now, ever, and those that were refused.
-    pub connections: AtomicUsize,
+    /// The connection limit and its counters.
+    pub admission: Arc<Admission>,
     /// Connections ever.
     pub connections_total: AtomicU64,
-    /// Connections that were refused as there were too many.
-    pub connections_refused: AtomicU64,
     /// Requests, errors of the protocol included.
     pub requests: AtomicU64,
     /// What became of commands that go through the order.
@@ -92,7 +91,7 @@ pub struct ThreadContext {
 }
 
 /// Runs one IO thread until no more connections can come and the proxy's work is done.
-pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedReceiver<TcpStream>) {
+pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedReceiver<(TcpStream, Slot)>) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -112,22 +111,16 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
             long_output: Cell::new(0),
             without_room: RefCell::default(),
         });
-        while let Some(socket) = sockets.recv().await {
+        while let Some((socket, slot)) = sockets.recv().await {
             let id = context.server.connections_total.fetch_add(1, Ordering::Relaxed) + 1;
             let context = Rc::clone(&context);
             tokio::task::spawn_local(async move {
-                let client = socket.peer_addr();
-                match Socket::open(socket, &context.server).await {
-                    Ok(socket) => Connection::new(Rc::clone(&context), socket, id).run().await,
-                    // Whoever only looks whether the port is open.
-                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
-                    Err(error) if context.server.troubles.may_tell() => {
-                        let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());
-                        tracing::info!("{client} can't be served: {error}");
-                    }
-                    Err(_) => {}
+                let slot = Rc::new(slot);
+                tokio::select! {
+                    biased;
+                    () = slot.evicted() => {}
+                    () = serve(context, socket, Rc::clone(&slot), id) => {}
                 }
-                context.server.connections.fetch_sub(1, Ordering::Relaxed);
             });
         }
         // The server stops: replies that are on their way get out.
@@ -135,4 +128,19 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
     });
     drop(local);
     runtime.shutdown_timeout(LAST_WORK);
+}
+
+/// Serves one client, from the TLS handshake to the end of its connection.
+async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id: u64) {
+    let client = socket.peer_addr();
+    match Socket::open(socket, &context.server).await {
+        Ok(socket) => Connection::new(context, socket, slot, id).run().await,
+        // Whoever only looks whether the port is open.
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
+        Err(error) if context.server.troubles.may_tell() => {
+            let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());
+            tracing::info!("{client} can't be served: {error}");
+        }
+        Err(_) => {}
+    }
 }

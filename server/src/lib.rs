@@ -1,5 +1,7 @@
 //! The server of Skink: what stands between clients and the ordered commands.
 
+mod admission;
+mod auth_throttle;
 mod config;
 mod connection;
 mod descriptors;
@@ -16,6 +18,7 @@ pub mod resp;
 mod seldom;
 mod server;
 mod socket;
+mod source;
 pub mod statement;
 mod watched;
 

@@ -99,11 +99,16 @@ fn clients(page: &mut Page, server: &ServerContext) {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let ready = u8::from(information::is_ready(server));
     page.gauge("skink_ready", "1 while requests are taken and answered here.", ready);
-    page.gauge("skink_clients", "Connections of clients.", server.connections.load(Ordering::Relaxed));
+    let connections = server.admission.counts();
+    page.gauge("skink_clients", "Connections of clients.", connections.open);
     page.gauge("skink_max_clients", "Most connections of clients.", server.config.max_connections);
     page.counter("skink_connections_total", "Connections of clients, ever.", count(&server.connections_total));
-    let refused = count(&server.connections_refused);
-    page.counter("skink_connections_refused_total", "Connections for which there was no room.", refused);
+    page.counter("skink_connections_refused_total", "Connections for which there was no room.", connections.refused);
+    page.counter(
+        "skink_connections_evicted_total",
+        "Unauthenticated connections closed to make room.",
+        connections.evicted,
+    );
     let refused = server.passwords.as_ref().map_or(0, |passwords| passwords.refused());
     page.counter("skink_wrong_passwords_total", "Wrong passwords that clients sent.", refused);
     page.counter("skink_requests_total", "Requests of clients.", count(&server.requests));

@@ -3,19 +3,22 @@
 //! They are kept as they are, as the cluster's secret is, and not as slow hashes: who can read the file can read the data
 //! beside it, and a check that takes long is one with which strangers hold up the clients (`docs/decisions/0027-clients-from-elsewhere.md`).
 
+use crate::auth_throttle::AuthThrottle;
 use crate::redis::{Credentials, WRONG_PASSWORD};
 use crate::resp::Frame;
 use crate::seldom::Seldom;
+use crate::source::Source;
 use crate::watched::Watched;
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
 use thiserror::Error;
 
-/// Shortest password, in bytes: everybody who reaches the port may try some 100,000 a second.
+/// Shortest password, in bytes. Throttling slows a guesser down but never blocks it.
 const MIN_LEN: usize = 16;
 /// Longest one, in bytes: what a client may send before it is known.
 const MAX_LEN: usize = 1024;
@@ -64,6 +67,7 @@ pub(crate) struct Passwords {
     /// How often one was wrong.
     refused: AtomicU64,
     told: Seldom,
+    throttle: AuthThrottle,
 }
 
 /// What no log shows.
@@ -82,12 +86,22 @@ impl Passwords {
     /// The file can't be read, or a password in it can't be one.
     pub(crate) fn open(path: PathBuf) -> Result<Passwords, PasswordError> {
         let file = Watched::open(vec![path], |paths| paths.first().map_or(Ok(Lines(Vec::new())), read))?;
-        Ok(Passwords { file, refused: AtomicU64::new(0), told: Seldom::default() })
+        Ok(Passwords {
+            file,
+            refused: AtomicU64::new(0),
+            told: Seldom::default(),
+            throttle: AuthThrottle::new(Instant::now()),
+        })
     }
 
     /// How many wrong ones came.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Records the outcome of an authentication attempt, and returns how long its reply must be delayed.
+    pub(crate) fn reply_delay(&self, source: Source, succeeded: bool) -> Duration {
+        self.throttle.record(source, succeeded, Instant::now())
     }
 
     fn accept(&self, password: &[u8]) -> bool {

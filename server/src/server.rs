@@ -1,5 +1,6 @@
 //! Starting and stopping a server.
 
+use crate::admission::{Admission, Slot};
 use crate::config::ServerConfig;
 use crate::descriptors::room_for_connections;
 use crate::encryption::{CertificateError, Encryption};
@@ -8,6 +9,7 @@ use crate::io_thread::{self, ServerContext};
 use crate::passwords::{PasswordError, Passwords};
 use crate::reception::Reception;
 use crate::seldom::Seldom;
+use crate::source::Source;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_replication::replica::Replica;
@@ -15,14 +17,14 @@ use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::sync::mpsc;
 
 /// Connections that may wait to be accepted; the system may allow fewer.
-const BACKLOG: i32 = 1024;
+pub(crate) const BACKLOG: i32 = 1024;
 /// How long a client says nothing before the system asks whether its machine is still there.
 const SILENCE: Duration = Duration::from_secs(300);
 
@@ -132,9 +134,8 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         config,
         address,
         started,
-        connections: AtomicUsize::new(0),
+        admission: Admission::new(max_connections, passwords.is_some()),
         connections_total: AtomicU64::new(0),
-        connections_refused: AtomicU64::new(0),
         requests: AtomicU64::new(0),
         commands: Arc::default(),
         troubles: Seldom::default(),
@@ -171,7 +172,7 @@ fn accept(
     listener: &TcpListener,
     context: &ServerContext,
     must_stop: &AtomicBool,
-    senders: &[mpsc::UnboundedSender<TcpStream>],
+    senders: &[mpsc::UnboundedSender<(TcpStream, Slot)>],
 ) {
     let mut next = 0;
     loop {
@@ -181,18 +182,15 @@ fn accept(
         }
         match accepted {
             Ok((mut socket, peer)) => {
-                if context.connections.load(Ordering::Relaxed) >= context.config.max_connections {
-                    context.connections_refused.fetch_add(1, Ordering::Relaxed);
+                let Some(slot) = context.admission.admit(Source::of(peer.ip())) else {
                     let _ = socket.write_all(b"-ERR max number of clients reached\r\n");
                     continue;
-                }
+                };
                 if let Err(error) = prepare(&socket) {
                     tracing::debug!(%error, %peer, "a connection broke at once");
                     continue;
                 }
-                // Here, as a burst would pass the limit else.
-                context.connections.fetch_add(1, Ordering::Relaxed);
-                let _ = senders[next % senders.len()].send(socket);
+                let _ = senders[next % senders.len()].send((socket, slot));
                 next += 1;
             }
             Err(error) => {

@@ -105,7 +105,7 @@ pub struct ClusterSettings {
     /// Where this replica listens for the others, if not where they reach it
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_listen: Option<PeerAddress>,
-    /// A file with the cluster's secret, the same for all replicas: 16 to 1024 bytes
+    /// A file with the cluster's secret, the same for all replicas: 16 to 1024 bytes; required with --password-file
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
     /// How long a client waits for a majority before it gets an error [default: 5000]

@@ -16,6 +16,7 @@
 pub mod binary;
 pub mod cluster;
 pub mod forwarder;
+pub mod limited;
 pub mod redis_server;
 pub mod server;
 pub mod small_disk;

@@ -1,6 +1,8 @@
 //! Clients that must show who they are, in the open and in TLS, and those who only watch.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
+#[path = "access/attacks.rs"]
+mod attacks;
 #[path = "access/monitoring.rs"]
 mod monitoring;
 #[path = "access/passwords.rs"]

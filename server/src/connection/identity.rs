@@ -70,9 +70,15 @@ impl Connection {
 
     /// Answers a client that says who it is. If that is right, it may ask for everything; one that was known before stays it.
     pub(super) fn authenticate(&mut self, credentials: &Credentials) -> Frame {
-        let answer = passwords::answer(self.context.server.passwords.as_ref(), credentials, self.socket.client);
+        let passwords = self.context.server.passwords.as_ref();
+        let answer = passwords::answer(passwords, credentials, self.socket.client);
+        self.auth_delay = passwords
+            .map(|passwords| passwords.reply_delay(self.slot.source(), answer == Frame::OK))
+            .filter(|delay| !delay.is_zero())
+            .map(|delay| Box::pin(tokio::time::sleep(delay)));
         if answer == Frame::OK && !self.session.is_known {
             self.session.is_known = true;
+            self.slot.mark_authenticated();
             self.decoder.set_limits(request_limits(&self.context, true));
         }
         answer
@@ -84,6 +90,7 @@ impl Connection {
         // Who has not said who it is gets no more time by that.
         if self.session.is_known {
             self.deadline = deadline(is_known);
+            self.slot.mark_unauthenticated();
         }
         self.session = Session::new(self.session.id, is_known);
         self.decoder.set_limits(request_limits(&self.context, is_known));

@@ -4,7 +4,6 @@ use super::operation;
 use super::session::{MAX_QUEUED, Queued};
 use super::{Connection, Waiting, max_request_len, refusal_text};
 use crate::information;
-use crate::passwords;
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, catalog, transaction};
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -56,23 +55,18 @@ impl Connection {
             self.session.spoil_transaction();
             return self.reply(|writer| writer.error(error));
         }
-        let queued = match &mut self.session.queued {
-            Some(queued) if !spec.flags.has(Flags::NOT_QUEUED) => queued,
-            _ => {
-                return match request {
-                    Ok(request) => self.begin(request),
-                    Err(error) => self.reply(|writer| writer.error(error)),
-                };
-            }
-        };
+        if self.session.queued.is_none() || spec.flags.has(Flags::NOT_QUEUED) {
+            return match request {
+                Ok(request) => self.begin(request),
+                Err(error) => self.reply(|writer| writer.error(error)),
+            };
+        }
         let entry = match request {
             Ok(Request::Execute { command, shape }) => Some((command.size(), (Some(command), shape))),
             Ok(Request::Connection(ConnectionRequest::Unwatch)) => Some((0, (None, Shape::Answer(Frame::OK)))),
             // Only who is known has come here, and stays it.
             Ok(Request::Connection(ConnectionRequest::Auth(credentials))) => {
-                let answer =
-                    passwords::answer(self.context.server.passwords.as_ref(), &credentials, self.socket.client);
-                Some((0, (None, Shape::Answer(answer))))
+                Some((0, (None, Shape::Answer(self.authenticate(&credentials)))))
             }
             Ok(Request::Connection(request)) => request.fixed_answer().map(|answer| {
                 let len = if let Frame::Bulk(text) = &answer { text.len() } else { 0 };
@@ -83,9 +77,9 @@ impl Connection {
                 Some((text.len(), (None, Shape::Answer(Frame::error(text)))))
             }
         };
-        let error = match entry {
+        let error = match entry.zip(self.session.queued.as_mut()) {
             None => "ERR Command not allowed inside a transaction",
-            Some((len, entry)) => {
+            Some(((len, entry), queued)) => {
                 let bytes = queued.bytes + len;
                 if queued.commands.len() < MAX_QUEUED && bytes <= max_request_len(&self.context) {
                     if !queued.is_spoiled {

@@ -86,6 +86,12 @@ pub enum SettingsError {
          or listen on 127.0.0.1 or [::1]"
     )]
     NoPassword(SocketAddr),
+    /// Without a secret, a local user could join as a replica and bypass the password.
+    #[error(
+        "--password-file needs --secret-file in a cluster: without a secret, any user of this machine could join as a replica and \
+         bypass the password. Create one (head -c 32 /dev/urandom | base64 > FILE; chmod 600 FILE) and give it to every replica"
+    )]
+    PasswordWithoutSecret,
     /// A key of nothing.
     #[error("--tls-key needs --tls-cert: a private key is of no use without its certificate")]
     KeyAlone,
@@ -220,6 +226,10 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         }
     }
     config.replica.cluster = cluster(settings.cluster, listen, &mut warnings)?;
+    if config.password_file.is_some() && config.replica.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_none())
+    {
+        return Err(SettingsError::PasswordWithoutSecret);
+    }
     Ok(Checked { config, log: settings.log, warnings })
 }
 

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable";
 
 /// The status and the body of what is answered.
-fn get(address: &str, method: &str, path: &str) -> (String, String) {
+pub fn get(address: &str, method: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).unwrap();
     let mut answer = String::new();
@@ -21,7 +21,7 @@ fn get(address: &str, method: &str, path: &str) -> (String, String) {
 }
 
 /// Where the server's log says that its metrics are.
-fn metrics_address(log: &str) -> Option<String> {
+pub fn metrics_address(log: &str) -> Option<String> {
     let address = log.lines().find_map(|line| line.split_once("metrics on http://")?.1.strip_suffix("/metrics"));
     address.map(ToString::to_string)
 }

@@ -1,0 +1,181 @@
+//! The limit on client connections.
+//!
+//! Every connection holds a [`Slot`]. When all slots are taken, a new connection evicts one that has not authenticated: the oldest one
+//! of the source that has the most. It is refused only if all connections are authenticated, as they always are without passwords.
+
+use crate::source::Source;
+use parking_lot::{Condvar, Mutex};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// Evicted connections that their IO threads have not closed yet, at most. They hold descriptors beyond the limit.
+pub(crate) const MAX_CLOSING: usize = 16;
+/// How long a new connection waits for one of them to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A snapshot of the connection counters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ConnectionCounts {
+    /// Connections that are open now.
+    pub(crate) open: usize,
+    /// New connections that were refused at the limit, since the start.
+    pub(crate) refused: u64,
+    /// Unauthenticated connections that were closed to make room, since the start.
+    pub(crate) evicted: u64,
+}
+
+/// Decides which connections the server keeps.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    limit: usize,
+    requires_authentication: bool,
+    state: Mutex<State>,
+    closed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    counts: ConnectionCounts,
+    last_id: u64,
+    /// Unauthenticated connections by source and id, with the signal that evicts each.
+    unauthenticated: HashMap<Source, BTreeMap<u64, Arc<Notify>>>,
+    /// Ids of evicted connections that are still open.
+    closing: Vec<u64>,
+}
+
+impl State {
+    fn remove_unauthenticated(&mut self, source: Source, id: u64) -> Option<Arc<Notify>> {
+        let connections = self.unauthenticated.get_mut(&source)?;
+        let signal = connections.remove(&id);
+        if connections.is_empty() {
+            self.unauthenticated.remove(&source);
+        }
+        signal
+    }
+
+    /// Frees a slot; `None` if all connections are authenticated.
+    fn evict(&mut self) -> Option<()> {
+        let oldest = self.unauthenticated.iter().filter_map(|(source, connections)| {
+            connections.first_key_value().map(|(id, _)| (connections.len(), *id, *source))
+        });
+        let (_, id, source) = oldest.max_by_key(|(count, id, _)| (*count, std::cmp::Reverse(*id)))?;
+        self.remove_unauthenticated(source, id)?.notify_one();
+        self.closing.push(id);
+        self.counts.open -= 1;
+        self.counts.evicted += 1;
+        Some(())
+    }
+}
+
+impl Admission {
+    pub(crate) fn new(limit: usize, requires_authentication: bool) -> Arc<Admission> {
+        Arc::new(Admission { limit, requires_authentication, state: Mutex::default(), closed: Condvar::new() })
+    }
+
+    pub(crate) fn counts(&self) -> ConnectionCounts {
+        self.state.lock().counts
+    }
+
+    /// Finds a slot for a new connection; `None` if it must be refused. May block, so IO threads must not call it.
+    pub(crate) fn admit(self: &Arc<Self>, source: Source) -> Option<Slot> {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        let mut state = self.state.lock();
+        let is_backlogged = |state: &mut State| state.closing.len() >= MAX_CLOSING;
+        self.closed.wait_while_until(&mut state, is_backlogged, deadline);
+        if is_backlogged(&mut state) || state.counts.open >= self.limit && state.evict().is_none() {
+            state.counts.refused += 1;
+            return None;
+        }
+        state.counts.open += 1;
+        state.last_id += 1;
+        let slot = Slot { admission: Arc::clone(self), id: state.last_id, source, evicted: Arc::default() };
+        drop(state);
+        slot.mark_unauthenticated();
+        Some(slot)
+    }
+}
+
+/// One connection's share of the limit. Drop it after the socket.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    admission: Arc<Admission>,
+    id: u64,
+    source: Source,
+    evicted: Arc<Notify>,
+}
+
+impl Slot {
+    pub(crate) fn source(&self) -> Source {
+        self.source
+    }
+
+    /// Protects the connection from eviction.
+    pub(crate) fn mark_authenticated(&self) {
+        self.admission.state.lock().remove_unauthenticated(self.source, self.id);
+    }
+
+    /// Exposes the connection to eviction, if the server has passwords.
+    pub(crate) fn mark_unauthenticated(&self) {
+        let mut state = self.admission.state.lock();
+        if self.admission.requires_authentication && !state.closing.contains(&self.id) {
+            state.unauthenticated.entry(self.source).or_default().insert(self.id, Arc::clone(&self.evicted));
+        }
+    }
+
+    /// Completes when the connection has been evicted and must be closed.
+    pub(crate) async fn evicted(&self) {
+        self.evicted.notified().await;
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut state = self.admission.state.lock();
+        state.remove_unauthenticated(self.source, self.id);
+        match state.closing.iter().position(|id| *id == self.id) {
+            Some(index) => {
+                state.closing.swap_remove(index);
+                self.admission.closed.notify_one();
+            }
+            None => state.counts.open -= 1,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Admission, ConnectionCounts, MAX_CLOSING, Slot, Source};
+    use std::task::{Context, Waker};
+
+    fn source(last: u8) -> Source {
+        Source::of([10, 0, 0, last].into())
+    }
+
+    fn is_evicted(slot: &Slot) -> bool {
+        std::pin::pin!(slot.evicted()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn evicts_the_oldest_unauthenticated_connection_of_the_busiest_source() {
+        let admission = Admission::new(4, true);
+        let slots = [1, 2, 2, 2].map(|last| admission.admit(source(last)).unwrap());
+        slots[1].mark_authenticated();
+        let newest = admission.admit(source(3)).unwrap();
+        assert_eq!(slots.each_ref().map(is_evicted), [false, false, true, false]);
+        slots.iter().chain([&newest]).for_each(Slot::mark_authenticated);
+        assert!(admission.admit(source(3)).is_none());
+        drop(slots);
+        assert_eq!(admission.counts(), ConnectionCounts { open: 1, refused: 1, evicted: 1 });
+    }
+
+    #[test]
+    fn evicted_connections_that_stay_open_are_bounded() {
+        let admission = Admission::new(1, true);
+        let mut slots: Vec<Slot> = std::iter::from_fn(|| admission.admit(source(1))).collect();
+        assert_eq!(slots.len(), 1 + MAX_CLOSING);
+        slots.remove(0);
+        assert!(admission.admit(source(1)).is_some());
+    }
+}

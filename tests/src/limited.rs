@@ -1,0 +1,79 @@
+//! The real binary under resource limits.
+
+use crate::{Wire, binary, watchdog};
+use rustix::process::Pid;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// `skink`, started by a shell that has run `ulimit` with these arguments.
+pub fn command(limit: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("ulimit {limit} && exec \"$0\" \"$@\"")]).arg(binary::skink());
+    command
+}
+
+/// `skink serve` under a limit, on `data` in this folder.
+pub fn serve(folder: &Path, limit: &str, options: &[&str]) -> Command {
+    let mut command = command(limit);
+    command.args(["serve", "--listen", "127.0.0.1:0", "--data"]).arg(folder.join("data")).args(options);
+    command
+}
+
+/// A server under a limit. Dropping it kills the server.
+pub struct LimitedServer {
+    child: Child,
+    address: String,
+    log: PathBuf,
+}
+
+impl LimitedServer {
+    /// Runs [`serve`] and waits until the server is ready.
+    ///
+    /// # Panics
+    /// It does not start.
+    pub fn start(folder: &Path, limit: &str, options: &[&str]) -> LimitedServer {
+        let log = folder.join("log");
+        let stderr = std::fs::File::create(&log).expect("a file for the log");
+        let mut child = serve(folder, limit, options).stdout(Stdio::piped()).stderr(stderr).spawn().expect("sh runs");
+        watchdog::adopt(Pid::from_child(&child));
+        let mut line = String::new();
+        BufReader::new(child.stdout.take().expect("stdout is a pipe")).read_line(&mut line).expect("it prints text");
+        let address = line.split(' ').find(|word| word.starts_with("127.0.0.1:")).unwrap_or_default().to_string();
+        let server = LimitedServer { child, address, log };
+        assert!(!server.address.is_empty(), "the server does not start:\n{}", server.log());
+        server
+    }
+
+    /// Where it listens.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// A new connection.
+    pub fn wire(&self) -> Wire {
+        Wire::connect(&self.address)
+    }
+
+    /// Its process id.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// What it has logged.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+}
+
+impl Drop for LimitedServer {
+    fn drop(&mut self) {
+        // Both fail only if it has ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        watchdog::forget(Pid::from_child(&self.child));
+        if std::thread::panicking() {
+            eprintln!("the server's log:\n{}", self.log());
+        }
+    }
+}

@@ -21,6 +21,7 @@ mod joining;
 mod meeting;
 mod members;
 mod options;
+mod probe;
 mod reading;
 mod restored;
 mod room;

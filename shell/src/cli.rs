@@ -149,7 +149,7 @@ pub struct ReplicaArguments {
 /// What becomes of a replica.
 #[derive(Debug, Subcommand)]
 pub enum ReplicaCommand {
-    /// Let a replica come in, and wait until it serves.
+    /// Add a replica that was started with an empty data directory, and wait until it serves.
     Add {
         /// Its number, and where the others reach it.
         #[arg(value_name = "N=HOST:PORT")]

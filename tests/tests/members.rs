@@ -4,6 +4,7 @@
 mod members {
     pub mod cluster;
     pub mod load;
+    mod refusals;
 }
 
 use members::cluster::Cluster;
@@ -17,9 +18,9 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     let mut cluster = Cluster::start(3);
     let load = Load::start(cluster.clients());
     load.goes_on();
-    // The fourth one starts when it is a member, the fifth one waits until it is.
+    let waiting = cluster.launch_before(4);
     cluster.command(2, &["add", "4", "--no-wait"]);
-    cluster.launch(4);
+    cluster.take_in(4, waiting);
     cluster.until("replica 4 serves", |cluster| cluster.state(1, 4) == "serving");
     load.goes_on();
     let waiting = cluster.launch_before(5);
@@ -62,6 +63,8 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
         let refused = cluster.refused(gone, &["replace", &others[0].to_string()]);
         assert!(refused.contains("was removed from the cluster: ask another one"), "{gone}: {refused}");
     }
+    let refused = cluster.refused(others[0], &["add", "4"]);
+    assert!(refused.contains("data from an earlier membership"), "{refused}");
     std::thread::sleep(Duration::from_millis(500));
     let acknowledged = load.stop();
     eprintln!("{} writes were acknowledged", acknowledged.len());

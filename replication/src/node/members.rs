@@ -143,28 +143,30 @@ impl Node {
 
     /// Changes the members; the answer comes when that is in force here.
     pub fn change_members(&mut self, change: MembershipChange, reply: ChangeReply) {
-        if let Some(refusal) = self.refusal() {
-            return reply(Err(refusal.into()));
-        }
-        if self.members.pending.is_some() {
-            return reply(Err(WriteError::rejected(ChangeError::UnderWay)));
-        }
-        // It would not see the change come into force.
-        if self.handoffs.is_open() {
-            return reply(Err(WriteError::rejected(
-                "this replica is being handed the state: use another one, or wait until it serves",
-            )));
-        }
-        if let Err(error) = change.stop_sign(self.configuration()) {
-            let is_behind = "the members have changed, and this replica has not got there yet: use another one";
-            return reply(Err(WriteError::rejected(if self.members.have_changed() {
-                is_behind.into()
-            } else {
-                error.to_string()
-            })));
+        if let Some(objection) = self.objection_to(&change) {
+            return reply(Err(objection));
         }
         self.members.pending = Some(Pending { change, reply, since: self.now, proposed_in: None });
         self.hand_in_change();
+    }
+
+    /// Why this replica would refuse the change now, if it would.
+    pub fn objection_to(&self, change: &MembershipChange) -> Option<WriteError> {
+        if let Some(refusal) = self.refusal() {
+            return Some(refusal.into());
+        }
+        if self.members.pending.is_some() {
+            return Some(WriteError::rejected(ChangeError::UnderWay));
+        }
+        // It would not see the change come into force.
+        if self.handoffs.is_open() {
+            return Some(WriteError::rejected(
+                "this replica is being handed the state: use another one, or wait until it serves",
+            ));
+        }
+        let error = change.stop_sign(self.configuration()).err()?;
+        let is_behind = "the members have changed, and this replica has not got there yet: use another one";
+        Some(WriteError::rejected(if self.members.have_changed() { is_behind.into() } else { error.to_string() }))
     }
 
     /// Whether somebody here waits for a change: it is handed in again and again.
@@ -387,7 +389,7 @@ impl Node {
             if self.protocol.is_silent() {
                 // With a new disk, and let in by one that does not know of its removal yet.
                 if !std::mem::replace(&mut self.members.is_waiting, true) {
-                    tracing::warn!(%peer, "this replica is no member any more: it waits to be added again (skink replica add)");
+                    tracing::warn!(%peer, "this replica was removed: to add it again, restart it with an empty data directory and run skink replica add");
                 }
                 return false;
             }

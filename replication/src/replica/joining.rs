@@ -109,7 +109,7 @@ pub(super) fn join(
             MAX_VALUE_LEN >> 20
         )));
     }
-    let mut transport = bind(environment, cluster)?;
+    let mut transport = Transport::bind(transport_options(environment, cluster)?).map_err(transport_fault)?;
     if label.founding.is_none() {
         let wish = restored.map_or_else(|| wish(environment, options), |restored| restored.wish);
         let mut formation = Formation::new(cluster.own, label.disk, members(cluster), wish);
@@ -256,20 +256,23 @@ fn read_label(
     Ok((label, restored))
 }
 
-fn bind(environment: &Environment, cluster: &ClusterOptions) -> Result<Transport, Fault> {
+/// The settings of the transport to the other replicas.
+pub(super) fn transport_options(
+    environment: &Environment,
+    cluster: &ClusterOptions,
+) -> Result<TransportOptions, Fault> {
     let secret = match &cluster.secret {
         None => None,
         Some(bytes) => Some(Secret::new(bytes.clone()).ok_or_else(|| {
             Fault::Refused(format!("the cluster's secret must have at least {} bytes", Secret::MIN_LEN))
         })?),
     };
-    let options = TransportOptions {
+    Ok(TransportOptions {
         peers: cluster.peers.clone(),
         secret,
         versions: cluster.versions,
         ..TransportOptions::new(cluster.own, cluster.listen, Arc::clone(&environment.random))
-    };
-    Transport::bind(options).map_err(transport_fault)
+    })
 }
 
 /// A fault of the transport as a whole.

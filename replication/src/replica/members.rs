@@ -9,11 +9,12 @@
 
 use super::cluster::Runner;
 use super::joining::Company;
+use super::probe::Probe;
 use super::{Job, Replica};
 use crate::batch::{Refusal, WriteError};
 use crate::formation::{Announcement, Label};
 use crate::node::ChangeReply;
-use crate::paxos::{Configuration, MembershipChange, ReplicaId};
+use crate::paxos::{ChangeError, Configuration, MembershipChange, ReplicaId};
 use skink_engine::error::Fault;
 use skink_engine::label;
 use std::collections::BTreeMap;
@@ -34,12 +35,14 @@ pub(super) struct Roster {
     /// Until when those who went are talked to; whom to talk to is looked at then.
     farewell: Option<Instant>,
     asked: Instant,
+    /// An addition that waits for the check of its new replica.
+    addition: Option<(Probe, MembershipChange, ChangeReply)>,
 }
 
 impl Roster {
     pub(super) fn new(company: Company) -> Roster {
         let Company { announcement, label, .. } = company;
-        Roster { announcement, label, told: None, farewell: None, asked: Instant::now() }
+        Roster { announcement, label, told: None, farewell: None, asked: Instant::now(), addition: None }
     }
 }
 
@@ -89,7 +92,7 @@ impl Runner {
                 self.addresses().iter().find(|(other, known)| *other != replica && *known == address)
         {
             return reply(Err(WriteError::rejected(format!(
-                "{address} is the address of replica {taken}: name the one where replica {replica} will listen"
+                "{address} is the address of replica {taken}: name the one where replica {replica} listens"
             ))));
         }
         if let MembershipChange::Add { replica, address } = &change
@@ -100,7 +103,22 @@ impl Runner {
                  replicas again with the new address, one after the other, or give the new one a number that is not in their lists"
             ))));
         }
-        self.node.change_members(change, reply);
+        let (MembershipChange::Add { replica, address }, Some(roster), Some(cluster)) =
+            (&change, &mut self.roster, &self.shared.options.cluster)
+        else {
+            return self.node.change_members(change, reply);
+        };
+        if let Some(objection) = self.node.objection_to(&change) {
+            return reply(Err(objection));
+        }
+        if roster.addition.is_some() {
+            return reply(Err(WriteError::rejected(ChangeError::UnderWay)));
+        }
+        let own = roster.announcement.clone();
+        match Probe::start(self.shared.engine.environment(), cluster, own, *replica, address) {
+            Ok(probe) => roster.addition = Some((probe, change, reply)),
+            Err(reason) => reply(Err(WriteError::rejected(reason))),
+        }
     }
 
     /// The members have changed, or this replica has just started.
@@ -126,6 +144,15 @@ impl Runner {
     pub(super) fn tick_roster(&mut self) {
         let now = Instant::now();
         let Some(mut roster) = self.roster.take() else { return };
+        if let Some((probe, change, reply)) = roster.addition.take_if(|(probe, ..)| probe.is_finished()) {
+            match probe.verdict() {
+                Ok(()) => self.node.change_members(change, reply),
+                Err(reason) => {
+                    tracing::warn!("{reason}");
+                    reply(Err(WriteError::rejected(reason)));
+                }
+            }
+        }
         if roster.farewell.take_if(|until| now >= *until).is_some() {
             let awaited = self.node.awaited();
             let mut addresses = self.later_addresses(&roster);

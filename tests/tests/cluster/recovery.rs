@@ -173,17 +173,26 @@ fn a_replica_that_was_replaced_is_handed_the_state() {
     let (new, kept) = (3, 1);
     write_round(&mut cluster.wire(kept), 1);
     cluster.kill9(new);
-    for change in [format!("REPLICA REMOVE {new}"), format!("REPLICA ADD {new} {}", cluster.addresses().peer(new))] {
-        let say = || cluster.wire(kept).say(&change);
+    let address = cluster.server(kept).address().to_string();
+    let change = |request: String| {
+        let say = || Wire::connect(&address).say(&request);
         wait_until("a change of the members", || say() == "+OK\\r\\n", say);
-    }
+    };
+    change(format!("REPLICA REMOVE {new}"));
+    let mut addition = Some(format!("REPLICA ADD {new} {}", cluster.addresses().peer(new)));
     // It gets a checkpoint where the others don't know yet of each other that they have everything.
     let is_handed = (0..5).any(|round| {
         if round > 0 {
             cluster.kill9(new);
         }
         std::fs::remove_dir_all(cluster.server(new).data()).unwrap();
-        cluster.restart(new);
+        // The first start is ready only once the replica has been added.
+        std::thread::scope(|scope| {
+            if let Some(addition) = addition.take() {
+                scope.spawn(|| change(addition));
+            }
+            cluster.restart(new);
+        });
         cluster.wait_for_info(new, "replica_state", |state| state == "serving");
         assert_eq!(cluster.wire(new).say("GET key/7"), "$1\\r\\n1\\r\\n");
         !row(&cluster, new, "handoff_from").is_empty()

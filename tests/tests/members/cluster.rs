@@ -78,10 +78,9 @@ impl Cluster {
         self.servers.insert(replica, server);
     }
 
-    /// Starts a replica that is a member, with an empty folder.
-    pub fn launch(&mut self, replica: usize) {
-        let launched = self.launch_before(replica);
-        self.take_in(replica, launched);
+    /// Where a replica listens for the others.
+    pub fn peer(&self, replica: usize) -> String {
+        peer(self.net, replica)
     }
 
     pub fn clients(&self) -> Clients {
@@ -119,7 +118,12 @@ impl Cluster {
     pub fn command(&mut self, at: usize, arguments: &[&str]) -> String {
         let (began, mut ended) = (Instant::now(), self.replica(at, arguments));
         // On a busy machine a replica may say nothing for a while. Nothing has happened then.
-        let reasons = ["have the whole state", "left to agree can be reached", "is being handed the state"];
+        let reasons = [
+            "have the whole state",
+            "left to agree can be reached",
+            "is being handed the state",
+            "the handshake failed",
+        ];
         while reasons.iter().any(|it| ended.text.contains(it)) && ended.code == Some(1) && began.elapsed() < PATIENCE {
             std::thread::sleep(Duration::from_millis(100));
             ended = self.replica(at, arguments);

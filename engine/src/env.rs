@@ -5,12 +5,14 @@
 //! and a simulated power cut loses exactly what was not made durable.
 
 mod buffer;
+mod limits;
 pub mod map;
 mod mapped;
 mod real;
 pub mod sim;
 
 pub use buffer::BlockBuffer;
+pub use limits::Limits;
 pub use real::{RealDisk, SystemClock};
 
 use map::{Appender, PrivateBytes};
@@ -76,6 +78,10 @@ pub trait Disk: Send + Sync + 'static {
     fn boot(&self) -> Option<u64> {
         None
     }
+    /// The limits of the process on file sizes and mappings.
+    fn limits(&self) -> Limits {
+        Limits::NONE
+    }
     /// Bytes that are free for this process where the path is.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
@@ -117,7 +123,7 @@ pub trait DiskFile: Send + Sync {
     /// Cuts the file to this length. `ResourceBusy` where it would get shorter and this process has it mapped, under whatever
     /// name: reading what was cut off would end the process.
     fn truncate(&self, len: u64) -> io::Result<()>;
-    /// Maps the file to append to, with `tail` as the end of what is in it, reserving `capacity` bytes of addresses.
+    /// Maps the file to append to, with `tail` as the end of what is in it, for a file that may grow to `capacity` bytes.
     fn map_append(self: Arc<Self>, capacity: u64, tail: u64) -> io::Result<Appender>;
     /// Maps the whole file so that changes stay in memory.
     fn map_private(&self) -> io::Result<PrivateBytes>;

@@ -51,7 +51,11 @@ pub enum Fault {
 /// What to do about an error of the system, where that is known.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
+        io::ErrorKind::FileTooLarge => "; raise the file size limit (ulimit -f, or LimitFSIZE in a systemd unit)",
         io::ErrorKind::PermissionDenied => "; it and its folder must belong to the user that runs skink",
+        _ if error.raw_os_error() == Some(libc::EMFILE) => {
+            "; raise the open file limit (ulimit -n, or LimitNOFILE in a systemd unit)"
+        }
         _ => "",
     }
 }

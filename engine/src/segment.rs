@@ -124,6 +124,16 @@ struct State {
     retired: Vec<Installed>,
 }
 
+impl State {
+    /// Keeps a replaced generation for pinned cuts. They read its mapping, so it holds no descriptor.
+    fn retire(&mut self, mut old: Installed) {
+        if let file::RecordFile::Appended(file) = &mut old.file {
+            file.appender.close();
+        }
+        self.retired.push(old);
+    }
+}
+
 enum Phase {
     Waiting(SegmentCut),
     Installed(Box<Installed>),
@@ -348,7 +358,7 @@ impl Held<'_> {
         self.segment.frozen.store(cut.length, Ordering::Release);
         match old {
             Phase::Installed(old) if keep_old => {
-                self.state.retired.push(*old);
+                self.state.retire(*old);
                 None
             }
             Phase::Installed(old) => Some(old),
@@ -434,7 +444,7 @@ impl Guard<'_> {
             self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         }
         if keep_old {
-            self.state.retired.push(old);
+            self.state.retire(old);
             return None;
         }
         Some(old)

@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, mpsc};
 /// Time for the last replies to be written when the server stops.
 const LAST_REPLIES: Duration = Duration::from_millis(50);
 /// Reads over many keys that go on at a time. Each has a thread and makes a reply of up to tens of megabytes; and it may keep a file of
-/// every segment mapped, which together take up to an eighth of a process' addresses.
+/// every segment mapped.
 pub const MAX_RANGE_READS: usize = 4;
 
 /// What all connections of the server share.

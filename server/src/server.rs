@@ -2,14 +2,15 @@
 
 use crate::admission::{Admission, Slot};
 use crate::config::ServerConfig;
-use crate::descriptors::room_for_connections;
 use crate::encryption::{CertificateError, Encryption};
 use crate::http::Monitor;
 use crate::io_thread::{self, ServerContext};
+use crate::limits::{check_server_memory, room_for_connections};
 use crate::passwords::{PasswordError, Passwords};
 use crate::reception::Reception;
 use crate::seldom::Seldom;
 use crate::source::Source;
+use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_replication::replica::Replica;
@@ -121,12 +122,23 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
     let environment = Environment::real();
+    check_server_memory(&config)?;
+    let format = Directory::at(&config.data).read_format(&environment);
+    room_for_connections(&config, format.map_or(config.engine.segments, |format| format.shape.segments).into())?;
     let may_wait = Replica::waits_for_others(&environment, &config.data, &replica_options);
     let reception = may_wait.then(|| Reception::open(&listener)).transpose().map_err(StartError::Thread)?;
     let replica = Replica::start(environment, &config.data, replica_options);
     reception.into_iter().for_each(Reception::close);
     let replica = Arc::new(replica?);
-    let max_connections = room_for_connections(config.max_connections, replica.engine().segment_count())?;
+    // A replica that has just joined a cluster has that cluster's number of segments.
+    let max_connections = room_for_connections(&config, replica.engine().segment_count())?;
+    if max_connections < config.max_connections {
+        tracing::warn!(
+            "the open file limit allows {max_connections} clients at a time instead of {}: raise it with ulimit -n, or LimitNOFILE in a \
+             systemd unit",
+            config.max_connections
+        );
+    }
     let config = ServerConfig { max_connections, ..config };
     let io_threads = config.effective_io_threads();
     let context = Arc::new(ServerContext {

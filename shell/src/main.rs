@@ -31,7 +31,18 @@ use cli::{Cli, Command};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match Cli::parse().command {
+    let command = Cli::parse().command;
+    // By default SIGXFSZ kills a process whose file reaches the size limit. With a handler the write fails, and the error names the limit.
+    if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default()) {
+        return report::conclude(Err(error));
+    }
+    if matches!(command, Command::Verify(_) | Command::Inspect(_) | Command::Restore(_)) {
+        skink_server::reserve_descriptors();
+        if let Err(fault) = skink_server::check_offline_memory() {
+            return report::conclude(Err(fault));
+        }
+    }
+    match command {
         Command::Serve(arguments) => report::conclude(serve::run(*arguments)),
         Command::Shell(arguments) => report::conclude(shell::run(&arguments)),
         Command::Verify(arguments) => report::conclude(verify::run(&arguments)),

@@ -13,7 +13,7 @@
 use crate::cli::ServeArguments;
 use crate::report;
 use crate::settings::{Checked, LogLevel};
-use signal_hook::consts::{SIGINT, SIGTERM, SIGXFSZ};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use skink_engine::error::Fault;
 use skink_server::{StartError, Stopper, start};
@@ -71,8 +71,6 @@ pub fn run(arguments: ServeArguments) -> Result<ExitCode, ServeError> {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    // Where a file may not grow further, it would end the process without a word. With a handler the write fails, which is reported.
-    signal_hook::flag::register(SIGXFSZ, Arc::default()).map_err(ServeError::Signals)?;
     // Before the start, which can take its time: a signal during it ends it.
     let stop = StopOnSignal::install().map_err(ServeError::Signals)?;
     let data = config.data.display().to_string();

@@ -57,7 +57,7 @@ impl Default for EngineOptions {
 
 /// Most segments that a data directory can have.
 pub const MAX_SEGMENTS: u16 = 4096;
-/// Addresses reserved for all segments together, in bytes: 16 of the 128 TiB that a process has.
+/// The capacity of all segments together, in bytes: 16 of the 128 TiB that a process can map.
 const ADDRESS_BUDGET: u64 = 16 << 40;
 /// What 32-bit offsets in units of 8 bytes reach.
 const MAX_SEGMENT_LEN: u64 = 32 << 30;
@@ -102,6 +102,14 @@ impl Engine {
         writes: Option<usize>,
     ) -> Result<(Engine, Opened), Fault> {
         let (directory, format) = Directory::take(&environment, root)?;
+        let limits = environment.disk.limits();
+        match &format {
+            Some(Format { shape, log_file_len, .. }) => {
+                limits.check_shape(shape.segments, *log_file_len, shape.max_value_len)
+            }
+            None => limits.check_shape(options.segments, options.log_file_len, options.max_value_len),
+        }
+        .map_err(Fault::Refused)?;
         let check_names = || names::check(&environment, &directory);
         let (format, log_files, writer) = match format {
             Some(format) if format.stage == Stage::BeingRestored => return Err(directory.half_restored()),
@@ -134,6 +142,7 @@ impl Engine {
             Some(newest) => lender::lent(&environment, &directory, &manifest, newest)?,
             None => Lent::default(),
         };
+        limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
         let place = Place { lent: Arc::new(lent), ..place(&environment, &directory, &format.shape, newest) };
         let mut leftovers = leftovers::tidy(&place, &manifest, &directory.segments_aside())?;
         let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("looking at", directory.root()))?;

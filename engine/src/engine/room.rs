@@ -13,6 +13,7 @@
 use super::Engine;
 use crate::error::Fault;
 use crate::files;
+use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 
 /// Most that is kept free for the sake of compaction, in bytes: of a few giant segments it would be a large part of the disk.
@@ -41,12 +42,16 @@ impl Engine {
     fn check_room_beyond(&self, bytes: u64) -> Result<(), Fault> {
         let largest = self.largest_segment();
         // A write that its segment's file could never hold would stay in the order for good, and every delete behind it.
-        let most = self.place.capacity / 4 * 3;
+        let (most, limits) = (self.place.nearly_full_len(), self.environment.disk.limits());
         if largest > most {
             let what = format!("one segment has {largest} bytes of live keys, and may have {most}");
-            let source = std::io::Error::new(std::io::ErrorKind::OutOfMemory, what);
+            let kind =
+                if limits.file_len < self.place.capacity { ErrorKind::FileTooLarge } else { ErrorKind::OutOfMemory };
+            let source = std::io::Error::new(kind, what);
             return Err(Fault::Full { action: "accepting writes in", path: self.directory.segments(), source });
         }
+        let len = self.segments.iter().map(|segment| segment.cut().length).sum();
+        limits.check_growth(len).map_err(Fault::io("accepting writes in", self.directory.root()))?;
         self.check_free(bytes + self.room_for_writes(), "accepting writes in")
     }
 

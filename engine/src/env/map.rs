@@ -1,36 +1,53 @@
 //! Memory that stands for files. All `unsafe` of the engine is in this file.
 //!
-//! An [`Appender`] has a file mapped for its whole possible size and writes it: what it appends lies above its
+//! An [`Appender`] has a file mapped with room to grow, and writes it: what it appends lies above its
 //! *tail*, what it overwrites below. Whoever reads without it has a [`Reader`], which reaches what the appender
 //! [showed](Appender::show). As long as there is a reader, nothing that was shown is written, so the two never touch the
 //! same bytes; who borrows the appender itself reads up to its tail, and keeps it from writing by that:
 //!
 //! ```text
-//! 0              shown                tail           allocated              capacity (addresses only)
+//! 0              shown                tail           allocated              mapped (addresses only)
 //! |-- readers -----|-- overwritten -----|-- appended ----|-- never touched -----|
 //! ```
+//!
+//! A file that outgrows its mapping is mapped again, at another address. Earlier mappings show the same pages, and stay until no reader
+//! can have a slice of them.
 //!
 //! A mapped file that somebody truncates underneath the process is a fail-stop: the kernel ends the
 //! process with SIGBUS (`docs/operations.md`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
+use super::limits::Reservation;
 use super::mapped::MappedFile;
-use super::{BLOCK, DiskFile};
+use super::{BLOCK, DiskFile, Limits};
 use memmap2::{MmapMut, MmapRaw};
+use parking_lot::Mutex;
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 /// The memory behind an append map.
 pub(super) enum Backing {
     /// A file of the operating system.
-    File { map: MmapRaw, _is_mapped: MappedFile },
+    File { map: MmapRaw, _is_mapped: MappedFile, _reservation: Reservation },
     /// Memory that a simulated file also holds.
     Memory(Arc<MmapRaw>),
 }
 
 impl Backing {
+    /// Maps at least `len` bytes of a file that may grow to `capacity`.
+    pub(super) fn map(file: &std::fs::File, len: u64, capacity: u64) -> io::Result<Backing> {
+        let limits = Limits::of_process();
+        let len = limits.mapping_len(len, capacity);
+        let (reservation, is_mapped) = (Reservation::new(limits, len)?, MappedFile::note(file)?);
+        match memmap2::MmapOptions::new().len(usize::try_from(len).map_err(io::Error::other)?).map_raw(file) {
+            Ok(map) => Ok(Backing::File { map, _is_mapped: is_mapped, _reservation: reservation }),
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => Err(limits.exhausted()),
+            Err(error) => Err(error),
+        }
+    }
+
     fn base(&self) -> *mut u8 {
         match self {
             Backing::File { map, .. } => map.as_mut_ptr(),
@@ -38,7 +55,7 @@ impl Backing {
         }
     }
 
-    fn capacity(&self) -> u64 {
+    fn len(&self) -> u64 {
         match self {
             Backing::File { map, .. } => map.len() as u64,
             Backing::Memory(map) => map.len() as u64,
@@ -47,8 +64,10 @@ impl Backing {
 }
 
 struct Shared {
-    backing: Backing,
-    file: Arc<dyn DiskFile>,
+    /// The mappings of the file, the newest last. Only an appender without readers removes any.
+    backings: Mutex<Vec<Backing>>,
+    /// Where the newest one starts. It is stored before any byte beyond the previous mapping is written.
+    base: AtomicPtr<u8>,
     /// End of what readers may see; nothing below is written while there is one.
     shown: AtomicU64,
 }
@@ -60,8 +79,19 @@ impl Shared {
     /// They lie inside what is allocated, and nobody writes them as long as the answer lives.
     #[inline]
     unsafe fn bytes(&self, offset: u64, len: usize) -> &[u8] {
-        // SAFETY: bytes of a mapping are always initialised, it lives as long as `self`, and the caller promises the rest.
-        unsafe { std::slice::from_raw_parts(self.backing.base().add(offset as usize), len) }
+        // SAFETY: bytes of a mapping are always initialised. The newest one covers all that is allocated, and it stays while `self` is
+        // borrowed, as removing one takes `&mut Shared`. The caller promises the rest.
+        unsafe { std::slice::from_raw_parts(self.base().add(offset as usize), len) }
+    }
+
+    #[inline]
+    fn base(&self) -> *mut u8 {
+        self.base.load(Ordering::Acquire)
+    }
+
+    /// Whether a file of the operating system is mapped.
+    fn is_file(&self) -> bool {
+        matches!(self.backings.lock().last(), Some(Backing::File { .. }))
     }
 }
 
@@ -102,6 +132,14 @@ const GROW_PARTS: u64 = 1024;
 /// Writes a map. There is one per map.
 pub struct Appender {
     shared: Arc<Shared>,
+    /// `None` once it is [closed](Appender::close).
+    file: Option<Arc<dyn DiskFile>>,
+    /// The length that the file may grow to.
+    capacity: u64,
+    /// Length of the newest mapping; never less than `allocated`.
+    mapped: u64,
+    /// Bytes at the start that [another file's pages](Appender::lay) stand for.
+    laid: u64,
     /// End of what is written.
     tail: u64,
     /// Length of the file: bytes that may be touched without a fault.
@@ -112,10 +150,11 @@ pub struct Appender {
 
 impl Appender {
     /// `allocated` is the file's length.
-    pub(super) fn new(backing: Backing, file: Arc<dyn DiskFile>, tail: u64, allocated: u64) -> Appender {
-        assert!(tail <= allocated && allocated <= backing.capacity(), "{tail} <= {allocated} <= capacity");
-        let shared = Arc::new(Shared { backing, file, shown: AtomicU64::new(0) });
-        Appender { shared, tail, allocated, populated: tail }
+    pub(super) fn new(backing: Backing, file: Arc<dyn DiskFile>, tail: u64, allocated: u64, capacity: u64) -> Appender {
+        let (mapped, base) = (backing.len(), AtomicPtr::new(backing.base()));
+        assert!(tail <= allocated && allocated <= mapped, "{tail} <= {allocated} <= {mapped}");
+        let shared = Arc::new(Shared { backings: Mutex::new(vec![backing]), base, shown: AtomicU64::new(0) });
+        Appender { shared, file: Some(file), capacity, mapped, laid: 0, tail, allocated, populated: tail }
     }
 
     /// End of what is written.
@@ -125,8 +164,17 @@ impl Appender {
     }
 
     /// The file that is mapped.
+    ///
+    /// # Panics
+    /// If it was closed.
     pub fn file(&self) -> &Arc<dyn DiskFile> {
-        &self.shared.file
+        let Some(file) = &self.file else { unreachable!("a closed file is only read") };
+        file
+    }
+
+    /// Gives up the file's descriptor. What was written can still be read; nothing can be appended.
+    pub fn close(&mut self) {
+        self.file = None;
     }
 
     /// Bytes `offset..offset + len`; `None` if they are not all below the tail.
@@ -143,7 +191,7 @@ impl Appender {
     #[inline]
     pub fn needed(&self, offset: u64, len: u64) -> Needed {
         let len = len.min(self.allocated.saturating_sub(offset)) as usize;
-        Needed { address: self.shared.backing.base().wrapping_add(offset as usize), len }
+        Needed { address: self.shared.base().wrapping_add(offset as usize), len }
     }
 
     /// Shows all that is written to the readers that there are.
@@ -203,7 +251,7 @@ impl Appender {
     unsafe fn bytes_mut(&mut self, offset: u64, len: usize) -> &mut [u8] {
         // SAFETY: bytes of a mapping are always initialised; `&mut self` of the only appender excludes another writer and
         // those who read through it; the caller promises the rest.
-        unsafe { std::slice::from_raw_parts_mut(self.shared.backing.base().add(offset as usize), len) }
+        unsafe { std::slice::from_raw_parts_mut(self.shared.base().add(offset as usize), len) }
     }
 
     /// Makes sure that the next `len` bytes can be written. A full disk is an error here (S4).
@@ -221,11 +269,38 @@ impl Appender {
     /// # Errors
     /// Those of growing the file. Nothing has changed then.
     pub fn allocate(&mut self, len: u64) -> io::Result<()> {
-        let wanted = (self.tail + len).next_multiple_of(GROW_MIN).min(self.shared.backing.capacity());
-        if wanted > self.allocated {
-            self.shared.file.allocate(wanted)?;
-            self.allocated = wanted;
+        let wanted = (self.tail + len).next_multiple_of(GROW_MIN).min(self.capacity);
+        if wanted > self.allocated { self.extend(wanted) } else { Ok(()) }
+    }
+
+    /// Extends the file to `len` bytes, and its mapping if that is too short.
+    fn extend(&mut self, len: u64) -> io::Result<()> {
+        if len > self.mapped {
+            self.remap(len)?;
         }
+        if let Some(shared) = Arc::get_mut(&mut self.shared) {
+            let backings = shared.backings.get_mut();
+            backings.drain(..backings.len() - 1);
+        }
+        self.file().allocate(len)?;
+        self.allocated = len;
+        Ok(())
+    }
+
+    /// Maps the file again, for at least `len` bytes.
+    fn remap(&mut self, len: u64) -> io::Result<()> {
+        let Some(file) = self.file().real() else { unreachable!("a simulated file is mapped to its capacity") };
+        let backing = Backing::map(file, len, self.capacity)?;
+        if self.laid > 0 {
+            let (from, to, flags) =
+                (self.shared.base().cast(), backing.base().cast(), rustix::mm::MremapFlags::MAYMOVE);
+            // SAFETY: with an old size of 0, mremap leaves the source as it is, and maps the same pages a second time. The target is
+            // the start of a mapping that is longer than `laid`, and that nothing else knows of yet.
+            unsafe { rustix::mm::mremap_fixed(from, 0, self.laid as usize, flags, to) }?;
+        }
+        self.mapped = backing.len();
+        self.shared.base.store(backing.base(), Ordering::Release);
+        self.shared.backings.lock().push(backing);
         Ok(())
     }
 
@@ -234,9 +309,9 @@ impl Appender {
         if end > self.allocated {
             // Ahead by a quarter of the file, so that small databases stay small; and by so little of what is free that
             // all segments together leave the disk some room.
-            let room = self.shared.file.free_bytes()? / GROW_PARTS;
+            let room = self.file().free_bytes()? / GROW_PARTS;
             let ahead = (end / 4).clamp(GROW_MIN, GROW_MAX).min(room);
-            let capacity = self.shared.backing.capacity();
+            let capacity = self.capacity;
             let wanted =
                 (end + ahead).next_multiple_of(if ahead < GROW_MIN { BLOCK as u64 } else { GROW_MIN }).min(capacity);
             if end > wanted {
@@ -245,35 +320,30 @@ impl Appender {
                     format!("the segment is full: it can hold {capacity} bytes; more segments are needed"),
                 ));
             }
-            match self.shared.file.allocate(wanted) {
-                Ok(()) => self.allocated = wanted,
+            match self.extend(wanted) {
                 // Less ahead where the disk is nearly full.
                 Err(error) if super::is_disk_full(&error) => {
-                    let least = end.next_multiple_of(BLOCK as u64).min(capacity);
-                    self.shared.file.allocate(least)?;
-                    self.allocated = least;
+                    self.extend(end.next_multiple_of(BLOCK as u64).min(capacity))?
                 }
-                Err(error) => return Err(error),
+                result => result?,
             }
         }
         // Zeros through the file, then present pages: a first touch through the map costs four times as much.
         let start = self.populated.next_multiple_of(BLOCK as u64);
         let stop = end.next_multiple_of(POPULATE_STEP).min(self.allocated);
-        if let Backing::File { map, .. } = &self.shared.backing
-            && start < stop
-        {
+        if self.shared.is_file() && start < stop {
             static ZEROS: [u8; POPULATE_STEP as usize] = [0; POPULATE_STEP as usize];
             let mut at = start;
             while at < stop {
                 let step = (stop - at).min(POPULATE_STEP);
-                self.shared.file.write_all_at(&ZEROS[..step as usize], at)?;
+                self.file().write_all_at(&ZEROS[..step as usize], at)?;
                 at += step;
             }
             // SAFETY: the range is inside the mapping and below the file's length, starts at a page,
             // and populating changes no byte. An old kernel that lacks the call only costs time.
             let _ = unsafe {
                 rustix::mm::madvise(
-                    map.as_mut_ptr().add(start as usize).cast(),
+                    self.shared.base().add(start as usize).cast(),
                     (stop - start) as usize,
                     rustix::mm::Advice::LinuxPopulateWrite,
                 )
@@ -291,14 +361,12 @@ impl Appender {
     pub fn forget(&self, offset: u64, len: u64) {
         let start = offset.next_multiple_of(BLOCK as u64);
         let end = (offset + len).min(self.tail) / BLOCK as u64 * BLOCK as u64;
-        if let Backing::File { map, .. } = &self.shared.backing
-            && start < end
-        {
+        if self.shared.is_file() && start < end {
             // SAFETY: the range is inside the mapping, which shares its pages with the file: who reads or writes them next finds
             // the same bytes. It is a hint, so that a failure costs only time.
             let _ = unsafe {
                 rustix::mm::madvise(
-                    map.as_mut_ptr().add(start as usize).cast(),
+                    self.shared.base().add(start as usize).cast(),
                     (end - start) as usize,
                     rustix::mm::Advice::LinuxDontNeed,
                 )
@@ -322,17 +390,19 @@ impl Appender {
         if len == 0 {
             return Ok(());
         }
-        let (Backing::File { map, .. }, Some(file)) = (&self.shared.backing, other.real()) else {
+        let Some(file) = other.real().filter(|_| self.shared.is_file()) else {
             let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
             other.read_exact_at(&mut bytes, 0)?;
-            return self.shared.file.write_all_at(&bytes, 0);
+            // A closed file got its copy when it was opened.
+            return self.file.as_ref().map_or(Ok(()), |own| own.write_all_at(&bytes, 0));
         };
         let (protection, flags) =
             (rustix::mm::ProtFlags::READ, rustix::mm::MapFlags::SHARED | rustix::mm::MapFlags::FIXED);
         // SAFETY: the range is inside the mapping, which stays one reservation and is given back as a whole. `&mut self`
         // excludes borrows through the appender. Readers may have some of it in their hands: the caller lays bytes there that
         // are the same, and the system replaces the pages under a lock that whoever misses one waits for.
-        unsafe { rustix::mm::mmap(map.as_mut_ptr().cast(), len as usize, protection, flags, file, 0) }?;
+        unsafe { rustix::mm::mmap(self.shared.base().cast(), len as usize, protection, flags, file, 0) }?;
+        self.laid = len;
         Ok(())
     }
 

@@ -1,8 +1,8 @@
 //! The environment of the operating system.
 
 use super::map::{Appender, Backing, PrivateBytes};
-use super::mapped::{self, MappedFile};
-use super::{Clock, Disk, DiskFile, Metadata, Open};
+use super::mapped;
+use super::{Clock, Disk, DiskFile, Limits, Metadata, Open};
 use rustix::fs::{FallocateFlags, OFlags};
 use std::fs;
 use std::io;
@@ -68,6 +68,10 @@ impl Disk for RealDisk {
     fn boot(&self) -> Option<u64> {
         let id = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
         Some(xxhash_rust::xxh3::xxh3_64(&id))
+    }
+
+    fn limits(&self) -> Limits {
+        Limits::of_process()
     }
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
@@ -176,10 +180,8 @@ impl DiskFile for RealFile {
             ));
         }
         let capacity = capacity.max(allocated);
-        let len = usize::try_from(capacity).map_err(io::Error::other)?;
-        let is_mapped = MappedFile::note(&self.file)?;
-        let map = memmap2::MmapOptions::new().len(len).map_raw(&self.file)?;
-        Ok(Appender::new(Backing::File { map, _is_mapped: is_mapped }, self, tail, allocated))
+        let backing = Backing::map(&self.file, allocated, capacity)?;
+        Ok(Appender::new(backing, self, tail, allocated, capacity))
     }
 
     fn map_private(&self) -> io::Result<PrivateBytes> {

@@ -34,7 +34,7 @@ impl Installed {
 
     /// Whether the file is nearly as long as one can be: writes to the segment would be refused before half of it is dead.
     pub fn is_nearly_full(&self) -> bool {
-        self.length() > self.place.capacity / 4 * 3
+        self.length() > self.place.nearly_full_len()
     }
 
     /// Whether half of what is live was appended since the last cut, which names `frozen` bytes, and is in memory alone. Most keys are written again

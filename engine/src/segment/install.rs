@@ -58,11 +58,16 @@ pub(crate) struct Place {
     pub(crate) spares: Arc<Mutex<Vec<PathBuf>>>,
     /// What is still in the backup alone that the directory is restored from.
     pub(crate) lent: Arc<Lent>,
-    /// Addresses reserved for each segment, in bytes.
+    /// The longest that a segment file can be, in bytes.
     pub(crate) capacity: u64,
 }
 
 impl Place {
+    /// The length from which a segment file counts as nearly full: three quarters of its capacity, or of the file size limit.
+    pub(crate) fn nearly_full_len(&self) -> u64 {
+        self.capacity.min(self.environment.disk.limits().file_len) / 4 * 3
+    }
+
     pub(crate) fn segment_name(segment: SegmentId, generation: Generation) -> String {
         format!("{segment}.{generation}.seg")
     }

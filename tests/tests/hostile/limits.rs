@@ -2,9 +2,12 @@
 
 use skink_tests::limited::{self, LimitedServer};
 use skink_tests::wire::request;
-use skink_tests::{Watchdog, Wire};
+use skink_tests::{Server, Watchdog, Wire};
+use std::io::Read;
+use std::process::Stdio;
+use std::time::Duration;
 
-const SMALL: &[&str] = &["--segments", "8"];
+const SMALL: &[&str] = &["--segments", "8", "--io-threads", "1"];
 
 /// Connects so many clients, of which each asks something and stays; answers with how many were refused.
 fn crowd(address: &str, count: usize) -> usize {
@@ -30,7 +33,7 @@ fn idle_connections_leave_the_server_the_files_that_it_needs() {
     let folder = tempfile::tempdir().unwrap();
     let server = LimitedServer::start(folder.path(), "-n 300", SMALL);
     let refused = crowd(server.address(), 150);
-    assert!((60..100).contains(&refused), "{refused} were refused");
+    assert!((40..100).contains(&refused), "{refused} were refused");
     let log = std::fs::read_to_string(folder.path().join("log")).unwrap();
     assert!(log.contains("ulimit -n"), "{log}");
 }
@@ -43,21 +46,75 @@ fn a_low_limit_is_raised_where_that_is_allowed() {
     assert_eq!(crowd(server.address(), 150), 0);
 }
 
-/// The system would end the process without a word.
 #[test]
-fn who_may_not_make_long_files_is_told_so() {
-    let _watchdog = Watchdog::minutes(5, "who_may_not_make_long_files_is_told_so");
+fn limits_that_are_too_low_are_refused_at_start_by_name() {
+    let _watchdog = Watchdog::minutes(5, "limits_that_are_too_low_are_refused_at_start_by_name");
     let folder = tempfile::tempdir().unwrap();
-    let output = limited::serve(folder.path(), "-f 1000", SMALL).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code().is_some_and(|code| code != 0) && text.contains("ulimit -f"), "{output:?}");
+    // The directory exists, so a start creates no file that could reveal a limit.
+    Server::on(&folder.path().join("data"), SMALL).stop();
+    for limit in ["-n 60", "-f 1000", "-v 1000000", "-d 500000"] {
+        let mut server = limited::serve(folder.path(), limit, SMALL);
+        let mut server = server.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let is_ready = server.stdout.take().unwrap().read(&mut [0]).unwrap() > 0;
+        if is_ready {
+            server.kill().unwrap();
+        }
+        let output = server.wait_with_output().unwrap();
+        let names_it = String::from_utf8_lossy(&output.stderr).contains(&format!("ulimit {}", &limit[..2]));
+        assert!(output.status.code() == Some(1) && names_it, "{limit}: {output:?}");
+    }
 }
 
 #[test]
-fn who_may_not_open_the_files_of_all_segments_is_told_so_before_they_have_keys() {
-    let _watchdog = Watchdog::minutes(1, "who_may_not_open_the_files_of_all_segments_is_told_so");
+fn server_and_offline_commands_live_within_an_address_space_limit() {
+    let _watchdog = Watchdog::minutes(5, "server_and_offline_commands_live_within_an_address_space_limit");
     let folder = tempfile::tempdir().unwrap();
-    let output = limited::serve(folder.path(), "-n 39", SMALL).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && text.contains("each of its 8 segments keeps one open"), "{output:?}");
+    let limit = format!("-v {}", 4 << 20);
+    // Each value outgrows the first mapping of its segment.
+    let value = |key: u8| vec![key; 400 << 10];
+    let start = || LimitedServer::start(folder.path(), &limit, SMALL);
+    let server = start();
+    let mut wire = server.wire();
+    (0..40).for_each(|key| assert_eq!(wire.call(&[b"SET", &[key], &value(key)]), b"+OK\r\n"));
+    assert_eq!(wire.say("CHECKPOINT"), "+OK\\r\\n");
+    drop(server);
+    let server = start();
+    let mut wire = server.wire();
+    (0..40).for_each(|key| assert!(wire.call(&[b"GET", &[key]]).ends_with(&[value(key), b"\r\n".to_vec()].concat())));
+    drop(server);
+    let checkpoints = std::fs::read_dir(folder.path().join("data/checkpoints")).unwrap();
+    let checkpoint = checkpoints.map(|entry| entry.unwrap().path()).max().unwrap();
+    let restore = |limit: &str, name: &str| {
+        let mut command = limited::command(limit);
+        command.arg("restore").arg(&checkpoint).arg("--data").arg(folder.path().join(name)).output().unwrap()
+    };
+    assert!(restore(&limit, "restored").status.success());
+    assert!(limited::command(&limit).arg("verify").arg(&checkpoint).output().unwrap().status.success());
+    let output = restore("-f 100", "too-long");
+    let names_it = String::from_utf8_lossy(&output.stderr).contains("ulimit -f");
+    assert!(output.status.code() == Some(1) && names_it, "{output:?}");
+}
+
+#[test]
+fn pinned_cuts_do_not_use_up_the_open_file_limit() {
+    let _watchdog = Watchdog::minutes(5, "pinned_cuts_do_not_use_up_the_open_file_limit");
+    let folder = tempfile::tempdir().unwrap();
+    let server = LimitedServer::start(folder.path(), "-n 1024", &["--io-threads", "1"]);
+    let mut wire = server.wire();
+    let keys: Vec<Vec<u8>> = (0..1500).map(|number| format!("{}{number}", "a".repeat(900)).into_bytes()).collect();
+    let fill: Vec<&[u8]> = [&b"MSET"[..]].into_iter().chain(keys.iter().flat_map(|key| [key, &b"v"[..]])).collect();
+    // Each slow read pins a generation of all 256 segments, and the flush replaces it.
+    let pattern = format!("*{}[b]*", "?".repeat(400));
+    let mut readers = Vec::new();
+    for _ in 0..4 {
+        assert_eq!(wire.call(&fill), b"+OK\r\n");
+        let mut reader = server.wire();
+        reader.send(&request(&[b"KEYS", pattern.as_bytes()]));
+        readers.push(reader);
+        std::thread::sleep(Duration::from_millis(50));
+        assert_eq!(wire.say("FLUSHALL"), "+OK\\r\\n");
+    }
+    assert_eq!(wire.call(&fill), b"+OK\r\n");
+    let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count();
+    assert!(open < 256 + 100, "{open} files are open");
 }

@@ -27,8 +27,8 @@ fn add_is_refused_unless_the_new_replica_can_join() {
     let restored = server::run(["restore", checkpoint.unwrap().to_str().unwrap(), "--data", &path("restored")]);
     assert_eq!(restored.code, Some(0), "{}", restored.text);
     let secret = ["--secret-file".to_string(), path("secret")];
-    let newcomers: [(&str, usize, &[usize], &[String], &str); 4] = [
-        ("id", 5, &[1, 2, 3], &[], "this is replica 5, not replica 4"),
+    let newcomers = [
+        ("id", 5, &[1, 2, 3][..], &[][..], "this is replica 5, not replica 4"),
         ("other-secret", 4, &[1, 2, 3], &secret, "has another secret"),
         ("members", 4, &[1, 3], &[], "lacks replica 2"),
         ("restored", 4, &[1, 2, 3], &[], "holds a restored backup"),

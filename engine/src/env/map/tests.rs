@@ -99,3 +99,26 @@ fn pages_of_another_file_stand_for_the_first_ones_until_its_own_come_back() {
     assert_eq!(reader.get(0, 16_384), Some(&lent[..16_384]));
     assert_eq!(appender.lay(other.as_ref(), 20_480).unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }
+
+#[test]
+fn readers_and_laid_pages_survive_remapping() {
+    let folder = tempfile::tempdir().unwrap();
+    // A quarter of the capacity is mapped at first.
+    let mut appender = appender(folder.path(), 4 << 20);
+    let (lent, page) = (vec![7; 64 << 10], vec![9; 64 << 10]);
+    append(&mut appender, &vec![0; lent.len()]);
+    std::fs::write(folder.path().join("other"), &lent).unwrap();
+    appender.lay(RealDisk.open(&folder.path().join("other"), Open::Read).unwrap().as_ref(), 64 << 10).unwrap();
+    let reader = appender.reader();
+    let borrowed = reader.get(0, lent.len()).unwrap();
+    let last = (0..40).map(|_| append(&mut appender, &page)).last().unwrap();
+    appender.show();
+    assert!(appender.shared.backings.lock().len() > 1);
+    assert!(borrowed == lent && reader.get(0, lent.len()).unwrap() == lent);
+    assert!(reader.get(last, page.len()).unwrap() == page);
+    drop(reader);
+    appender.allocate(1 << 20).unwrap();
+    assert_eq!(appender.shared.backings.lock().len(), 1);
+    appender.close();
+    assert!(appender.get(0, lent.len()).unwrap() == lent && appender.get(last, page.len()).unwrap() == page);
+}

@@ -128,7 +128,8 @@ impl DiskFile for SimFile {
         if tail > len || capacity > map.len() as u64 && len > capacity {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         }
-        Ok(Appender::new(Backing::Memory(map), self, tail, len))
+        let capacity = map.len() as u64;
+        Ok(Appender::new(Backing::Memory(map), self, tail, len, capacity))
     }
 
     fn map_private(&self) -> io::Result<PrivateBytes> {

@@ -1,0 +1,99 @@
+//! Limits of the process on open files and memory, checked at the start. The engine checks those on mappings and file sizes.
+
+use crate::config::ServerConfig;
+use crate::{admission, http};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use skink_engine::error::Fault;
+
+/// Descriptors beside those listed in [`reserved_descriptors`]: standard streams, locks and listeners (16), the log and its readers (24),
+/// two groups of files that are synced together (32), compaction, images and transfers (20), backups (24). Pinned cuts hold none.
+const BASE_DESCRIPTORS: u64 = 116;
+/// An event loop's.
+const DESCRIPTORS_PER_IO_THREAD: u64 = 4;
+/// The peer port's: unauthenticated connections (64), discoveries (32), three connections with each of 14 peers, event loops.
+const CLUSTER_DESCRIPTORS: u64 = 152;
+/// The fewest client connections that a server starts with.
+const MIN_CONNECTIONS: u64 = 8;
+
+/// Heap and stacks of any command, in bytes.
+const BASE_MEMORY: u64 = 512 << 20;
+/// What a server needs on top of that, and what each IO thread does for its clients' requests and replies.
+const SERVER_MEMORY: u64 = 1 << 30;
+const MEMORY_PER_IO_THREAD: u64 = 512 << 20;
+
+/// Descriptors that the process' table has room for from its start.
+const TABLE: u64 = 4096;
+
+/// Makes room for the files that a server is going to open. Call it while the process has one thread: later, each time that Linux doubles
+/// the table, whoever opens a file waits until all processors have passed a quiescent state, for milliseconds.
+pub fn reserve_descriptors() {
+    let last = raise_limit().map_or(TABLE, |limit| limit.min(TABLE)).saturating_sub(1);
+    // The table keeps its size when the copy is closed. A failure costs only time.
+    let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last as i32);
+}
+
+/// How many files the process may have open from now on; `None` is no limit.
+fn raise_limit() -> Option<u64> {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    // It may have been lowered for a reason that forbids it; then it stays.
+    if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current }
+}
+
+/// The descriptors that are not available for client connections.
+fn reserved_descriptors(config: &ServerConfig, segments: usize) -> u64 {
+    let cluster = if config.replica.cluster.is_some() { CLUSTER_DESCRIPTORS } else { 0 };
+    let io_threads = DESCRIPTORS_PER_IO_THREAD * config.effective_io_threads() as u64;
+    BASE_DESCRIPTORS + cluster + io_threads + (segments + http::MAX_CONNECTIONS + admission::MAX_CLOSING) as u64
+}
+
+/// Raises the open file limit as far as allowed, and returns how many client connections fit, up to the configured number.
+///
+/// # Errors
+/// The limit is too low for the server's own files.
+pub(crate) fn room_for_connections(config: &ServerConfig, segments: usize) -> Result<usize, Fault> {
+    let (limit, reserved) = (raise_limit().unwrap_or(u64::MAX), reserved_descriptors(config, segments));
+    if limit < reserved + MIN_CONNECTIONS {
+        return Err(Fault::Refused(format!(
+            "the open file limit (RLIMIT_NOFILE) is {limit}. With {segments} segments the server needs at least {}, and {} to serve {} \
+             clients: raise it with ulimit -n, or LimitNOFILE in a systemd unit",
+            reserved + MIN_CONNECTIONS,
+            reserved + config.max_connections as u64,
+            config.max_connections
+        )));
+    }
+    Ok(config.max_connections.min(usize::try_from(limit - reserved).unwrap_or(usize::MAX)))
+}
+
+/// Checks the memory limits for a server.
+pub(crate) fn check_server_memory(config: &ServerConfig) -> Result<(), Fault> {
+    check_memory(BASE_MEMORY + SERVER_MEMORY + MEMORY_PER_IO_THREAD * config.effective_io_threads() as u64)
+}
+
+/// Checks the memory limits for a command that works on files without a server.
+///
+/// # Errors
+/// A limit is too low; the error names it and the value needed.
+pub fn check_offline_memory() -> Result<(), Fault> {
+    check_memory(BASE_MEMORY)
+}
+
+/// A failed allocation aborts the process, so these limits can only be refused.
+fn check_memory(heap: u64) -> Result<(), Fault> {
+    let limits = [
+        // The engine uses the other half for segment files.
+        (Resource::As, 2 * heap, "address space limit (RLIMIT_AS)", "ulimit -v", "LimitAS"),
+        (Resource::Data, heap, "data size limit (RLIMIT_DATA)", "ulimit -d", "LimitDATA"),
+    ];
+    for (resource, needed, name, command, setting) in limits {
+        if let Some(limit) = getrlimit(resource).current.filter(|limit| *limit < needed) {
+            return Err(Fault::Refused(format!(
+                "the {name} is {} MiB, and at least {} MiB are needed: raise it with {command} {}, or {setting} in a systemd unit",
+                limit >> 20,
+                needed >> 20,
+                needed >> 10
+            )));
+        }
+    }
+    Ok(())
+}

@@ -337,6 +337,17 @@ impl Command {
         }
     }
 
+    /// Whether the command gives a key a new expiry. Keeping or removing one does not count.
+    pub fn sets_expiry(&self) -> bool {
+        match self {
+            Command::Put(Put { expiry, .. }) | Command::SetExpiry { expiry, .. } => {
+                matches!(expiry, Expiry::InMs(_) | Expiry::AtMs(_))
+            }
+            Command::Transaction(transaction) => transaction.commands.iter().any(Command::sets_expiry),
+            _ => false,
+        }
+    }
+
     /// Whether neither what it does nor its reply depends on the state: it may be executed where the present versions of its
     /// keys are not known, and leaves new ones of all of them, or of none.
     pub fn is_blind(&self) -> bool {

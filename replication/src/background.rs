@@ -10,7 +10,6 @@ use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incomin
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use space::{Maintenance, SpaceWatch};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -128,7 +127,6 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             sweep_due: Instant::now(),
             scrub_segment: 0,
             scrub_due: Instant::now(),
-            told: HashMap::new(),
             space: SpaceWatch::new(Instant::now()),
             has_more_work: false,
             uninstallable: 0,
@@ -159,8 +157,6 @@ struct Worker {
     sweep_due: Instant,
     scrub_segment: usize,
     scrub_due: Instant,
-    /// Damage that was told of a short while ago, and when.
-    told: HashMap<String, Instant>,
     space: SpaceWatch,
     /// Segments that could not be installed when that was last tried.
     uninstallable: usize,
@@ -227,7 +223,9 @@ impl Worker {
                     engine.hurry();
                     match engine.refresh_images(LAST_IMAGE_TAIL) {
                         // Images only save time.
-                        Err(fault @ Fault::Corrupt { .. }) => tracing::error!(%fault, "a segment is damaged"),
+                        Err(fault @ Fault::Corrupt { .. }) => {
+                            self.shared.report_corruption("a segment is damaged", fault)
+                        }
                         result => result?,
                     }
                     // Also a full disk is a fault here: whoever stops a server may count on its newest checkpoint to have all.
@@ -268,7 +266,7 @@ impl Worker {
             if let Err(fault) = engine.install_segment(segment) {
                 self.uninstallable += 1;
                 match fault {
-                    Fault::Corrupt { .. } => self.met_damage("a segment can't be installed", fault),
+                    Fault::Corrupt { .. } => self.shared.report_corruption("a segment can't be installed", fault),
                     fault => tracing::warn!(segment, %fault, "a segment can't be installed"),
                 }
             }
@@ -362,7 +360,7 @@ impl Worker {
     fn tend(&mut self) -> Result<bool, Fault> {
         let engine = &Arc::clone(&self.shared.engine);
         if let Some(fault) = engine.take_damage() {
-            self.met_damage("a segment is damaged", fault);
+            self.shared.report_corruption("a segment is damaged", fault);
         }
         let is_up_to_date = self.is_up_to_date();
         if !is_up_to_date {
@@ -376,7 +374,7 @@ impl Worker {
         match engine.maintain_with(disk_is, &|_| ()) {
             // No command has needed it, and the others may need this replica. Without a part of its backup it has no checkpoint.
             Err(fault @ Fault::Corrupt { .. }) if engine.lent_count() == 0 => {
-                self.met_damage("a segment can't be compacted or indexed", fault);
+                self.shared.report_corruption("a segment can't be compacted or indexed", fault);
                 Ok(true)
             }
             result => Ok(allow_full(result)?.unwrap_or(false)),

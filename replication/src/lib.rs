@@ -7,6 +7,7 @@
 //! A write takes the same way with one replica as with several, which is a cluster of one. Nothing
 //! here knows of clients or their protocols.
 
+pub mod alarm;
 pub mod batch;
 mod compression;
 pub mod crew;

@@ -28,6 +28,7 @@ mod output;
 mod parallel;
 mod part;
 mod payloads;
+mod peer_alarms;
 mod piggyback;
 mod plan;
 mod proposals;
@@ -44,6 +45,7 @@ mod unfit;
 mod unread;
 
 pub(crate) use checkpoints::max_sync_len;
+pub(crate) use clocks::OrderedTime;
 pub use divergence::{Fingerprints, LogHistory, LogSummary};
 pub(crate) use handoff::PartReader;
 pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
@@ -179,6 +181,7 @@ pub struct Node {
     transfers: Transfers,
     handoffs: Handoffs,
     statuses: PeerStatuses,
+    peer_alarms: peer_alarms::PeerAlarms,
     clocks: clocks::Clocks,
     courtesy: courtesy::Courtesy,
     order_latency: latency::OrderLatency,
@@ -264,6 +267,7 @@ impl Node {
         self.handoff_session_ended(peer);
         self.meet(peer, session, incarnation);
         self.send_last_digest(peer);
+        self.peer_alarms.on_connect(peer);
         // Who comes back leaves leading to those who serve, and may be asked to lead at once.
         self.say_status(&[peer]);
         if self.leader() == Some(peer) {
@@ -286,6 +290,7 @@ impl Node {
             self.transfer_session_ended(peer);
             self.handoff_session_ended(peer);
             self.statuses.lost(peer);
+            self.peer_alarms.on_disconnect(peer);
         }
         self.part(peer, session);
     }
@@ -336,6 +341,8 @@ impl Node {
                 self.isolate_diverged_peers();
             }
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
+            // It is sent only once, perhaps before the sender is known as a member here.
+            PeerMessage::Alarms(alarms) => self.peer_alarms.on_report(peer, alarms),
             // Who is no member is on its way in or out; what it wants comes again if it is still there.
             _ if !self.configuration().has_member(peer) => {}
             PeerMessage::Propose(headers) => self.proposed(headers),
@@ -431,6 +438,7 @@ impl Node {
                 self.check_delivered(&delivered)?;
                 self.batches.decided(delivered.iter().filter_map(paxos::Delivered::batch));
                 self.look_for_own_barrier(&delivered);
+                self.clocks.note_delivered(&delivered);
                 self.execution.deliver(delivered);
             }
             // The protocol is asked directly: see `propose_waiting`.

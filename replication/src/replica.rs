@@ -16,6 +16,9 @@ mod agreement;
 mod alone;
 mod clock;
 mod cluster;
+mod corruption;
+mod expiry_guard;
+mod health;
 mod job;
 mod joining;
 mod meeting;
@@ -29,11 +32,13 @@ mod sessions;
 mod standstill;
 mod watch;
 
+pub use expiry_guard::ClockAhead;
 pub use job::{BatchReply, CheckpointReply};
 pub use options::{ClusterOptions, ReplicaOptions};
 
 pub(crate) use job::Job;
 
+use crate::alarm::Alarms;
 use crate::background;
 use crate::batch::{LocalBatch, Refusal};
 use crate::crew::{OnEngine, Workers};
@@ -47,6 +52,8 @@ use crate::transport::Waker;
 use crate::workers::Turns;
 use alone::Alone;
 use clock::AgreedClock;
+use corruption::Corruption;
+use expiry_guard::ExpiryGuard;
 use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
 use meeting::Meeting;
@@ -134,6 +141,9 @@ pub(crate) struct Shared {
     pub(crate) recovery: Mutex<Option<RecoveryReport>>,
     /// How all replicas stand.
     pub(crate) cluster_status: Mutex<Told>,
+    pub(crate) alarms: Alarms,
+    pub(crate) corruption: Corruption,
+    expiry_guard: ExpiryGuard,
     room: Mutex<Room>,
     pulse: Pulse,
     clock: Arc<AgreedClock>,
@@ -160,6 +170,9 @@ impl Shared {
             sleeper: OnceLock::new(),
             recovery: Mutex::new(None),
             cluster_status: Mutex::new(Told::now(node.status())),
+            alarms: Alarms::default(),
+            corruption: Corruption::default(),
+            expiry_guard: ExpiryGuard::new(node.ordered_time()),
             room: Mutex::default(),
             pulse: Pulse::default(),
             clock,
@@ -183,6 +196,13 @@ impl Shared {
         }
         queue.jobs.push(job);
         Ok(queue.jobs.len() == 1)
+    }
+
+    /// Raises the corruption alarm and tells the node, which stops once the other replicas can do without it.
+    pub(crate) fn report_corruption(&self, activity: &'static str, fault: Fault) {
+        if self.corruption.report(activity, &fault, &self.alarms) {
+            let _ = self.push(Job::Damaged(fault));
+        }
     }
 
     /// Takes no jobs any more, and refuses those that wait.
@@ -352,6 +372,11 @@ impl Replica {
         self.shared.has_stopped.load(Ordering::Acquire)
     }
 
+    /// The alarms of this process.
+    pub fn alarms(&self) -> &Alarms {
+        &self.shared.alarms
+    }
+
     /// Counters.
     pub fn statistics(&self) -> &Statistics {
         &self.shared.statistics
@@ -391,7 +416,7 @@ impl Replica {
     /// A read has met damage. A replica that the others can do without stops, as nobody should go on with it.
     pub fn met_damage(&self, fault: &Fault) {
         if let Fault::Corrupt { path, offset, what } = fault {
-            let _ = self.shared.push(Job::Damaged(Fault::corrupt(path, *offset, what.as_str())));
+            self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what.as_str()));
         }
     }
 

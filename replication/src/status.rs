@@ -1,5 +1,6 @@
 //! How the replicas of a cluster stand, as one of them sees it: for people, `INFO` and tests.
 
+use crate::alarm::Alarm;
 use crate::paxos::ReplicaId;
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
@@ -120,6 +121,8 @@ pub struct ClusterStatus {
     /// All members, ascending, and the one that says so if it is none; what others said last. That is a tenth of a second old, and
     /// up to three of one that hangs.
     pub replicas: Vec<ReplicaStatus>,
+    /// The alarms that the other members have reported.
+    pub peer_alarms: Vec<(ReplicaId, Alarm)>,
 }
 
 impl ClusterStatus {
@@ -187,7 +190,8 @@ mod tests {
             checkpoint: Instance::ZERO,
         };
         let own = ReplicaId::FIRST;
-        let status = ClusterStatus { own, leader: None, configuration: 1, replicas: vec![replica(1), replica(2)] };
+        let replicas = vec![replica(1), replica(2)];
+        let status = ClusterStatus { own, leader: None, configuration: 1, replicas, peer_alarms: Vec::new() };
         let mut told = Told::now(status.clone());
         assert_eq!(told.as_of_now(), status);
         told.at = told.at.checked_sub(MAX_AGE).unwrap();

@@ -7,7 +7,7 @@
 //! | version | came with | what is new |
 //! | --- | --- | --- |
 //! | 1 | 0.1.0 | all of it |
-//! | 2 | unreleased | a long sync comes in parts; a hand-off names only keys that have changed, and is drawn out unless it is hurried |
+//! | 2 | unreleased | a long sync comes in parts; a hand-off names only keys that have changed, and is drawn out unless it is hurried; replicas report their alarms |
 
 use std::fmt;
 
@@ -24,6 +24,8 @@ impl WireVersion {
     pub(crate) const SYNC_PARTS: WireVersion = WireVersion(2);
     /// The first one in which a hand-off names only keys that have changed, and can be hurried.
     pub(crate) const CHANGES: WireVersion = WireVersion(2);
+    /// The first one in which replicas report their alarms.
+    pub(crate) const ALARMS: WireVersion = WireVersion(2);
 
     /// Any one, for tests. What is beyond the newest one has what that has.
     #[cfg(any(test, feature = "testing"))]

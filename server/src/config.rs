@@ -5,6 +5,8 @@ use skink_engine::engine::EngineOptions;
 use skink_replication::replica::ReplicaOptions;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// What a server is started with.
 #[derive(Debug, Clone)]
@@ -27,6 +29,8 @@ pub struct ServerConfig {
     pub certificate: Option<Certificate>,
     /// Where metrics and health are told over HTTP.
     pub metrics_listen: Option<SocketAddr>,
+    /// The number of log lines that the process has dropped, for `INFO` and metrics.
+    pub log_lines_dropped: Arc<AtomicU64>,
 }
 
 impl ServerConfig {
@@ -42,6 +46,7 @@ impl ServerConfig {
             password_file: None,
             certificate: None,
             metrics_listen: None,
+            log_lines_dropped: Arc::default(),
         }
     }
 

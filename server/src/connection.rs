@@ -433,7 +433,10 @@ impl Connection {
                 self.context.server.replica.met_damage(fault);
                 format!("DAMAGED {fault}")
             }
-            _ => format!("ERR {fault}"),
+            _ => {
+                tracing::error!(%fault, "a read failed");
+                format!("ERR {fault}")
+            }
         }
     }
 
@@ -445,6 +448,7 @@ impl Connection {
             }
             OperationResult::Frame(frame) => self.reply(|writer| frame.write(writer)),
             OperationResult::Submit(command, shape) => self.submit(command, shape, false),
+            OperationResult::Retry(command, shape) => self.begin_command(command, shape),
             OperationResult::Appeared(command, shape) => {
                 self.session.lose_watch();
                 self.begin_read(command, shape);

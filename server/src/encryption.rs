@@ -8,6 +8,11 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{self, ServerConfig};
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
+
+/// The end of a certificate's validity.
+pub(crate) type NotAfter = x509_cert::der::DateTime;
 
 /// What a server proves with who it is, in files in the format PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,9 +48,16 @@ pub enum CertificateError {
     },
 }
 
+/// What was read from the certificate's files.
+#[derive(Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    not_after: Option<NotAfter>,
+}
+
 /// The configuration of TLS that is right now.
 #[derive(Debug)]
-pub(crate) struct Encryption(Watched<Arc<ServerConfig>, CertificateError>);
+pub(crate) struct Encryption(Watched<Loaded, CertificateError>);
 
 impl Encryption {
     /// Reads the certificate.
@@ -58,7 +70,17 @@ impl Encryption {
 
     /// For the next connection.
     pub(crate) fn get(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0.get())
+        Arc::clone(&self.0.get().config)
+    }
+
+    /// The earliest expiry in the certificate chain, if it could be parsed.
+    pub(crate) fn not_after(&self) -> Option<NotAfter> {
+        self.0.get().not_after
+    }
+
+    /// Reads the files again, and logs the outcome.
+    pub(crate) fn reload(&self) {
+        self.0.reload();
     }
 }
 
@@ -71,7 +93,14 @@ pub fn cryptography() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn read(paths: &[PathBuf]) -> Result<Arc<ServerConfig>, CertificateError> {
+/// Clients may accept a certificate that the parser does not, so a failure only costs the expiry alarm.
+fn not_after(certificate: &CertificateDer<'_>) -> Option<NotAfter> {
+    let parsed = CertificateInner::<Raw>::from_der(certificate)
+        .inspect_err(|error| tracing::warn!("cannot parse a certificate, so its expiry is not monitored: {error}"));
+    Some(parsed.ok()?.tbs_certificate().validity().not_after.to_date_time())
+}
+
+fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
     let [chain, key] = paths else { unreachable!("there are two files") };
     let unreadable = |what, path: &PathBuf| {
         let path = path.clone();
@@ -82,11 +111,13 @@ fn read(paths: &[PathBuf]) -> Result<Arc<ServerConfig>, CertificateError> {
         .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
         .map_err(unreadable("certificate", chain))?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(unreadable("private key", key))?;
+    let not_after = certificates.iter().filter_map(not_after).min();
     let config = ServerConfig::builder_with_provider(cryptography())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(certificates, private));
     let files = || Certificate { chain: chain.clone(), key: key.clone() };
-    config.map(Arc::new).map_err(|source| CertificateError::Unusable { files: files(), source })
+    let config = config.map_err(|source| CertificateError::Unusable { files: files(), source })?;
+    Ok(Loaded { config: Arc::new(config), not_after })
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use skink_replication::alarm::Alarm;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
@@ -131,6 +132,9 @@ fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> R
             (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; its log says why\n".to_string())
         }
         ("/ready", Some(server)) if information::is_ready(server) => (StatusCode::OK, "ready\n".to_string()),
+        ("/ready", Some(server)) if information::is_corrupt(server) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {}\n", Alarm::Corruption.summary()))
+        }
         ("/ready", Some(server)) => {
             let state = server.replica.status().own().map(|own| own.state()).unwrap_or_default();
             (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {state}\n"))

@@ -10,6 +10,7 @@ use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
 use skink_engine::command::{Access, Command, Footprint, Pattern};
+use skink_replication::alarm::Alarm;
 use skink_replication::scheduler::Kind;
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -30,7 +31,12 @@ type Fields = Vec<(&'static str, String)>;
 /// Whether requests are taken and answered here.
 pub(crate) fn is_ready(server: &ServerContext) -> bool {
     let is_ready = server.replica.statistics().is_ready.load(Ordering::Relaxed);
-    is_ready && server.replica.stands_still_for() < STANDSTILL
+    is_ready && server.replica.stands_still_for() < STANDSTILL && !is_corrupt(server)
+}
+
+/// Whether some reads fail here because stored data is corrupt.
+pub(crate) fn is_corrupt(server: &ServerContext) -> bool {
+    server.replica.alarms().active().contains(Alarm::Corruption)
 }
 
 /// The sections of INFO.
@@ -117,6 +123,8 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         (
             "Skink",
             vec![
+                ("alarms", replica.alarms().active().iter().map(Alarm::name).collect::<Vec<_>>().join(",")),
+                ("log_lines_dropped", count(&server.config.log_lines_dropped)),
                 ("segments", engine.segment_count().to_string()),
                 ("segments_installed", engine.installed_count().to_string()),
                 ("segments_in_backup", engine.lent_count().to_string()),
@@ -259,6 +267,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         ShowTopic::Status => pairs(sections(server).into_iter().flat_map(|(_, fields)| fields).collect()),
         ShowTopic::Config => pairs(settings(server)),
         ShowTopic::Replicas => replication::rows(&replica.status()),
+        ShowTopic::Alarms => crate::alarms::rows(replica),
         ShowTopic::Recovery => {
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();

@@ -101,6 +101,10 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
     };
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async move {
+        // One thread does this for the whole server.
+        if proxy == 1 {
+            tokio::task::spawn_local(crate::alarms::watch(Arc::clone(&server)));
+        }
         let proxies = server.config.effective_io_threads();
         let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&server.commands));
         tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));

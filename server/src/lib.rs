@@ -1,6 +1,7 @@
 //! The server of Skink: what stands between clients and the ordered commands.
 
 mod admission;
+mod alarms;
 mod auth_throttle;
 mod config;
 mod connection;
@@ -26,4 +27,4 @@ pub use config::ServerConfig;
 pub use encryption::{Certificate, CertificateError, cryptography};
 pub use limits::{check_offline_memory, reserve_descriptors};
 pub use passwords::PasswordError;
-pub use server::{RunningServer, StartError, Stopper, start};
+pub use server::{Reloader, RunningServer, StartError, Stopper, start};

@@ -2,6 +2,7 @@
 
 use crate::information;
 use crate::io_thread::ServerContext;
+use skink_replication::alarm::Alarm;
 use skink_replication::status::{Condition, Role};
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -88,11 +89,26 @@ fn seconds(us: u64) -> f64 {
 /// All metrics of a server.
 pub(crate) fn text(server: &ServerContext) -> String {
     let mut page = Page::default();
+    health(&mut page, server);
     clients(&mut page, server);
     cluster(&mut page, server);
     work(&mut page, server);
     state(&mut page, server);
     page.0
+}
+
+fn health(page: &mut Page, server: &ServerContext) {
+    page.head("skink_alarm", "gauge", "1 while the alarm is active on this replica.");
+    let active = server.replica.alarms().active();
+    for alarm in Alarm::ALL {
+        let _ = writeln!(page.0, "skink_alarm{{name=\"{alarm}\"}} {}", u8::from(active.contains(alarm)));
+    }
+    if let Some(not_after) = server.encryption.as_ref().and_then(|encryption| encryption.not_after()) {
+        let help = "When the first certificate of the TLS chain expires, in seconds since 1970.";
+        page.gauge("skink_certificate_expiry_timestamp_seconds", help, not_after.unix_duration().as_secs());
+    }
+    let dropped = server.config.log_lines_dropped.load(Ordering::Relaxed);
+    page.counter("skink_log_lines_dropped_total", "Log lines dropped because stderr was blocked or closed.", dropped);
 }
 
 fn clients(page: &mut Page, server: &ServerContext) {

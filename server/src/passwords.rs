@@ -94,6 +94,11 @@ impl Passwords {
         })
     }
 
+    /// Reads the file again, and logs the outcome.
+    pub(crate) fn reload(&self) {
+        self.file.reload();
+    }
+
     /// How many wrong ones came.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)

@@ -99,6 +99,24 @@ impl Stopper {
     }
 }
 
+/// Makes a server read its password file and certificate again.
+#[derive(Clone)]
+pub struct Reloader {
+    context: Arc<ServerContext>,
+}
+
+impl Reloader {
+    /// Reloads the files and logs the outcome. If one is invalid, its previous contents stay in use.
+    pub fn reload(&self) {
+        let ServerContext { passwords, encryption, .. } = self.context.as_ref();
+        if passwords.is_none() && encryption.is_none() {
+            tracing::info!("nothing to reload: no password file or certificate is configured");
+        }
+        passwords.iter().for_each(Passwords::reload);
+        encryption.iter().for_each(Encryption::reload);
+    }
+}
+
 /// Starts a server. When it returns, clients can connect.
 ///
 /// # Errors
@@ -231,6 +249,11 @@ impl RunningServer {
     /// What asks it to stop; can be sent to other threads.
     pub fn stopper(&self) -> Stopper {
         Stopper { replica: Arc::clone(&self.context.replica) }
+    }
+
+    /// A handle that reloads its files from another thread.
+    pub fn reloader(&self) -> Reloader {
+        Reloader { context: Arc::clone(&self.context) }
     }
 
     /// The replica.

@@ -12,7 +12,7 @@
 //! INCREMENT 'visits' [BY -5];
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
-//! SHOW STATUS | REPLICAS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
+//! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
 //! CHECKPOINT;   BACKUP TO '<folder>';
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
@@ -127,6 +127,8 @@ pub enum ShowTopic {
     Status,
     /// All replicas.
     Replicas,
+    /// The active alarms of all replicas.
+    Alarms,
     /// The segments of this replica.
     Segments,
     /// The checkpoints that are kept.
@@ -139,9 +141,10 @@ pub enum ShowTopic {
 
 impl ShowTopic {
     /// All topics.
-    pub const ALL: [ShowTopic; 6] = [
+    pub const ALL: [ShowTopic; 7] = [
         ShowTopic::Status,
         ShowTopic::Replicas,
+        ShowTopic::Alarms,
         ShowTopic::Segments,
         ShowTopic::Checkpoints,
         ShowTopic::Recovery,
@@ -153,6 +156,7 @@ impl ShowTopic {
         match self {
             ShowTopic::Status => "STATUS",
             ShowTopic::Replicas => "REPLICAS",
+            ShowTopic::Alarms => "ALARMS",
             ShowTopic::Segments => "SEGMENTS",
             ShowTopic::Checkpoints => "CHECKPOINTS",
             ShowTopic::Recovery => "RECOVERY",

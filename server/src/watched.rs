@@ -45,24 +45,34 @@ impl<T, E: Error> Watched<T, E> {
     /// What the files say now, or said last when they were right.
     pub(crate) fn get(&self) -> Arc<T> {
         let mut present = self.present.lock();
-        let stamps = stamps(&self.paths);
-        let have_changed = stamps != present.stamps;
+        let have_changed = stamps(&self.paths) != present.stamps;
         if have_changed || present.failed.is_some_and(|at| at.elapsed() >= TRY_AGAIN) {
-            match (self.read)(&self.paths) {
-                Ok(value) => {
-                    tracing::info!(files = ?self.paths, "read again, as something has changed");
-                    (present.value, present.failed) = (Arc::new(value), None);
-                }
-                Err(error) => {
-                    if have_changed {
-                        tracing::warn!("{error}; what was there before goes on to count");
-                    }
-                    present.failed = Some(Instant::now());
-                }
-            }
-            present.stamps = stamps;
+            self.read_into(&mut present, have_changed);
         }
         Arc::clone(&present.value)
+    }
+
+    /// Reads the files whether or not they have changed, and logs the outcome.
+    pub(crate) fn reload(&self) {
+        self.read_into(&mut self.present.lock(), true);
+    }
+
+    fn read_into(&self, present: &mut Present<T>, logs_failure: bool) {
+        present.stamps = stamps(&self.paths);
+        match (self.read)(&self.paths) {
+            Ok(value) => {
+                let mut files: Vec<String> = self.paths.iter().map(|path| path.display().to_string()).collect();
+                files.dedup();
+                tracing::info!("reloaded {}", files.join(" and "));
+                (present.value, present.failed) = (Arc::new(value), None);
+            }
+            Err(error) => {
+                if logs_failure {
+                    tracing::warn!("reload failed, the previous contents stay in use: {error}");
+                }
+                present.failed = Some(Instant::now());
+            }
+        }
     }
 }
 

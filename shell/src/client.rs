@@ -69,8 +69,12 @@ impl Client {
         stream.set_nodelay(true).map_err(unusable)?;
         stream.set_read_timeout(Some(timeouts.silence)).map_err(unusable)?;
         stream.set_write_timeout(Some(timeouts.silence)).map_err(unusable)?;
-        let stream = Stream::open(stream, address, access.encryption.as_ref())
-            .map_err(|what| ClientError::Handshake { address: address.to_string(), what })?;
+        let stream = Stream::open(stream, address, access.encryption.as_ref()).map_err(|what| match what.kind() {
+            ErrorKind::ConnectionRefused => {
+                ClientError::Refused { address: address.to_string(), text: what.to_string() }
+            }
+            _ => ClientError::Handshake { address: address.to_string(), what },
+        })?;
         let stream = BufReader::with_capacity(64 << 10, stream);
         let mut client = Client { address: address.to_string(), timeouts, stream, broken: false };
         match client.request(&access.greeting())? {

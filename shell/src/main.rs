@@ -13,6 +13,7 @@ mod client;
 mod demo;
 mod inspect;
 mod live;
+mod logging;
 mod membership;
 mod numbers;
 mod recovery;
@@ -22,6 +23,7 @@ mod restore;
 mod serve;
 mod settings;
 mod shell;
+mod signals;
 mod status;
 mod table;
 mod verify;
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
         }
     }
     match command {
-        Command::Serve(arguments) => report::conclude(serve::run(*arguments)),
+        Command::Serve(arguments) => serve::run(*arguments),
         Command::Shell(arguments) => report::conclude(shell::run(&arguments)),
         Command::Verify(arguments) => report::conclude(verify::run(&arguments)),
         Command::Inspect(arguments) => report::conclude(inspect::run(&arguments)),

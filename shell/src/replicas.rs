@@ -77,6 +77,9 @@ pub enum ReplicasError {
     /// It tells something else.
     #[error("the server's answer to SHOW REPLICAS has no {0}; is it of another version?")]
     Garbled(&'static str),
+    /// The reply to `SHOW ALARMS` is not a table of alarms.
+    #[error("the server's reply to SHOW ALARMS is not a table of alarms")]
+    Alarms,
 }
 
 /// Asks a server how the replicas stand.
@@ -118,7 +121,7 @@ fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
 }
 
 /// The texts of a row; they may come from anywhere and go to a terminal.
-fn cells(row: &Reply) -> Option<Vec<String>> {
+pub fn cells(row: &Reply) -> Option<Vec<String>> {
     let Reply::Array(cells) = row else { return None };
     let text = |cell: &Reply| match cell {
         Reply::Bulk(bytes) => Some(harmless(&String::from_utf8_lossy(bytes)).replace('\n', " ")),

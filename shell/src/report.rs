@@ -19,7 +19,12 @@ pub fn conclude(result: Result<ExitCode, impl Error>) -> ExitCode {
 pub fn print(error: &dyn Error) {
     use std::io::Write;
     // There is nobody to tell that stderr is closed.
-    let _ = std::io::stderr().write_all(text("error", error).as_bytes());
+    let _ = std::io::stderr().write_all(error_text(error).as_bytes());
+}
+
+/// The text that [`print()`] writes.
+pub fn error_text(error: &dyn Error) -> String {
+    text("error", error)
 }
 
 /// Prints something that is wrong and stops nothing, and what follows from it, on stderr.

@@ -18,8 +18,8 @@ pub use render::harmless;
 
 use crate::cli::ShellArguments;
 use crate::client::{Access, AccessArguments, AccessError, ClientError};
+use crate::logging;
 use crate::report;
-use crate::serve;
 use crate::settings::LogLevel;
 use render::Mode;
 use session::{Outcome, Session, Settings};
@@ -91,7 +91,7 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let config =
         ServerConfig { password_file, ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) };
     // Between a person's statements, only what that person should know.
-    serve::log_to_stderr(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn));
+    logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), io::stderr);
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
     let outcome = converse(arguments, server.address().to_string(), access, "a server of its own on ");
     stop(server)?;

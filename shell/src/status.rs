@@ -1,27 +1,30 @@
 //! `skink status`: how the replicas of a cluster stand, once or again and again.
 //!
 //! ```text
-//! addresses, in turn -> the first server that answers -> SHOW REPLICAS -> a table, or lines where there is no terminal
+//! addresses, in turn -> the first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, or lines where there is no terminal
 //! ```
 //!
 //! | exit code | means |
 //! | --- | --- |
-//! | 0 | every replica serves, and has saved what it has |
-//! | 1 | one does not |
+//! | 0 | every replica serves, and has saved what it has; no alarm is active |
+//! | 1 | one does not, or an alarm is active |
 //! | 2 | the command line is wrong |
 //! | 3 | no server answers |
 //!
 //! With `--watch` it is that of the last look.
 
+mod alarms;
 mod view;
 
 use crate::cli::StatusArguments;
-use crate::client::{Access, AccessError, Client, Timeouts};
+use crate::client::{Access, AccessError, Client, ClientError, Timeouts};
 use crate::live::LiveArea;
 use crate::recovery::{self, Recovery};
 use crate::replicas::{self, ReplicaRow, ReplicasError};
 use crate::report;
+use alarms::AlarmRow;
 use signal_hook::consts::{SIGINT, SIGTERM};
+use skink_replication::alarm::Alarm;
 use std::fmt;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
@@ -61,7 +64,46 @@ pub struct NobodyTells(Vec<ReplicasError>);
 impl fmt::Display for NobodyTells {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("no server tells how the replicas stand")?;
-        self.0.iter().try_for_each(|error| write!(f, "\n  {error}"))
+        self.0.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
+        if self.is_connection_limit() {
+            let alarm = Alarm::ConnectionLimit;
+            write!(f, "\nalarm {alarm}: {}\n    to fix it, {}", alarm.summary(), alarm.action())?;
+        }
+        Ok(())
+    }
+}
+
+impl NobodyTells {
+    /// Whether a server is up, and refused the connection because it has too many.
+    fn is_connection_limit(&self) -> bool {
+        self.0.iter().any(|error| match error {
+            ReplicasError::Client(ClientError::Refused { text, .. }) => text.starts_with("ERR max number of clients"),
+            _ => false,
+        })
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        if self.is_connection_limit() { ExitCode::FAILURE } else { ExitCode::from(EXIT_UNREACHABLE) }
+    }
+}
+
+/// What one server reports about its cluster.
+struct Report {
+    replicas: Vec<ReplicaRow>,
+    alarms: Vec<AlarmRow>,
+}
+
+impl Report {
+    fn ask(client: &mut Client) -> Result<Report, ReplicasError> {
+        Ok(Report { replicas: replicas::ask(client)?, alarms: alarms::ask(client)? })
+    }
+
+    fn is_any_serving(&self) -> bool {
+        self.replicas.iter().any(ReplicaRow::is_serving)
+    }
+
+    fn unreachable(&self) -> usize {
+        self.replicas.iter().filter(|row| row.is_unreachable()).count()
     }
 }
 
@@ -70,13 +112,15 @@ impl fmt::Display for NobodyTells {
 struct Look {
     address: String,
     replicas: Vec<ReplicaRow>,
+    alarms: Vec<AlarmRow>,
     /// Servers that come back, and how far they are.
     recoveries: Vec<(String, Recovery)>,
 }
 
 impl Look {
     fn exit_code(&self) -> ExitCode {
-        if self.replicas.iter().all(ReplicaRow::has_saved_all) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        let is_healthy = self.alarms.is_empty() && self.replicas.iter().all(ReplicaRow::has_saved_all);
+        if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
 
@@ -94,7 +138,7 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
             Ok(look) => print(&view::table(&look)).map(|()| look.exit_code()),
             Err(error) => {
                 report::print(&error);
-                Ok(ExitCode::from(EXIT_UNREACHABLE))
+                Ok(error.exit_code())
             }
         }
     };
@@ -118,7 +162,7 @@ fn watch(servers: &mut Servers, interval: Duration) -> Result<ExitCode, StatusEr
         let (text, code) = match servers.look() {
             Ok(look) if in_terminal => (view::table(&look), look.exit_code()),
             Ok(look) => (view::lines(&look), look.exit_code()),
-            Err(error) => (crate::shell::harmless(&format!("{error}\n")), ExitCode::from(EXIT_UNREACHABLE)),
+            Err(error) => (crate::shell::harmless(&format!("{error}\n")), error.exit_code()),
         };
         if in_terminal {
             area.paint(&text).map_err(StatusError::Output)?;
@@ -154,10 +198,10 @@ impl Servers {
     fn look(&mut self) -> Result<Look, NobodyTells> {
         // After an error it is connected to anew, and not asked first again.
         if let Some((address, mut client)) = self.connected.take()
-            && let Ok(replicas) = replicas::ask(&mut client)
-            && (replicas.iter().any(ReplicaRow::is_serving) || self.addresses.len() == 1)
+            && let Ok(report) = Report::ask(&mut client)
+            && (report.is_any_serving() || self.addresses.len() == 1)
         {
-            return Ok(self.looked(address, client, replicas));
+            return Ok(self.looked(address, client, report));
         }
         let (mut errors, mut answers) = (Vec::new(), Vec::new());
         for address in &self.addresses {
@@ -168,20 +212,21 @@ impl Servers {
                     continue;
                 }
             };
-            match replicas::ask(&mut client) {
-                Ok(replicas) if replicas.iter().any(ReplicaRow::is_serving) => {
-                    return Ok(self.looked(address.clone(), client, replicas));
+            match Report::ask(&mut client) {
+                Ok(report) if report.is_any_serving() => {
+                    return Ok(self.looked(address.clone(), client, report));
                 }
-                Ok(replicas) => answers.push((address.clone(), client, replicas)),
+                Ok(report) => answers.push((address.clone(), client, report)),
                 Err(error) => errors.push(error),
             }
         }
-        let best = answers.into_iter().min_by_key(|(.., rows)| rows.iter().filter(|row| row.is_unreachable()).count());
-        let (address, client, replicas) = best.ok_or(NobodyTells(errors))?;
-        Ok(self.looked(address, client, replicas))
+        let best = answers.into_iter().min_by_key(|(.., report)| report.unreachable());
+        let (address, client, report) = best.ok_or(NobodyTells(errors))?;
+        Ok(self.looked(address, client, report))
     }
 
-    fn looked(&mut self, address: String, mut client: Client, replicas: Vec<ReplicaRow>) -> Look {
+    fn looked(&mut self, address: String, mut client: Client, report: Report) -> Look {
+        let Report { replicas, alarms } = report;
         let own = recovery::ask(&mut client);
         if own.is_ok() {
             self.connected = Some((address.clone(), client));
@@ -197,6 +242,6 @@ impl Servers {
         }
         let goes_on =
             |(address, recovery): (String, Option<Recovery>)| Some((address, recovery.filter(Recovery::goes_on)?));
-        Look { address, replicas, recoveries: told.into_iter().filter_map(goes_on).collect() }
+        Look { address, replicas, alarms, recoveries: told.into_iter().filter_map(goes_on).collect() }
     }
 }

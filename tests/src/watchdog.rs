@@ -10,12 +10,12 @@ use std::time::Duration;
 static CHILDREN: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
 /// Adds a process that must not outlive the test.
-pub(crate) fn adopt(child: Pid) {
+pub fn adopt(child: Pid) {
     CHILDREN.lock().unwrap_or_else(PoisonError::into_inner).push(child);
 }
 
 /// A process has ended and was waited for.
-pub(crate) fn forget(child: Pid) {
+pub fn forget(child: Pid) {
     CHILDREN.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != child);
 }
 

@@ -1,6 +1,10 @@
-//! Faults of the disk and of the data directory: what the real server says, and that it never answers wrongly.
+//! Faults of the disk, the data directory and the environment: what the real server says, and that it never answers wrongly.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
+#[path = "faults/alarms.rs"]
+mod alarms;
+#[path = "faults/clocks.rs"]
+mod clocks;
 #[path = "faults/damage.rs"]
 mod damage;
 #[path = "faults/directory.rs"]
@@ -9,6 +13,10 @@ mod directory;
 mod failing;
 #[path = "faults/full.rs"]
 mod full;
+#[path = "faults/output.rs"]
+mod output;
+#[path = "faults/process.rs"]
+mod process;
 #[path = "faults/scrubbing.rs"]
 mod scrubbing;
 #[path = "faults/shrinking.rs"]

@@ -149,7 +149,6 @@ impl Node {
             self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::NoMajority(why.clone()))));
         }
         if self.down.is_none() {
-            tracing::error!("{why}: requests are refused until one does");
             let read = self.reads.new_id();
             self.down = Some(read);
             self.protocol.handle(Event::ReadArrived { read });
@@ -269,7 +268,6 @@ impl Node {
 
     pub(super) fn is_up_again(&mut self, _: Instance) {
         self.down = None;
-        tracing::info!("a majority of the replicas answers again");
         self.propose_all();
     }
 

@@ -7,7 +7,7 @@
 //! ```
 
 use super::Node;
-use crate::paxos::ReplicaId;
+use crate::paxos::{Delivered, DeliveredContent, ReplicaId};
 use std::collections::BTreeMap;
 
 /// Clocks that differ by more make expiry times of one replica's clients those of nobody else's, in milliseconds.
@@ -16,6 +16,27 @@ const CLOCK_SKEW_MS: u64 = 5000;
 const PATIENCE: u64 = 20;
 /// For so long a peer's clock must be heard to be set back, in milliseconds: a message that has waited here says the same.
 const SET_BACK_MS: u64 = 1000;
+/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. Tolerated skew accounts for twice [`CLOCK_SKEW_MS`] (a
+/// replica goes by a clock near one that is near the majority), and a delayed reading of a peer's clock for once more.
+const MAX_LEAD_MS: u64 = 3 * CLOCK_SKEW_MS;
+
+/// The ordered time and the peers' clocks at one moment. The local clock is read at each use, so that a step takes effect at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct OrderedTime {
+    ordered_ms: u64,
+    /// The smallest lead over the clocks of enough peers to form a majority with this replica; `None` if too few are known.
+    lead_with_own_ms: Option<u64>,
+    /// The same for a majority without this replica.
+    lead_without_own_ms: Option<u64>,
+}
+
+impl OrderedTime {
+    /// By how many milliseconds the ordered time is ahead of a majority's clocks, if that is too much.
+    pub(crate) fn excess_ms(&self, machine_ms: u64) -> Option<u64> {
+        let with_own = self.lead_with_own_ms.map(|lead| lead.min(self.ordered_ms.saturating_sub(machine_ms)));
+        with_own.max(self.lead_without_own_ms).filter(|lead| *lead > MAX_LEAD_MS)
+    }
+}
 
 /// What is known of the members' clocks.
 #[derive(Default)]
@@ -35,6 +56,8 @@ pub(super) struct Clocks {
     shift_ms: Option<i64>,
     /// What the runtime was told to add.
     told_ms: i64,
+    /// The latest time of a decided batch, executed or not.
+    delivered_ms: u64,
 }
 
 fn origin(shown_ms: u64, elapsed_ms: u64) -> i64 {
@@ -43,6 +66,14 @@ fn origin(shown_ms: u64, elapsed_ms: u64) -> i64 {
 
 fn is_near(one: i64, other: i64) -> bool {
     one.abs_diff(other) <= CLOCK_SKEW_MS
+}
+
+/// The largest value that `count` of the values reach.
+fn reached_by(count: usize, values: impl Iterator<Item = u64> + Clone) -> Option<u64> {
+    if count == 0 {
+        return Some(u64::MAX);
+    }
+    values.clone().filter(|value| values.clone().filter(|other| other >= value).count() >= count).max()
 }
 
 impl Clocks {
@@ -90,6 +121,27 @@ impl Clocks {
         };
     }
 
+    /// Notes the times of newly decided batches.
+    pub(super) fn note_delivered(&mut self, delivered: &[Delivered]) {
+        for delivered in delivered {
+            if let DeliveredContent::Header { header, .. } = &delivered.content {
+                self.delivered_ms = self.delivered_ms.max(header.time_ms);
+            }
+        }
+    }
+
+    fn ordered_time(&self, executed_ms: u64, majority: usize, elapsed_ms: u64) -> OrderedTime {
+        let ordered_ms = executed_ms.max(self.delivered_ms);
+        let lead = |origin: i64| ordered_ms.saturating_sub(elapsed_ms.saturating_add_signed(origin));
+        // A reading that looks set back may be a delayed message. It counts at once only where the local clock confirms it.
+        let latest = self.origins.iter().map(|(peer, known)| self.set_back.get(peer).map_or(*known, |(it, _)| *it));
+        OrderedTime {
+            ordered_ms,
+            lead_with_own_ms: reached_by(majority - 1, latest.map(lead)),
+            lead_without_own_ms: reached_by(majority, self.origins.values().copied().map(lead)),
+        }
+    }
+
     fn take_shift(&mut self) -> Option<i64> {
         self.shift_ms.filter(|shift| std::mem::replace(&mut self.told_ms, *shift) != *shift)
     }
@@ -132,6 +184,11 @@ impl Node {
         }
     }
 
+    /// The ordered time, for comparison with the members' clocks.
+    pub(crate) fn ordered_time(&self) -> OrderedTime {
+        self.clocks.ordered_time(self.read_time_ms(), self.configuration().majority(), self.elapsed_ms())
+    }
+
     fn agreed_ms(&self) -> u64 {
         self.machine_ms().saturating_add_signed(self.clocks.shift_ms.unwrap_or(0))
     }
@@ -151,7 +208,7 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::{CLOCK_SKEW_MS, Clocks, PATIENCE, ReplicaId, SET_BACK_MS};
+    use super::{CLOCK_SKEW_MS, Clocks, MAX_LEAD_MS, PATIENCE, ReplicaId, SET_BACK_MS};
     use crate::node::tests::logged::Logged;
 
     #[test]
@@ -171,6 +228,30 @@ mod tests {
         assert_eq!(told(one, now, now), 2);
         assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 3, "it was well in between");
         assert_eq!(logged.count(&["peer=1", "differ_ms=5001"]), 2, "{:?}", logged.lines());
+    }
+
+    #[test]
+    fn the_ordered_time_is_ahead_only_of_a_majority_of_the_clocks() {
+        let (now, behind) = (1_000_000, 1_000_000 - MAX_LEAD_MS - 1);
+        let excess = |own: u64, peers: &[u64], majority| {
+            let mut clocks = Clocks::default();
+            (2..).filter_map(ReplicaId::new).zip(peers).for_each(|(peer, theirs)| clocks.hear(peer, *theirs, own, 0));
+            clocks.ordered_time(now, majority, 0).excess_ms(own)
+        };
+        assert_eq!([excess(behind + 1, &[], 1), excess(behind, &[], 1)], [None, Some(MAX_LEAD_MS + 1)]);
+        assert_eq!([excess(0, &[now, now], 2), excess(now, &[0, now], 2), excess(0, &[], 2)], [None; 3]);
+        assert_eq!([excess(0, &[behind, now], 2), excess(now, &[behind, 0], 2)], [Some(MAX_LEAD_MS + 1); 2]);
+        assert_eq!([excess(0, &[0, now, now, now], 3), excess(0, &[0, 0, now, now], 3)], [None, Some(now)]);
+    }
+
+    #[test]
+    fn readings_that_look_set_back_count_at_once_only_if_the_local_clock_agrees() {
+        let (mut clocks, now) = (Clocks::default(), 1_000_000);
+        for theirs in [now, 0] {
+            [2, 3].into_iter().filter_map(ReplicaId::new).for_each(|peer| clocks.hear(peer, theirs, now, 0));
+        }
+        let time = clocks.ordered_time(now, 2, 0);
+        assert_eq!([time.excess_ms(now), time.excess_ms(0)], [None, Some(now)]);
     }
 
     /// As those that came while a start installed all segments.

@@ -48,6 +48,13 @@ impl StateDigests {
         self.ended.as_ref().is_some_and(|(configuration, _)| configuration.has_member(peer))
     }
 
+    /// Whether the latest comparison found a difference, and no majority for either state.
+    pub(super) fn is_disputed(&self) -> bool {
+        let latest = self.own.keys().rev().find(|instance| self.peers.contains_key(instance));
+        let reported = |settled| self.told.iter().any(|(at, _, it)| Some(at) == latest && *it == settled);
+        reported(false) && !reported(true)
+    }
+
     /// Whether it was not known.
     fn note_peer(&mut self, peer: ReplicaId, digest: StateDigest) -> bool {
         let known = self.peers.entry(digest.instance).or_default().insert(peer, digest.digest);

@@ -56,7 +56,7 @@ pub(super) struct Execution {
     /// The first delivered one, if it was begun.
     current: Option<Current>,
     /// The disk had no room for it.
-    is_full: bool,
+    blocked_by: Option<String>,
     /// A client got an answer.
     pub(super) has_answered: bool,
     /// All segments are installed, or it does not matter any more.
@@ -89,7 +89,7 @@ impl Execution {
             delivered: VecDeque::new(),
             delivered_bytes: 0,
             current: None,
-            is_full: false,
+            blocked_by: None,
             has_answered: false,
             are_installed: false,
             reading_ticks: None,
@@ -137,22 +137,22 @@ impl Execution {
 
     pub(super) fn is_stalled(&self) -> bool {
         // Without sessions nothing more would be handed over.
-        self.floor.is_none() && self.is_full && self.delivered.len() > MAX_DELIVERED
+        self.floor.is_none() && self.is_full() && self.delivered.len() > MAX_DELIVERED
     }
 
     /// Whether it waits for room on the disk.
     pub(super) fn is_full(&self) -> bool {
-        self.is_full
+        self.blocked_by.is_some()
+    }
+
+    /// The fault that it is waiting on.
+    pub(super) fn blocked_by(&self) -> Option<&str> {
+        self.blocked_by.as_deref()
     }
 
     /// Takes note of whether the disk has room.
     pub(super) fn note_room(&mut self, fault: Option<&str>) {
-        let was_full = std::mem::replace(&mut self.is_full, fault.is_some());
-        match fault {
-            Some(fault) if !was_full => tracing::error!(fault, "execution waits for room on the disk"),
-            None if was_full => tracing::info!("there is room on the disk again"),
-            _ => {}
-        }
+        self.blocked_by = fault.map(str::to_string);
     }
 
     /// Takes out those who have waited so long for what is begun, and waits for room.
@@ -431,7 +431,7 @@ impl Node {
                 self.execution.note_room(None);
             }
         }
-        Ok(!self.execution.is_full)
+        Ok(!self.execution.is_full())
     }
 
     /// All of a batch is executed, and all before it.

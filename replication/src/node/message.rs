@@ -15,6 +15,7 @@
 use super::SyncPart;
 use super::divergence::LogSummary;
 use super::handoff::message::Handoff;
+use crate::alarm::AlarmSet;
 use crate::encoding::extend;
 use crate::header::{BatchId, Header};
 use crate::paxos::{Envelope, MembershipChange, Request};
@@ -58,6 +59,8 @@ pub enum PeerMessage {
     },
     /// How the sender stands, and what its clock says, in milliseconds since 1970.
     Status(ReplicaStatus, u64),
+    /// The sender's active alarms, whenever they change; from version 2 on.
+    Alarms(AlarmSet),
     /// What the sender's state adds up to at an instance (S3).
     Digest(StateDigest),
     /// A part of a checkpoint, for a replica that is too far behind.
@@ -142,6 +145,7 @@ mod kind {
     pub const SYNC_PART: u8 = 15;
     pub const SUMMARY: u8 = 16;
     pub const DIVERGED: u8 = 17;
+    pub const ALARMS: u8 = 18;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -170,6 +174,7 @@ impl PeerMessage {
             PeerMessage::Ask(request) => (extend(head(kind::ASK), request), none),
             PeerMessage::AskOld { id, instance } => (extend(head(kind::ASK_OLD), &(id, instance)), none),
             PeerMessage::Status(status, time_ms) => (extend(head(kind::STATUS), &(status, time_ms)), none),
+            PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
             PeerMessage::Transfer(Transfer::Begin { manifest }) => (head(kind::TRANSFER_BEGIN), manifest.clone()),
             PeerMessage::Transfer(Transfer::Part { instance, segment, offset, bytes }) => {
@@ -232,6 +237,7 @@ impl PeerMessage {
                 }
                 PeerMessage::Status(status, time_ms)
             }
+            kind::ALARMS if version >= WireVersion::ALARMS => PeerMessage::Alarms(whole(&rest)?),
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),
             kind::TRANSFER_BEGIN => PeerMessage::Transfer(Transfer::Begin { manifest: rest }),
             kind::TRANSFER_PART => {

@@ -12,6 +12,7 @@ use super::latency::OrderLatency;
 use super::log::NodeLog;
 use super::members::Members;
 use super::payloads::Payloads;
+use super::peer_alarms::PeerAlarms;
 use super::questions::OldQuestions;
 use super::reads::WaitingReads;
 use super::status::PeerStatuses;
@@ -263,6 +264,7 @@ impl Node {
             transfers: Transfers::default(),
             handoffs: Handoffs::default(),
             statuses: PeerStatuses::default(),
+            peer_alarms: PeerAlarms::default(),
             clocks: Clocks::default(),
             courtesy: Courtesy::default(),
             order_latency: OrderLatency::default(),

@@ -2,8 +2,10 @@
 
 use super::message::{PeerMessage, PeerMessageError};
 use super::{Channel, Node};
+use crate::alarm::AlarmSet;
 use crate::paxos::{Configuration, Leadership, ReplicaId};
 use crate::status::{ClusterStatus, Condition, ReplicaStatus, Role};
+use crate::wire::WireVersion;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -223,6 +225,36 @@ impl Node {
         }
     }
 
+    /// Sends this replica's active alarms to the peers that do not have them yet.
+    pub(crate) fn report_alarms(&mut self, alarms: AlarmSet) {
+        let sessions = self.sessions.iter().filter(|(_, session)| session.version >= WireVersion::ALARMS);
+        let peers = sessions.map(|(peer, _)| *peer).filter(|peer| self.peer_alarms.must_send(*peer, alarms));
+        for peer in peers.collect::<Vec<_>>() {
+            self.send(peer, Channel::Control, &PeerMessage::Alarms(alarms));
+        }
+    }
+
+    /// Whether this member has been without a majority, or without its leader, for a while.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        let is_lost = self.down.is_some() || self.statuses.is_cut_off(self.now) || self.statuses.is_voteless(self.now);
+        is_lost && !self.is_removed()
+    }
+
+    /// Whether this replica can be used.
+    pub(crate) fn condition(&self) -> Condition {
+        self.own_status().condition
+    }
+
+    /// Whether the latest state comparison found a difference that no majority settles.
+    pub(crate) fn is_state_disputed(&self) -> bool {
+        self.digests.is_disputed()
+    }
+
+    /// The fault, a lack of disk space, that execution is waiting on.
+    pub(crate) fn execution_blocked_by(&self) -> Option<&str> {
+        self.execution.blocked_by()
+    }
+
     pub(super) fn status_heard(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
         self.statuses.heard(peer, status, self.engine.environment().clock.elapsed());
         self.clock_heard(peer, time_ms);
@@ -327,6 +359,7 @@ impl Node {
             leader: self.leader(),
             configuration: configuration.id(),
             replicas: configuration.members().iter().chain(self.is_removed().then_some(&self.own)).map(of).collect(),
+            peer_alarms: self.peer_alarms.of(configuration.members()),
         }
     }
 

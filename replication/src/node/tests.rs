@@ -1,6 +1,7 @@
 //! Nodes on simulated disks, in one thread: nothing happens but what a test lets happen.
 
 mod ahead;
+mod alarms;
 mod alone;
 mod availability;
 mod behind;

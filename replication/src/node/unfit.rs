@@ -14,6 +14,8 @@ const ELECTION: u64 = 100;
 const TRY_AGAIN: u64 = 3000;
 /// Ticks by which each replica gives way to the one before it, so that two that are damaged don't both leave.
 const TURN: u64 = 200;
+/// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.
+const ALARM_DELAY: u64 = 15;
 /// Ticks in which it hears how far the others are.
 const NEWS: u64 = 100;
 
@@ -34,6 +36,8 @@ pub(super) struct Unfit {
     leaderless_return: u64,
     /// What was found, and since which tick the others can do without this replica.
     damage: Option<(Fault, u64)>,
+    /// The tick before which it does not stop because of that.
+    stays_until: u64,
 }
 
 impl Node {
@@ -142,7 +146,15 @@ impl Node {
 
     /// Somebody has met a damaged record here.
     pub fn met_damage(&mut self, fault: Fault) {
-        self.unfit.damage.get_or_insert((fault, self.now));
+        if !self.is_damaged() {
+            self.unfit.damage = Some((fault, self.now));
+            self.unfit.stays_until = self.now + ALARM_DELAY;
+        }
+    }
+
+    /// The first corruption that was found here.
+    pub(crate) fn damage(&self) -> Option<&Fault> {
+        self.unfit.damage.as_ref().map(|(fault, _)| fault)
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -162,7 +174,7 @@ impl Node {
         if is_needed {
             *since = self.now;
         }
-        if is_needed || self.now.saturating_sub(*since) < before * TURN {
+        if is_needed || self.now.saturating_sub(*since) < before * TURN || self.now < self.unfit.stays_until {
             return Ok(());
         }
         tracing::error!(

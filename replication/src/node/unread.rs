@@ -56,6 +56,7 @@ impl Node {
             PeerMessage::Order(_) | PeerMessage::SyncPart(_) => Ok(()),
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => Ok(()),
             PeerMessage::Summary(_) | PeerMessage::Diverged(_) => Ok(()),
+            PeerMessage::Alarms(_) => Ok(()),
             PeerMessage::Handoff(Handoff::Pinned { instance, jump: Some(jump), .. }) if jump.instance == *instance => {
                 Ok(())
             }

@@ -17,6 +17,11 @@ impl AgreedClock {
         AgreedClock { machine, ahead_ms: AtomicI64::new(0) }
     }
 
+    /// The machine's clock without the correction.
+    pub(super) fn machine_ms(&self) -> u64 {
+        self.machine.now_ms()
+    }
+
     /// So much is added from now on.
     pub(super) fn shift(&self, ms: i64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);

@@ -11,7 +11,7 @@
 use super::joining::transport_fault;
 use super::members::Roster;
 use super::watch::Watch;
-use super::{Job, ReplicaOptions, Shared};
+use super::{Job, ReplicaOptions, Shared, health};
 use crate::background::{BackgroundJob, Handle};
 use crate::batch::Refusal;
 use crate::log_preparation::LogPreparation;
@@ -244,6 +244,7 @@ impl Runner {
             let seconds = standstill.as_secs_f64();
             tracing::warn!(seconds, "this replica stood still: its disk did not answer, or the process was stopped");
             self.node.stood_still();
+            self.shared.expiry_guard.require_confirmation();
         }
         if self.shared.options.cluster.is_some() {
             self.shared.beats();
@@ -445,6 +446,7 @@ impl Runner {
         if let Some(settled_ms) = self.node.settled_time_ms() {
             shared.settled_ms.store(settled_ms, Ordering::Release);
         }
+        shared.expiry_guard.publish(self.node.ordered_time());
         shared.leads.store(self.node.leads(), Ordering::Relaxed);
         let statistics = &shared.statistics;
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);
@@ -482,6 +484,7 @@ impl Runner {
         let now = Instant::now();
         if now >= self.status_due {
             self.status_due = now + STATUS_STEP;
+            health::check(&self.shared, &mut self.node);
             let is_ready = self.is_stopping.is_none() && self.node.is_ready();
             self.shared.statistics.is_ready.store(is_ready, Ordering::Relaxed);
             *self.shared.cluster_status.lock() = Told::now(self.node.status());

@@ -39,6 +39,8 @@ pub(super) enum OperationResult {
     Appeared(Command, Shape),
     /// All of the state is here, for a read that goes through the order.
     Submit(Command, Shape),
+    /// A write has waited for the ordered time to be confirmed, and is checked again.
+    Retry(Command, Shape),
     /// The state can't be made current.
     Refused(Refusal),
     /// The replica has stopped.
@@ -86,6 +88,23 @@ async fn unless_it_stands_still<T, E>(
             return Ok(Err(error(Standstill::of(duration))));
         }
     }
+}
+
+/// Holds back a write that sets an expiry until the replica has seen the time of every acknowledged batch.
+pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
+    let replica = Arc::clone(replica);
+    Box::pin(async move {
+        // A read of no keys waits for the headers of old batches, but not for their execution.
+        let no_keys = Touches::keys(std::iter::empty(), |key| replica.engine().hash(key));
+        match when_current(Arc::clone(&replica), no_keys, false, || ()).await {
+            Ok(Ok(())) => {
+                replica.confirm_ordered_time();
+                OperationResult::Retry(command, shape)
+            }
+            Ok(Err(refusal)) => OperationResult::Refused(refusal),
+            Err(_) => OperationResult::Close,
+        }
+    })
 }
 
 /// Looks at keys that are to be watched.

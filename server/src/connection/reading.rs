@@ -130,7 +130,6 @@ impl Connection {
     /// Tells of a read that failed.
     pub(super) fn tell_fault(&mut self, result: Result<(), Fault>) {
         if let Err(fault) = result {
-            tracing::error!(%fault, "a read failed");
             let text = self.fault_text(&fault);
             ReplyWriter::new(&mut self.output, self.version).error(text);
         }

@@ -12,6 +12,7 @@ use skink_engine::command::{
 };
 use skink_engine::error::Fault;
 use skink_engine::evaluate::oversized_value;
+use skink_replication::alarm::Alarm;
 use skink_replication::workers::Turns;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -149,6 +150,21 @@ impl Connection {
         }
         if let Err(refusal) = self.context.server.replica.admit(command.only_deletes()) {
             return self.reply(|writer| writer.error(refusal_text(&refusal)));
+        }
+        if command.sets_expiry() {
+            let replica = &self.context.server.replica;
+            if let Err(ahead) = replica.admit_expiry() {
+                let action = Alarm::ClockAhead.action();
+                return self
+                    .reply(|writer| writer.error(format!("CLOCKAHEAD nothing was executed: {ahead}; {action}")));
+            }
+            if !replica.is_ordered_time_confirmed() {
+                match self.waiting.is_empty() {
+                    true => self.operation = Some(operation::confirm_ordered_time(replica, command, shape)),
+                    false => self.held = Some(Request::Execute { command, shape }),
+                }
+                return;
+            }
         }
         self.submit(command, shape, true);
     }
@@ -363,10 +379,7 @@ impl Connection {
                 self.session.watch(found);
                 self.ok();
             }
-            Err(fault) => {
-                tracing::error!(%fault, "a read failed");
-                self.fail_watch(self.fault_text(&fault));
-            }
+            Err(fault) => self.fail_watch(self.fault_text(&fault)),
         }
     }
 

@@ -95,6 +95,6 @@ fn handshake_advice(error: &io::Error) -> &'static str {
         Some(rustls::Error::InvalidCertificate(_)) => {
             "--tls-ca must name the server's certificate, or that of the authority that signed it"
         }
-        _ => "it may have no certificate (--tls-cert), have too many clients, or not have started yet; its log says so",
+        _ => "it may have no certificate (--tls-cert), or not have started yet; its log says so",
     }
 }

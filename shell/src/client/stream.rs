@@ -1,9 +1,12 @@
 //! A client's connection, encrypted or not.
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
+
+/// Longest plain-text refusal that is read in place of a TLS handshake, in bytes.
+const MAX_REFUSAL_LEN: u64 = 256;
 
 /// A connection to a server.
 #[derive(Debug)]
@@ -16,11 +19,19 @@ impl Stream {
     /// Over this connection, encrypted if there is a configuration for that.
     ///
     /// # Errors
-    /// The server does not speak TLS, or is not the one that it should be.
+    /// The server does not speak TLS, or is not the one that it should be. `ConnectionRefused` carries the text of its refusal.
     pub(super) fn open(mut socket: TcpStream, address: &str, config: Option<&Arc<ClientConfig>>) -> io::Result<Stream> {
         let Some(config) = config else { return Ok(Stream::Plain(socket)) };
         let name = super::access::name_of(address)?;
         let mut connection = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+        // A server at its connection limit answers with an error in plain text, which no TLS record begins like.
+        connection.write_tls(&mut socket)?;
+        let mut first = [0];
+        if socket.peek(&mut first)? == 1 && first == *b"-" {
+            let mut line = String::new();
+            BufReader::new(socket.take(MAX_REFUSAL_LEN)).read_line(&mut line)?;
+            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, line.trim_start_matches('-').trim_end()));
+        }
         while connection.is_handshaking() {
             connection.complete_io(&mut socket)?;
         }

@@ -9,7 +9,7 @@ use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
 /// What there is to show.
-const TOPICS: [&str; 6] = ["CHECKPOINTS", "CONFIG", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
+const TOPICS: [&str; 7] = ["ALARMS", "CHECKPOINTS", "CONFIG", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
 /// Words inside statements.
 const INNER_KEYWORDS: [&str; 14] = [
     "AND", "BETWEEN", "BY", "EXPIRE", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "REVISION", "STALE", "TO", "VALUE",
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(at_end("RE"), (0, vec!["READ".to_string()]));
         assert_eq!(at_end("COUNT; co").1, ["commit", "count"]);
         assert_eq!(at_end("SHOW RE").1, ["RECOVERY", "REPLICAS"]);
-        assert_eq!(at_end("READ 'a'; show ").1.len(), 6);
+        assert_eq!(at_end("READ 'a'; show ").1.len(), 7);
         assert_eq!(at_end("EXPLAIN DE").1, ["DELETE"]);
         assert_eq!(at_end("read wh"), (5, vec!["where".to_string()]));
         assert_eq!(at_end(".m"), (0, vec![".mode".to_string()]));

@@ -31,7 +31,7 @@ Statements end with a semicolon; keywords in any case, strings in single quotes 
   DELETE 'user:1' [IF VALUE = 'Bob'];
   INCREMENT 'visits' [BY -5];
   BEGIN; ...; COMMIT;                         all or nothing
-  EXPLAIN <statement>;   SHOW STATUS | REPLICAS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
+  EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
   CHECKPOINT;   BACKUP TO '/new/folder';      a folder on the server's machine
 Other words are commands of Redis, a line each: GET user:1, INFO, SCAN 0, ...
 Commands to this shell:

@@ -1,6 +1,7 @@
 //! How the status looks: a table for people, a line for each replica for programs and logs.
 
 use super::Look;
+use super::alarms::AlarmRow;
 use crate::replicas::ReplicaRow;
 use crate::table::{self, Column};
 use std::fmt::Write;
@@ -35,11 +36,14 @@ pub(super) fn table(look: &Look) -> String {
     for (address, recovery) in &look.recoveries {
         let _ = writeln!(text, "{address} is {}", recovery.progress().join("\n    "));
     }
+    for AlarmRow { replica, name, detail, action } in &look.alarms {
+        let _ = writeln!(text, "alarm {name} on replica {replica}: {detail}\n    to fix it, {action}");
+    }
     let _ = writeln!(text, "{}", summary(look));
     text
 }
 
-/// A line for each replica, `name=value` after its number, and one for each server that comes back.
+/// A line for each replica, `name=value` after its number, and one for each server that comes back and each alarm.
 pub(super) fn lines(look: &Look) -> String {
     let mut text = String::new();
     for row in &look.replicas {
@@ -51,6 +55,9 @@ pub(super) fn lines(look: &Look) -> String {
     }
     for (address, recovery) in &look.recoveries {
         let _ = writeln!(text, "recovering={address} {}", recovery.fields());
+    }
+    for alarm in &look.alarms {
+        let _ = writeln!(text, "alarm={} replica={}", alarm.name, alarm.replica);
     }
     text
 }
@@ -73,7 +80,7 @@ mod tests {
         let mut behind = replica(3, "follower", "catching up", 1200);
         (behind.executed, behind.lag) = (900, 334);
         let replicas = vec![replica(1, "follower", "serving", 1234), replica(2, "leader", "serving", 1234), behind];
-        Look { address: "127.0.0.1:7379".to_string(), replicas, recoveries: Vec::new() }
+        Look { address: "127.0.0.1:7379".to_string(), replicas, alarms: Vec::new(), recoveries: Vec::new() }
     }
 
     #[test]

@@ -96,7 +96,11 @@ fn passwords_change_while_clients_are_connected() {
     // What can't be used changes nothing.
     secret(folder.path(), "passwords", "short");
     assert_eq!(auth(new), b"+OK\r\n");
-    assert!(server.log().contains("the password in line 1 of "), "{}", server.log());
+    skink_tests::cluster::wait_until(
+        "the warning",
+        || server.log().contains("the password in line 1 of "),
+        || server.log(),
+    );
     secret(folder.path(), "passwords", new);
     assert_eq!(auth(PASSWORD), WRONG);
     assert_eq!(old.call(&[b"SET", b"k", b"v"]), b"+OK\r\n");

@@ -167,5 +167,8 @@ fn a_replica_with_a_segment_that_can_not_be_installed_stops_though_nobody_asks_f
         Err(refusal) => refusal.status,
     };
     let log = cluster.server(1).log();
-    assert!(status.code() == Some(3) && log.contains("a segment can't be installed: an empty data"), "{status}: {log}");
+    assert!(
+        status.code() == Some(3) && log.contains("corruption raised: a segment can't be installed"),
+        "{status}: {log}"
+    );
 }

@@ -21,16 +21,15 @@ fn options() -> Vec<&'static str> {
 
 /// Writes new values at another replica until this one has no room for them, unless it has none for what others wrote.
 fn need_room(cluster: &Cluster) {
-    let says = || cluster.server(FULL).log().matches("execution waits for room on the disk").count();
-    let before = says();
-    if cluster.info(FULL, "writes_wait_for_disk_space").as_deref() == Some("1") {
+    let waits = || cluster.info(FULL, "writes_wait_for_disk_space").as_deref() == Some("1");
+    if waits() {
         return;
     }
     let mut wire = cluster.wire(others(FULL)[0]);
     let needed = (0..2000).find(|number| {
         // The leader refuses what its log has no room for, and executes what that has.
         let reply = wire.call(&[b"SET", format!("filling:{number}").as_bytes(), &[b'v'; 20_000]]);
-        reply.starts_with(b"-DISKFULL") || says() > before
+        reply.starts_with(b"-DISKFULL") || waits()
     });
     assert!(needed.is_some(), "there is room");
 }

@@ -1,6 +1,7 @@
 //! Every kind of message comes back, and has the bytes that it always had; what is no message is an error.
 
 use super::{PeerMessage, StateDigest, Transfer};
+use crate::alarm::Alarm;
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
 use crate::node::handoff::message::{Handoff, sample_of_changes, samples as handoffs};
@@ -112,6 +113,15 @@ fn what_came_with_version_2_is_written_and_read_as_that_has_it_and_is_unknown_be
 }
 
 #[test]
+fn alarms_have_fixed_bits_and_are_unknown_before_version_2() {
+    let [first, second] = [1, 2].map(WireVersion::new);
+    let message = PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect());
+    assert_eq!(bytes_of(&message, second), [2, 18, 0b1_0001]);
+    assert!(PeerMessage::decode(&bytes_of(&message, first).into(), first).is_err());
+    assert_eq!(PeerMessage::decode(&bytes_of(&message, second).into(), second), Ok(message));
+}
+
+#[test]
 fn every_step_of_a_handoff_is_among_them() {
     let (version, samples) = (WireVersion::new(2), [&samples()[..], &later_samples()].concat());
     // Beyond, a number takes two bytes.
@@ -154,7 +164,7 @@ fn a_status_behind_all_instances_is_an_error() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..16) {
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..20) {
         let bytes: Vec<u8> = [WireVersion::NEWEST.get(), kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);

@@ -1,0 +1,227 @@
+//! Alarms: conditions that need an operator.
+//!
+//! ```text
+//! health checks, scrubber, failed reads --> Alarms --> the log (once when raised, once when cleared)
+//!                                                 '--> metrics, INFO, SHOW ALARMS, the other replicas
+//! ```
+//!
+//! Alarms are local to a process and are not stored: after a restart, each is raised again when its condition is detected.
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+/// A condition that needs an operator. The discriminant is the bit in an [`AlarmSet`], which replicas exchange.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Alarm {
+    /// Stored data failed a checksum or is missing.
+    Corruption = 0,
+    /// The state differs from another replica's, and no majority agrees with either.
+    Divergence = 1,
+    /// Writes are refused, or wait, for lack of disk space.
+    LowDisk = 2,
+    /// A majority of the replicas, or its leader, is unreachable.
+    NoQuorum = 3,
+    /// The ordered time is far ahead of the clocks of a majority.
+    ClockAhead = 4,
+    /// All client connection slots are in use.
+    ConnectionLimit = 5,
+    /// The TLS certificate expires soon.
+    CertificateExpiring = 6,
+    /// The TLS certificate has expired.
+    CertificateExpired = 7,
+}
+
+impl Alarm {
+    /// Every alarm.
+    pub const ALL: [Alarm; 8] = [
+        Alarm::Corruption,
+        Alarm::Divergence,
+        Alarm::LowDisk,
+        Alarm::NoQuorum,
+        Alarm::ClockAhead,
+        Alarm::ConnectionLimit,
+        Alarm::CertificateExpiring,
+        Alarm::CertificateExpired,
+    ];
+
+    /// The name used in logs, metrics and `skink status`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Alarm::Corruption => "corruption",
+            Alarm::Divergence => "divergence",
+            Alarm::LowDisk => "low_disk",
+            Alarm::NoQuorum => "no_quorum",
+            Alarm::ClockAhead => "clock_ahead",
+            Alarm::ConnectionLimit => "connection_limit",
+            Alarm::CertificateExpiring => "certificate_expiring",
+            Alarm::CertificateExpired => "certificate_expired",
+        }
+    }
+
+    /// What is wrong, for when no details are known.
+    pub fn summary(self) -> &'static str {
+        match self {
+            Alarm::Corruption => "stored data is corrupt",
+            Alarm::Divergence => "the state differs from another replica's, and no majority agrees with either",
+            Alarm::LowDisk => "disk space is too low to accept writes",
+            Alarm::NoQuorum => "quorum is lost: a majority of the replicas, or its leader, is unreachable",
+            Alarm::ClockAhead => "the ordered time is far ahead of the clock, so writes that set an expiry are refused",
+            Alarm::ConnectionLimit => "the client connection limit is reached",
+            Alarm::CertificateExpiring => "the TLS certificate expires soon",
+            Alarm::CertificateExpired => "the TLS certificate has expired",
+        }
+    }
+
+    /// What the operator should do.
+    pub fn action(self) -> &'static str {
+        match self {
+            Alarm::Corruption => {
+                "check the disk, then start this replica with an empty data directory, or restore a single server from a backup"
+            }
+            Alarm::Divergence => {
+                "stop the replicas, run `skink verify` on each data directory, and start the wrong one with an empty directory"
+            }
+            Alarm::LowDisk => "free disk space or delete keys; no restart is needed",
+            Alarm::NoQuorum => "start the missing replicas, or repair the network",
+            Alarm::ClockAhead => {
+                "correct the clocks if they are behind; otherwise wait until they catch up, or stop the servers and repair \
+                 the data with `skink restore --reset-clock`"
+            }
+            Alarm::ConnectionLimit => {
+                "close leaked or idle client connections; if maxclients is below 10000, raise the open-file limit"
+            }
+            Alarm::CertificateExpiring | Alarm::CertificateExpired => {
+                "renew the certificate in the --tls-cert file; no restart is needed"
+            }
+        }
+    }
+
+    /// How long the condition must be absent before the alarm is cleared. Measurements that hover around a threshold would flood the log.
+    fn hold_time(self) -> Duration {
+        match self {
+            Alarm::LowDisk | Alarm::ClockAhead | Alarm::ConnectionLimit => Duration::from_secs(1),
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn bit(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// A set of alarms. Bits that this version does not know are ignored.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlarmSet(u32);
+
+impl AlarmSet {
+    /// Whether the alarm is in the set.
+    pub fn contains(self, alarm: Alarm) -> bool {
+        self.0 & alarm.bit() != 0
+    }
+
+    /// The alarms in the set.
+    pub fn iter(self) -> impl Iterator<Item = Alarm> {
+        Alarm::ALL.into_iter().filter(move |alarm| self.contains(*alarm))
+    }
+}
+
+impl FromIterator<Alarm> for AlarmSet {
+    fn from_iter<I: IntoIterator<Item = Alarm>>(alarms: I) -> AlarmSet {
+        AlarmSet(alarms.into_iter().fold(0, |bits, alarm| bits | alarm.bit()))
+    }
+}
+
+#[derive(Debug)]
+struct Active {
+    detail: String,
+    last_seen: Instant,
+}
+
+/// The active alarms of this process.
+#[derive(Debug, Default)]
+pub struct Alarms {
+    active: Mutex<BTreeMap<Alarm, Active>>,
+}
+
+impl Alarms {
+    /// Reports that the condition holds. Returns whether this raised the alarm; otherwise only its detail is replaced.
+    pub fn raise(&self, alarm: Alarm, detail: String) -> bool {
+        let mut active = self.active.lock();
+        let is_new = !active.contains_key(&alarm);
+        if is_new {
+            tracing::error!("alarm {alarm} raised: {detail}; to fix it, {}", alarm.action());
+        }
+        active.insert(alarm, Active { detail, last_seen: Instant::now() });
+        is_new
+    }
+
+    /// Reports that the condition does not hold.
+    pub fn clear(&self, alarm: Alarm) {
+        let mut active = self.active.lock();
+        if active.get(&alarm).is_some_and(|it| it.last_seen.elapsed() >= alarm.hold_time()) {
+            active.remove(&alarm);
+            // A warning, so that `--log warn` shows both ends of an alarm.
+            tracing::warn!("alarm {alarm} cleared");
+        }
+    }
+
+    /// Reports the result of a periodic check: the problem found, if any.
+    pub fn update(&self, alarm: Alarm, problem: Option<String>) {
+        match problem {
+            Some(detail) => drop(self.raise(alarm, detail)),
+            None => self.clear(alarm),
+        }
+    }
+
+    /// Which alarms are active.
+    pub fn active(&self) -> AlarmSet {
+        self.active.lock().keys().copied().collect()
+    }
+
+    /// The active alarms, each with its latest detail.
+    pub fn details(&self) -> Vec<(Alarm, String)> {
+        self.active.lock().iter().map(|(alarm, it)| (*alarm, it.detail.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Alarm, AlarmSet, Alarms};
+
+    #[test]
+    fn an_alarm_is_raised_once_and_keeps_the_latest_detail() {
+        let alarms = Alarms::default();
+        assert!(alarms.raise(Alarm::NoQuorum, "first".into()));
+        assert!(!alarms.raise(Alarm::NoQuorum, "second".into()));
+        assert_eq!(alarms.details(), [(Alarm::NoQuorum, "second".to_string())]);
+        alarms.clear(Alarm::NoQuorum);
+        assert_eq!(alarms.active(), AlarmSet::default());
+        assert!(alarms.raise(Alarm::NoQuorum, "third".into()));
+    }
+
+    #[test]
+    fn a_threshold_alarm_is_cleared_only_after_its_hold_time() {
+        let alarms = Alarms::default();
+        let began = std::time::Instant::now();
+        alarms.raise(Alarm::LowDisk, String::new());
+        while alarms.active().contains(Alarm::LowDisk) {
+            alarms.clear(Alarm::LowDisk);
+            std::thread::sleep(Alarm::LowDisk.hold_time() / 20);
+        }
+        assert!(began.elapsed() >= Alarm::LowDisk.hold_time());
+    }
+
+    #[test]
+    fn unknown_bits_are_ignored() {
+        assert_eq!(AlarmSet(u32::MAX).iter().collect::<Vec<_>>(), Alarm::ALL);
+    }
+}

@@ -1,0 +1,76 @@
+//! The alarms that the server detects itself (connection limit, certificate expiry), and the rows of `SHOW ALARMS`.
+
+use crate::admission::ConnectionCounts;
+use crate::encryption::NotAfter;
+use crate::io_thread::ServerContext;
+use skink_replication::alarm::{Alarm, Alarms};
+use skink_replication::paxos::ReplicaId;
+use skink_replication::replica::Replica;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Remaining validity below which a certificate raises an alarm. ACME clients renew a 90-day certificate 30 days ahead.
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// Checks the conditions periodically, until the event loop ends.
+pub(crate) async fn watch(server: Arc<ServerContext>) {
+    let alarms = server.replica.alarms();
+    let (limit, mut turned_away) = (server.config.max_connections, 0);
+    loop {
+        let ConnectionCounts { open, refused, evicted } = server.admission.counts();
+        // The counters reveal a burst that came and went between two checks.
+        let is_at_limit = open >= limit || refused + evicted > turned_away;
+        turned_away = refused + evicted;
+        let detail = || {
+            format!(
+                "the limit of {limit} client connections is reached ({refused} refused and {evicted} evicted since the start)"
+            )
+        };
+        alarms.update(Alarm::ConnectionLimit, is_at_limit.then(detail));
+        if let Some(encryption) = &server.encryption {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            check_certificate(alarms, encryption.not_after(), now);
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn check_certificate(alarms: &Alarms, not_after: Option<NotAfter>, now: Duration) {
+    let expired = not_after.filter(|at| at.unix_duration() < now);
+    let expiring = not_after.filter(|at| (now..now + EXPIRY_WARNING).contains(&at.unix_duration()));
+    alarms.update(Alarm::CertificateExpired, expired.map(|at| format!("the TLS certificate expired at {at}")));
+    alarms.update(Alarm::CertificateExpiring, expiring.map(|at| format!("the TLS certificate expires at {at}")));
+}
+
+/// `SHOW ALARMS`: the column names, then this replica's alarms, then those that the others reported.
+pub(crate) fn rows(replica: &Replica) -> Vec<Vec<String>> {
+    let row = |replica: ReplicaId, alarm: Alarm, detail: String| {
+        vec![replica.to_string(), alarm.to_string(), detail, alarm.action().to_string()]
+    };
+    let status = replica.status();
+    let names = ["replica", "alarm", "detail", "action"].map(String::from).to_vec();
+    let own = replica.alarms().details().into_iter().map(|(alarm, detail)| row(status.own, alarm, detail));
+    let peers = status.peer_alarms.iter().map(|(peer, alarm)| row(*peer, *alarm, alarm.summary().to_string()));
+    std::iter::once(names).chain(own).chain(peers).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Alarm, Alarms, Duration, EXPIRY_WARNING, NotAfter, check_certificate};
+
+    #[test]
+    fn a_certificate_is_valid_then_expiring_then_expired() {
+        let (alarms, second) = (Alarms::default(), Duration::from_secs(1));
+        let end = Duration::from_secs(2_000_000_000);
+        let active_at = |now| {
+            check_certificate(&alarms, Some(NotAfter::from_unix_duration(end).unwrap()), now);
+            alarms.active().iter().collect::<Vec<_>>()
+        };
+        assert_eq!(active_at(end - EXPIRY_WARNING), []);
+        assert_eq!(active_at(end - EXPIRY_WARNING + second), [Alarm::CertificateExpiring]);
+        assert_eq!(active_at(end), [Alarm::CertificateExpiring]);
+        assert_eq!(active_at(end + second), [Alarm::CertificateExpired]);
+        assert_eq!(alarms.details()[0].1, "the TLS certificate expired at 2033-05-18T03:33:20Z");
+    }
+}

@@ -1,0 +1,122 @@
+//! The signals of `skink serve`.
+//!
+//! | signal | during start-up | afterwards |
+//! | --- | --- | --- |
+//! | SIGINT, SIGTERM | exit at once: nothing was accepted yet | a clean stop; a second one exits at once |
+//! | SIGHUP | reload as soon as the server has started | reload passwords and the certificate |
+//!
+//! Signals are taken by the signal-hook crate: it hands them to a thread as values, so that what is done about them
+//! is ordinary code, which a handler's can't be; ctrlc can't tell the signals apart, and tokio's needs a
+//! runtime here for nothing else.
+
+use crate::logging::LogQueue;
+use nix::sys::signal::{SigSet, Signal};
+use parking_lot::Mutex;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use skink_server::{Reloader, RunningServer, Stopper};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an immediate exit waits for the log.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Keeps SIGHUP from ending the process, and queues it for a [`SignalHandler`]. Call it before any thread is started.
+///
+/// # Errors
+/// The handler cannot be installed.
+pub fn catch_hangup() -> io::Result<Signals> {
+    let signals = Signals::new([SIGHUP])?;
+    SigSet::from(Signal::SIGHUP).thread_unblock()?;
+    Ok(signals)
+}
+
+/// Blocks SIGHUP before an `exec`, which resets handlers but keeps the mask, until the new image calls [`catch_hangup`].
+///
+/// # Errors
+/// The signal mask cannot be changed.
+pub fn defer_hangup() -> io::Result<()> {
+    Ok(SigSet::from(Signal::SIGHUP).thread_block()?)
+}
+
+enum Phase {
+    Starting { is_reload_pending: bool },
+    Running(Stopper, Reloader),
+    Stopping,
+}
+
+/// Acts on signals, in a thread of its own.
+pub struct SignalHandler {
+    phase: Arc<Mutex<Phase>>,
+}
+
+impl SignalHandler {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// A handler cannot be installed, or the thread cannot be started.
+    pub fn start(mut signals: Signals, log: Arc<LogQueue>) -> io::Result<SignalHandler> {
+        signals.add_signal(SIGINT)?;
+        signals.add_signal(SIGTERM)?;
+        let phase = Arc::new(Mutex::new(Phase::Starting { is_reload_pending: false }));
+        let shared = Arc::clone(&phase);
+        std::thread::Builder::new().name("signals".to_string()).spawn(move || {
+            for signal in signals.forever() {
+                match signal {
+                    SIGHUP => reload(&mut shared.lock()),
+                    _ => stop(&mut shared.lock(), signal, &log),
+                }
+            }
+        })?;
+        Ok(SignalHandler { phase })
+    }
+
+    /// From now on there is a server to stop or reload.
+    pub fn on_started(&self, server: &RunningServer) {
+        let mut phase = self.phase.lock();
+        if matches!(*phase, Phase::Starting { is_reload_pending: true }) {
+            server.reloader().reload();
+        }
+        *phase = Phase::Running(server.stopper(), server.reloader());
+    }
+
+    /// Whether a signal has asked the server to stop.
+    pub fn is_stopping(&self) -> bool {
+        matches!(*self.phase.lock(), Phase::Stopping)
+    }
+}
+
+fn reload(phase: &mut Phase) {
+    match phase {
+        Phase::Starting { is_reload_pending } => {
+            tracing::info!("SIGHUP: passwords and the certificate will be reloaded when start-up completes");
+            *is_reload_pending = true;
+        }
+        Phase::Running(_, reloader) => {
+            tracing::info!("SIGHUP: reloading passwords and the certificate");
+            reloader.reload();
+        }
+        Phase::Stopping => tracing::info!("SIGHUP: ignored, because the server is stopping"),
+    }
+}
+
+fn stop(phase: &mut Phase, signal: i32, log: &LogQueue) {
+    let code = match std::mem::replace(phase, Phase::Stopping) {
+        Phase::Running(stopper, _) => {
+            tracing::info!(signal, "stopping; a second signal exits at once");
+            return stopper.stop();
+        }
+        // It may wait for other replicas for as long as they don't come.
+        Phase::Starting { .. } => {
+            tracing::info!(signal, "stopping during start-up");
+            0
+        }
+        Phase::Stopping => {
+            tracing::warn!(signal, "a second signal: exiting at once");
+            128 + signal
+        }
+    };
+    log.flush(EXIT_TIMEOUT);
+    std::process::exit(code);
+}

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! FORMAT        what this directory is; made first ("being made", "being restored"), made final last
+//! HOLDS         which checkpoints are held for an external copy, and until when
 //! LABEL         what the layer above keeps here
 //! LOCK          held by the process that has the directory open
 //! catalog/      small durable facts
@@ -24,13 +25,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKDIR";
+/// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
+pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
-const OTHERS: [&str; 13] = [
+const OTHERS: [&str; 15] = [
     OUTLINE,
     LENDER,
     "BACKUP.new",
     "FORMAT",
     "FORMAT.new",
+    HOLDS,
+    "HOLDS.new",
     label::NAME,
     "LABEL.new",
     "LOCK",
@@ -43,6 +48,7 @@ const OTHERS: [&str; 13] = [
 /// What can be there before `FORMAT`. Under any other name a start might remove what is somebody else's.
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
 const OUTLINE: &str = "outline";
+const HOLDS: &str = "HOLDS";
 const LENDER: &str = "BACKUP";
 const SEGMENTS_OLD: &str = "segments.old";
 
@@ -146,13 +152,28 @@ impl Directory {
                 root.display()
             )));
         }
-        let lock = disk.lock(&root.join("LOCK")).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => refused(format!(
-                "{} is in use by another skink process; stop that one first, or connect to it",
-                root.display()
-            )),
-            _ => denied(error),
-        })?;
+        let lock_file = root.join("LOCK");
+        let take_lock = || {
+            disk.lock(&lock_file).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock if disk.metadata(&lock_file).is_ok_and(|file| file.links > 1) => refused(format!(
+                    "{} is in use by another skink process, or is a hard-link copy of a directory that is; stop that \
+                     process first, or connect to it",
+                    root.display()
+                )),
+                io::ErrorKind::WouldBlock => refused(format!(
+                    "{} is in use by another skink process; stop that one first, or connect to it",
+                    root.display()
+                )),
+                _ => denied(error),
+            })
+        };
+        let mut lock = take_lock()?;
+        // A hard-link copy must not be locked out by this process.
+        if disk.metadata(&lock_file).is_ok_and(|file| file.links > 1) {
+            disk.remove_file(&lock_file).map_err(denied)?;
+            drop(lock);
+            lock = take_lock()?;
+        }
         let directory = Directory { root: root.to_path_buf(), _lock: Some(lock) };
         let format = if is_made { Some(directory.read_format(environment)?) } else { None };
         Ok((directory, format))
@@ -183,6 +204,13 @@ impl Directory {
             io::ErrorKind::NotFound => refused(format!("{} is no Skink data directory", self.root.display())),
             _ => Fault::io("reading", &path)(error),
         })?;
+        if bytes.starts_with(LINKED_IN_USE) {
+            return Err(refused(format!(
+                "{0} is a hard-link copy of a data directory that was in use, and shares its changing log; restore a \
+                 folder in {0}/checkpoints with skink restore instead",
+                self.root.display()
+            )));
+        }
         page::decode(MAGIC, &bytes).map_err(|what| match page::is_newer(MAGIC, page::FORMAT_VERSION, &bytes) {
             true => Fault::newer(&path, &what),
             false => Fault::corrupt(&path, 0, what),
@@ -372,6 +400,11 @@ impl Directory {
     /// Folder in which a donor's checkpoint is received.
     pub fn incoming(&self) -> PathBuf {
         self.root.join("incoming")
+    }
+
+    /// File that lists the held checkpoints.
+    pub(crate) fn holds_file(&self) -> PathBuf {
+        self.root.join(HOLDS)
     }
 
     /// File that names the backup which lends segments.

@@ -18,6 +18,8 @@ mod donor;
 mod execute;
 mod foresight;
 mod handover;
+mod hard_links;
+mod holds;
 mod images;
 mod incoming;
 mod install;
@@ -29,6 +31,7 @@ mod names;
 mod open;
 mod pace;
 mod pins;
+mod quick_check;
 mod range;
 mod restore;
 mod room;
@@ -43,6 +46,9 @@ pub use backup::BackupInfo;
 pub use checkpoint::{CheckpointInfo, Cut};
 pub use donor::PinnedCheckpoint;
 pub use handover::{Among, Found, Version};
+pub use hard_links::disown_linked_copies;
+pub use holds::MAX_HOLD;
+pub(crate) use holds::held_instances;
 pub use incoming::{CheckedIncoming, Incoming};
 pub(crate) use lender::lender_of;
 pub use maintenance::{DiskIs, SpaceReport};
@@ -130,6 +136,7 @@ struct PendingCut {
 struct Background {
     /// The kept checkpoints, oldest first.
     checkpoints: Vec<KeptCheckpoint>,
+    holds: holds::Holds,
     /// Folders of those that the start could not read, until it is known to do without them.
     unreadable: Vec<PathBuf>,
     /// Folders of those that are kept no more, while they are read, or until there is time to remove them.
@@ -250,10 +257,11 @@ impl Engine {
         Instance::new(self.last_checkpoint.load(Ordering::Acquire)).unwrap_or_default()
     }
 
-    /// Instances and folders of the checkpoints that are kept, oldest first.
+    /// Instances and folders of the checkpoints that are kept or held, oldest first.
     pub fn kept_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
         let background = self.background.lock();
-        background.checkpoints.iter().map(|checkpoint| (checkpoint.instance, checkpoint.folder.path())).collect()
+        let kept = background.checkpoints.iter().map(|checkpoint| (checkpoint.instance, &checkpoint.folder));
+        background.holds.detached().chain(kept).map(|(instance, folder)| (instance, folder.path())).collect()
     }
 
     fn lock_segment(&self, index: usize) -> Result<Guard<'_>, Fault> {

@@ -17,6 +17,7 @@ pub use real::{RealDisk, SystemClock};
 
 use map::{Appender, PrivateBytes};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub struct Metadata {
     pub allocated: u64,
     /// How many names the file has.
     pub links: u64,
+    /// Modification time in whole seconds since 1970, if the file system keeps one.
+    pub modified_s: Option<i64>,
     /// Whether it is a folder.
     pub is_folder: bool,
 }
@@ -121,8 +124,11 @@ pub trait DiskFile: Send + Sync {
     /// Free bytes of the disk that it is on.
     fn free_bytes(&self) -> io::Result<u64>;
     /// Cuts the file to this length. `ResourceBusy` where it would get shorter and this process has it mapped, under whatever
-    /// name: reading what was cut off would end the process.
+    /// name: reading what was cut off would end the process. A greater length adds a hole, which takes no disk space.
     fn truncate(&self, len: u64) -> io::Result<()>;
+    /// Frees the disk space of a range, which then reads as zeros; the length stays. `ResourceBusy` if this process has the
+    /// file mapped, `Unsupported` if the file system has no holes.
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()>;
     /// Maps the file to append to, with `tail` as the end of what is in it, for a file that may grow to `capacity` bytes.
     fn map_append(self: Arc<Self>, capacity: u64, tail: u64) -> io::Result<Appender>;
     /// Maps the whole file so that changes stay in memory.

@@ -1,6 +1,6 @@
 //! Small helpers over the disk.
 
-use crate::env::{Disk, DiskFile, Open};
+use crate::env::{BLOCK, Disk, DiskFile, Open};
 use crate::error::Fault;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -90,25 +90,39 @@ pub fn remove_gently(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
     }
 }
 
-/// Shortens a file, in steps; whether that could be done: one that somebody has mapped stays as it is.
+/// Frees the disk space of a file from an offset on, in steps, and keeps its length, so that a program that is copying the file
+/// does not see it shrink. Returns `false` if the file is mapped or the file system has no holes.
 ///
 /// # Errors
 /// Faults of the disk.
-pub fn shorten_gently(disk: &dyn Disk, path: &Path, len: u64) -> Result<bool, Fault> {
-    shorten(disk, path, len).map_err(Fault::io("shortening", path))
+pub fn free_tail(disk: &dyn Disk, path: &Path, offset: u64) -> Result<bool, Fault> {
+    let attempt = || -> io::Result<()> {
+        let file = disk.open(path, Open::ReadWrite)?;
+        let (first, mut end) = (offset.next_multiple_of(BLOCK as u64), file.len()?);
+        while end > first {
+            let start = ((end - 1) / REMOVE_STEP * REMOVE_STEP).max(first);
+            file.punch_hole(start..end)?;
+            end = start;
+        }
+        Ok(())
+    };
+    match attempt() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::Unsupported) => Ok(false),
+        result => result.map(|()| true).map_err(Fault::io("freeing the end of", path)),
+    }
 }
 
-fn shorten(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<bool> {
+fn shorten(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<()> {
     let file = disk.open(path, Open::ReadWrite)?;
     let mut present = file.len()?;
     while present > len {
         present = present.saturating_sub(REMOVE_STEP).max(len);
         match file.truncate(present) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => break,
             result => result?,
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Writes a small file under another name, makes it durable, and puts it in place, durably.
@@ -116,6 +130,16 @@ fn shorten(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<bool> {
 /// # Errors
 /// A full disk: what was in place before stays. Other faults of the disk.
 pub fn write_atomically(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), Fault> {
+    write_atomically_with(disk, path, bytes, |_, _| Ok(()))
+}
+
+/// The same; `adjust` gets the new file and its temporary path before it is synced.
+pub(crate) fn write_atomically_with(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes: &[u8],
+    adjust: impl Fn(&dyn DiskFile, &Path) -> io::Result<()>,
+) -> Result<(), Fault> {
     let new_path = path.with_extension("new");
     let write = || -> io::Result<Arc<dyn DiskFile>> {
         match disk.remove_file(&new_path) {
@@ -124,6 +148,7 @@ pub fn write_atomically(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<()
         }
         let file = disk.open(&new_path, Open::CreateNew)?;
         file.write_all_at(bytes, 0)?;
+        adjust(file.as_ref(), &new_path)?;
         Ok(file)
     };
     let file = write().map_err(Fault::io("writing", path))?;
@@ -156,7 +181,7 @@ pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_
 
 #[cfg(test)]
 mod tests {
-    use super::{REMOVE_STEP, SyncGroup, remove_gently, shorten_gently};
+    use super::{REMOVE_STEP, SyncGroup, free_tail, remove_gently};
     use crate::env::sim::SimDisk;
     use crate::env::{Disk, Open, RealDisk};
     use std::path::Path;
@@ -178,7 +203,7 @@ mod tests {
         file.allocate(len).unwrap();
         file.write_all_at(b"last", len - 4).unwrap();
         let reader = file.map_append(len, len).unwrap().reader();
-        assert!(!shorten_gently(disk, &path, 4096).unwrap());
+        assert!(!free_tail(disk, &path, 4096).unwrap());
         disk.hard_link(&path, &folder.join("other")).unwrap();
         remove_gently(disk, &path).unwrap();
         remove_gently(disk, &folder.join("other")).unwrap();
@@ -198,13 +223,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_nobody_has_mapped_is_shortened() {
+    fn freeing_the_tail_of_an_unmapped_file_keeps_its_length() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         let file = RealDisk.open(&path, Open::CreateNew).unwrap();
         file.allocate(3 * REMOVE_STEP).unwrap();
         drop(file.clone().map_append(3 * REMOVE_STEP, 0).unwrap());
-        assert!(shorten_gently(&RealDisk, &path, 5).unwrap());
-        assert_eq!(file.len().unwrap(), 5);
+        assert!(free_tail(&RealDisk, &path, 5).unwrap());
+        let metadata = RealDisk.metadata(&path).unwrap();
+        assert!(metadata.len == 3 * REMOVE_STEP && metadata.allocated < REMOVE_STEP, "{metadata:?}");
     }
 }

@@ -10,6 +10,7 @@ use crate::page;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKMAN";
@@ -19,7 +20,7 @@ pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 /// Bound on a manifest's length: 65,536 segments and as many proxies take less.
 const MAX_LEN: u64 = 16 << 20;
 /// The version that is written, and the oldest one that is read.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 const OLDEST_VERSION: u32 = 1;
 
 /// Bound on what the order keeps with a checkpoint, in bytes.
@@ -71,9 +72,12 @@ pub struct Manifest {
     /// What the order keeps with a checkpoint; opaque here, and at most [`MAX_ORDERING_LEN`] long. A single replica
     /// keeps nothing.
     pub ordering: Vec<u8>,
+    /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may hold other
+    /// images under the same names, left by another data directory; they would index the wrong records.
+    pub images: BTreeSet<SegmentId>,
 }
 
-/// A manifest as version 1 has it.
+/// A manifest as version 1 has it. Version 2 appends `ordering`.
 #[derive(Deserialize)]
 struct ManifestVersion1 {
     shape: Shape,
@@ -85,11 +89,11 @@ struct ManifestVersion1 {
     segments: Vec<SegmentCut>,
 }
 
-impl From<ManifestVersion1> for Manifest {
-    fn from(old: ManifestVersion1) -> Manifest {
-        let ManifestVersion1 { shape, instance, time_ms, log_position, is_clean_stop, proxies, segments } = old;
-        let ordering = Vec::new();
-        Manifest { shape, instance, time_ms, log_position, is_clean_stop, proxies, segments, ordering }
+impl ManifestVersion1 {
+    fn with_ordering(self, ordering: Vec<u8>) -> Manifest {
+        let ManifestVersion1 { shape, instance, time_ms, log_position, is_clean_stop, proxies, segments } = self;
+        let images = (0..shape.segments).map(SegmentId).collect();
+        Manifest { shape, instance, time_ms, log_position, is_clean_stop, proxies, segments, ordering, images }
     }
 }
 
@@ -137,8 +141,14 @@ impl Manifest {
     /// What is wrong with it.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
         let page = page::open(MAGIC, OLDEST_VERSION..=VERSION, bytes)?;
-        let manifest: Manifest =
-            if page.version == 1 { page.fields::<ManifestVersion1>()?.into() } else { page.fields()? };
+        let manifest: Manifest = match page.version {
+            1 => page.fields::<ManifestVersion1>()?.with_ordering(Vec::new()),
+            2 => page.fields().map(|(old, ordering)| ManifestVersion1::with_ordering(old, ordering))?,
+            _ => page.fields()?,
+        };
+        if page.padding.iter().any(|&byte| byte != 0) {
+            return Err("its padding is not zero".into());
+        }
         if manifest.segments.len() != usize::from(manifest.shape.segments) {
             return Err("it does not list as many segments as it says".into());
         }
@@ -186,6 +196,7 @@ mod tests {
             proxies: Vec::new(),
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
+            images: [crate::key::SegmentId(1)].into(),
         }
     }
 

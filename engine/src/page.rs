@@ -70,6 +70,8 @@ pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, S
 pub struct Page<'b> {
     /// Its format version.
     pub version: u32,
+    /// What follows the checksum.
+    pub padding: &'b [u8],
     body: &'b [u8],
 }
 
@@ -110,7 +112,7 @@ pub fn open<'b>(magic: &[u8; 8], versions: RangeInclusive<u32>, bytes: &'b [u8])
             "it has format version {version}, this program reads {read}: use the program that wrote it"
         ));
     }
-    Ok(Page { version, body })
+    Ok(Page { version, padding: &bytes[end + 4..], body })
 }
 
 /// Whether a small file or a header page is whole, and of a version after this one.

@@ -2,7 +2,7 @@
 
 use crate::catalog;
 use crate::directory::{Directory, Format, Stage};
-use crate::engine::{check_names, lender_of, place};
+use crate::engine::{check_names, held_instances, lender_of, place};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::log::{self, LogFiles, LogOptions};
@@ -103,8 +103,11 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
             manifests.push(manifest);
         }
     }
-    match (manifests.first(), manifests.last()) {
-        (Some(oldest), Some(newest)) => {
+    match manifests.last() {
+        Some(newest) => {
+            // A hold keeps a checkpoint's folder, but not the log that follows it.
+            let held = held_instances(environment, &directory);
+            let oldest = manifests.iter().find(|manifest| !held.contains(&manifest.instance)).unwrap_or(newest);
             verify_live(environment, &directory, newest, &mut report)?;
             verify_log(environment, &directory, &format, (oldest, newest), &mut report)?;
         }
@@ -153,10 +156,10 @@ fn verify_checkpoint(
         note(readable(check_segment_file(&place, id, &cut, &path, &mut |_| Ok(())), &path), report)?;
         report.segment_files += 1;
         report.segment_bytes += cut.length;
-        note(
-            check_image_file(&place, id, cut.generation, &folder.join(Place::image_name(id, cut.generation))),
-            report,
-        )?;
+        if manifest.images.contains(&id) {
+            let image = folder.join(Place::image_name(id, cut.generation));
+            note(check_image_file(&place, id, cut.generation, &image), report)?;
+        }
     }
     Ok(Some(manifest))
 }

@@ -2,8 +2,8 @@
 //!
 //! The fixtures in `tests/golden` are data directories and a log, without the zeros at the ends of the preallocated
 //! files. After a deliberate change of a format `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written`
-//! writes them anew. Old ones must stay readable, so that is a new folder next to this version's: in `version-2` is the
-//! directory, whose manifest differs from that of version 1. The log is the same.
+//! writes them anew. Old ones must stay readable, so that is a new folder next to this version's: in `version-3` is the
+//! directory, whose manifest differs from those of versions 1 and 2. The log is the same.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const BLOCK: usize = 4096;
-/// The directory that is written, and the one whose manifest is read besides.
-const DIRECTORY: &str = "version-2/directory";
-const OLD_DIRECTORY: &str = "version-1/directory";
+/// The directory that is written, and the older ones that are still read, with what the order keeps in them.
+const DIRECTORY: &str = "version-3/directory";
+const OLD_DIRECTORIES: [(&str, &[u8]); 2] = [("version-1/directory", b""), ("version-2/directory", ORDERING)];
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions =
@@ -216,13 +216,15 @@ fn a_data_directory_is_read_as_ever() {
 }
 
 #[test]
-fn a_data_directory_of_version_1_is_read() {
-    expect_read(OLD_DIRECTORY, b"");
-    // What differs is the manifest, and nothing else.
-    let (old, new) = (read_fixtures(OLD_DIRECTORY), read_fixtures(DIRECTORY));
-    assert_eq!(old.keys().collect::<Vec<_>>(), new.keys().collect::<Vec<_>>());
-    let changed: Vec<_> = old.iter().filter(|(path, bytes)| new[*path] != **bytes).map(|(path, _)| path).collect();
-    assert_eq!(changed, [Path::new("checkpoints/0000000000000072/MANIFEST")]);
+fn data_directories_of_older_versions_are_read() {
+    for (directory, ordering) in OLD_DIRECTORIES {
+        expect_read(directory, ordering);
+        // What differs is the manifest, and nothing else.
+        let (old, new) = (read_fixtures(directory), read_fixtures(DIRECTORY));
+        assert_eq!(old.keys().collect::<Vec<_>>(), new.keys().collect::<Vec<_>>());
+        let changed: Vec<_> = old.iter().filter(|(path, bytes)| new[*path] != **bytes).map(|(path, _)| path).collect();
+        assert_eq!(changed, [Path::new("checkpoints/0000000000000072/MANIFEST")]);
+    }
 }
 
 fn expect_read(fixtures: &str, ordering: &[u8]) {

@@ -6,7 +6,7 @@ mod space;
 use crate::recovery::RecoveryState;
 use crate::replica::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
-use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind};
+use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind, disown_linked_copies};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use space::{Maintenance, SpaceWatch};
@@ -181,6 +181,7 @@ impl Worker {
         self.has_more_work = !self.install_waiting();
         loop {
             self.remove_leftovers_for_room()?;
+            allow_full(disown_linked_copies(&engine))?;
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
@@ -237,7 +238,7 @@ impl Worker {
                 None => self.look_for_work()?,
             }
         }
-        Ok(())
+        allow_full(disown_linked_copies(&engine)).map(drop)
     }
 
     /// The first answers need few segments, and the processor.

@@ -37,6 +37,19 @@ impl Engine {
     /// # Errors
     /// The folder exists, or would be inside of a data directory; its disk has no room; damage; faults of the disk. Nothing is left then, but folders that were made above it, and what others have put there.
     pub fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
+        self.backup_after(folder, || Ok(()))
+    }
+
+    /// The same, after calling `take_checkpoint`. That happens only once the folder is created and its disk is known to have
+    /// room, so a refused backup does not rotate the kept checkpoints.
+    ///
+    /// # Errors
+    /// Those of [`Engine::backup`] and of `take_checkpoint`.
+    pub fn backup_after(
+        &self,
+        folder: &Path,
+        take_checkpoint: impl FnOnce() -> Result<(), Fault>,
+    ) -> Result<BackupInfo, Fault> {
         let disk = self.environment.disk.as_ref();
         if disk.metadata(folder).is_ok() {
             return Err(exists(folder));
@@ -54,17 +67,18 @@ impl Engine {
                 "{shown} would be inside of a data directory; name a folder elsewhere"
             )));
         }
-        // It stays while it is copied, which takes minutes where the state is large; later checkpoints don't wait for that.
-        let source = self.newest_checkpoint()?;
         let mut claim = Claim::make(disk, folder, (self.environment.random)())?;
-        let copied = self.copy_checkpoint(&source, &mut claim);
+        let copied = self.check_room_for_backup(folder, &self.segment_cuts()).and_then(|()| {
+            take_checkpoint()?;
+            // It stays while it is copied, which takes minutes where the state is large; later checkpoints don't wait for that.
+            self.copy_checkpoint(&self.newest_checkpoint()?, &mut claim)
+        });
         // It may be on the disk of the data directory, and is of no use.
         if copied.is_err()
             && let Err(fault) = claim.remove()
         {
             tracing::warn!(%fault, "what there is of a backup that failed can't be removed");
         }
-        drop(source);
         if let Err(fault) = self.drop_unread_folders() {
             // The backup is good all the same, and the next checkpoint tries again.
             tracing::warn!(%fault, "the checkpoint that was copied can't be removed");
@@ -72,11 +86,9 @@ impl Engine {
         copied
     }
 
-    fn copy_checkpoint(&self, source: &PinnedCheckpoint, claim: &mut Claim<'_>) -> Result<BackupInfo, Fault> {
-        let (disk, folder, manifest) = (claim.disk, claim.folder, source.manifest());
-        let bytes: u64 = manifest.files().map(|(_, cut)| cut.length).sum();
-        let free = disk.free_bytes(folder).map_err(Fault::io("looking at", folder))?;
-        let needed = manifest.files().map(|(_, cut)| lent_len(&cut)).sum::<u64>() + self.room_for_writes();
+    fn check_room_for_backup(&self, folder: &Path, cuts: &[SegmentCut]) -> Result<(), Fault> {
+        let free = self.environment.disk.free_bytes(folder).map_err(Fault::io("looking at", folder))?;
+        let needed = cuts.iter().map(lent_len).sum::<u64>() + self.room_for_writes();
         if free < needed {
             return Err(Fault::Refused(format!(
                 "the disk of {} has {} MiB free, and the backup needs {} MiB; make room, or name a folder on another one",
@@ -85,6 +97,13 @@ impl Engine {
                 needed.div_ceil(1 << 20)
             )));
         }
+        Ok(())
+    }
+
+    fn copy_checkpoint(&self, source: &PinnedCheckpoint, claim: &mut Claim<'_>) -> Result<BackupInfo, Fault> {
+        let (folder, manifest) = (claim.folder, source.manifest());
+        let bytes: u64 = manifest.files().map(|(_, cut)| cut.length).sum();
+        self.check_room_for_backup(folder, &manifest.segments)?;
         for (id, cut) in manifest.files() {
             let name = Place::segment_name(id, cut.generation);
             copy_to_new(&self.place, id, &cut, &source.open(&name)?, &claim.next(&name)?)?;
@@ -229,7 +248,7 @@ pub(super) fn copy_image(
 }
 
 /// Copies a file, durably.
-fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
+pub(super) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
     let len = source.len().map_err(Fault::io("reading", from))?;
     let target = disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
     allocate_copy(target.as_ref(), len, to)?;

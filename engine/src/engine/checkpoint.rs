@@ -2,7 +2,7 @@
 
 use super::kept::{CheckpointFolder, KeptCheckpoint};
 use super::pace::{Pace, WRITEBACK_STEP};
-use super::{Background, Engine, PendingCut};
+use super::{Background, Engine, PendingCut, quick_check};
 use crate::env::map::POPULATE_STEP;
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
@@ -108,6 +108,11 @@ impl Engine {
         if cut.instance < self.last_checkpoint() {
             return self.newest_info(started);
         }
+        // A held folder may be in the middle of a copy, so it is not replaced. It has the same state as this cut.
+        if cut.instance == self.last_checkpoint() && self.background.lock().holds.contains(cut.instance) {
+            self.abandon(cut);
+            return self.newest_info(started);
+        }
         // What it names must be here.
         while self.bring_lent()? {}
         let last = self.background.lock().checkpoints.last().map(|checkpoint| Arc::clone(&checkpoint.segments));
@@ -127,6 +132,7 @@ impl Engine {
             proxies: cut.proxies.clone(),
             segments: cut.segments.clone(),
             ordering: cut.ordering.clone(),
+            images: BTreeSet::new(),
         };
         let previous = background.checkpoints.last().map(|checkpoint| checkpoint.folder.path());
         let folder = Manifest::folder(&self.directory.checkpoints(), cut.instance);
@@ -204,7 +210,10 @@ impl Engine {
             let start = if old.generation == segment.generation { old.length } else { 0 };
             new_bytes += segment.length - start;
             let id = SegmentId(number as u16);
-            let file = group.open(self.place.segment_path(id, segment.generation), Open::ReadWrite)?;
+            let path = self.place.segment_path(id, segment.generation);
+            let file = group.open(path.clone(), Open::ReadWrite)?;
+            quick_check::extend_segment(&self.segments[number], file.as_ref())
+                .map_err(Fault::io("extending", &path))?;
             self.write_back(id, segment.generation, file.as_ref(), start, pace)?;
             if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
                 pace.write(|| group.sync())?;
@@ -231,11 +240,14 @@ impl Engine {
         pace: &mut Pace,
     ) -> Result<(), Fault> {
         let path = self.place.segment_path(id, generation);
-        let length = || file.len().map_err(Fault::io("asking for the length of", &path));
-        let end = length()?;
+        let end = file.len().map_err(Fault::io("asking for the length of", &path))?;
+        // If the segment is compacted meanwhile, the end of this file becomes a hole.
+        let is_hole = |at| {
+            self.segments[id.index()].cut().generation != generation
+                && self.environment.disk.metadata(&path).is_ok_and(|metadata| metadata.allocated <= at)
+        };
         let mut at = start;
-        // It gets shorter when the segment is compacted meanwhile.
-        while at < end.min(length()?) {
+        while at < end && !is_hole(at) {
             let len = WRITEBACK_STEP.min(end - at);
             if let Some(mut guard) = self.segments[id.index()].lock_installed()
                 && guard.installed().generation() == generation
@@ -279,10 +291,11 @@ impl Engine {
                 disk.hard_link(&from, &new_folder.join(&name)).map_err(Fault::io("linking", &from))?;
             }
             let images = self.link_images(manifest, &new_folder, previous)?;
-            let path = Manifest::path(&new_folder);
-            files::write_atomically(disk, &path, &manifest.encode())?;
+            let manifest = Manifest { images: images.all, ..manifest.clone() };
+            let newest = background.checkpoints.last().map(|checkpoint| checkpoint.folder.path());
+            quick_check::write_manifest(disk, &new_folder, &manifest, newest.as_deref())?;
             self.put_in_place(background, &new_folder, folder, manifest.instance)?;
-            self.images_are_kept(&images);
+            self.images_are_kept(&images.new);
             Ok(())
         })();
         if result.is_err() {

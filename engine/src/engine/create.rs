@@ -16,6 +16,7 @@ use crate::log::{LogFiles, LogOptions, LogWriter};
 use crate::manifest::{Manifest, Shape};
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -61,6 +62,7 @@ pub(super) fn create(
         proxies: Vec::new(),
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
+        images: BTreeSet::new(),
     };
     make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))
 }

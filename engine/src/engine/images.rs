@@ -14,11 +14,18 @@ use crate::files::SyncGroup;
 use crate::key::SegmentId;
 use crate::manifest::Manifest;
 use crate::segment::{NextImage, Place, Replaced, SegmentCut, refresh_at};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-/// Images that a checkpoint is the first to have: of which segment and cut.
-pub(super) type NewImages = Vec<(SegmentId, SegmentCut)>;
+/// The images that were linked into a checkpoint.
+#[derive(Default)]
+pub(super) struct LinkedImages {
+    /// The segments that have one.
+    pub(super) all: BTreeSet<SegmentId>,
+    /// Images that the checkpoint is the first to have: of which segment and cut.
+    pub(super) new: Vec<(SegmentId, SegmentCut)>,
+}
 
 impl Engine {
     /// Makes images where installing would have to index more than `tail` bytes, however little that saves.
@@ -94,9 +101,9 @@ impl Engine {
         manifest: &Manifest,
         folder: &Path,
         previous: Option<&Path>,
-    ) -> Result<NewImages, Fault> {
+    ) -> Result<LinkedImages, Fault> {
         let disk = self.environment.disk.as_ref();
-        let (mut group, mut new) = (SyncGroup::new(disk), NewImages::new());
+        let (mut group, mut linked) = (SyncGroup::new(disk), LinkedImages::default());
         for (id, cut) in manifest.files() {
             let name = Place::image_name(id, cut.generation);
             let link = |from: &Path| match disk.hard_link(&from.join(&name), &folder.join(&name)) {
@@ -105,20 +112,23 @@ impl Engine {
             };
             if self.has_image_for(id.index(), &cut)? && link(&self.place.images)? {
                 group.open(folder.join(&name), Open::Read)?;
-                new.push((id, cut));
-            } else if let Some(previous) = previous {
-                link(previous)?;
+                linked.new.push((id, cut));
+                linked.all.insert(id);
+            } else if let Some(previous) = previous
+                && link(previous)?
+            {
+                linked.all.insert(id);
             }
             if group.is_full() {
                 group.sync()?;
             }
         }
         group.sync()?;
-        Ok(new)
+        Ok(linked)
     }
 
     /// The newest checkpoint has these: the next one takes them from there, and need not sync them.
-    pub(super) fn images_are_kept(&self, images: &NewImages) {
+    pub(super) fn images_are_kept(&self, images: &[(SegmentId, SegmentCut)]) {
         for (id, cut) in images {
             if let Some(mut guard) = self.segments[id.index()].lock_installed() {
                 guard.installed_mut().image_is_kept(cut);

@@ -147,8 +147,11 @@ impl Engine {
 
     fn give_up_all_but(&self, background: &mut Background, keep: usize) -> Result<(), Fault> {
         while background.checkpoints.len() > keep {
-            // It counts as long as it has its name: on some file systems a full disk fails a rename.
-            self.give_up(background, Arc::clone(&background.checkpoints[0].folder))?;
+            let oldest = &background.checkpoints[0];
+            if !background.holds.detach(oldest.instance, &oldest.folder) {
+                // It counts as long as it has its name: on some file systems a full disk fails a rename.
+                self.give_up(background, Arc::clone(&oldest.folder))?;
+            }
             background.checkpoints.remove(0);
         }
         Ok(())
@@ -159,7 +162,7 @@ impl Engine {
         self.drop_unread(&mut self.background.lock(), NO_JOB)
     }
 
-    fn drop_unread(&self, background: &mut Background, between: Job<'_>) -> Result<(), Fault> {
+    pub(super) fn drop_unread(&self, background: &mut Background, between: Job<'_>) -> Result<(), Fault> {
         background.to_remove.clear();
         // Only under the lock do folders find new readers.
         for folder in std::mem::take(&mut background.given_up) {

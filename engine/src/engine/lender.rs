@@ -106,17 +106,17 @@ pub(super) fn lent(
              put that backup back, or restore another one into another folder"
         ))
     };
-    match BackupFolder::open(environment, &folder) {
-        Ok((_, found)) if (found.instance, &found.segments) == (manifest.instance, &manifest.segments) => {}
+    let images = match BackupFolder::open(environment, &folder) {
+        Ok((_, found)) if (found.instance, &found.segments) == (manifest.instance, &manifest.segments) => found.images,
         Ok(_) => return Err(refused("another backup is there")),
         Err(fault) => return Err(refused(&fault.to_string())),
-    }
+    };
     tracing::info!(
         backup = %folder.display(),
         segments = missing.len(),
         "segments are read from the backup until they are copied: leave it where it is"
     );
-    Ok(Lent::new(folder, missing))
+    Ok(Lent::new(folder, missing, images))
 }
 
 impl Engine {

@@ -78,6 +78,7 @@ impl Engine {
             return Ok(true);
         }
         self.remove_flushed()?;
+        self.expire_holds()?;
         let is_full = self.is_disk_full();
         if self.give_back_room(is_full)? {
             return Ok(true);
@@ -208,12 +209,12 @@ impl Engine {
         let disk = self.environment.disk.as_ref();
         if is_needed {
             self.leave_image(index, &replaced);
-            let shortened = files::shorten_gently(disk, &file, replaced.frozen);
-            let length = if let Ok(true) = shortened { replaced.frozen } else { replaced.length };
+            let freed = files::free_tail(disk, &file, replaced.frozen);
+            let length = if let Ok(true) = freed { replaced.frozen } else { replaced.length };
             let mut garbage = self.garbage.lock();
             garbage.push(file, length);
             garbage.push(image, 0);
-            return shortened.map(drop);
+            return freed.map(drop);
         }
         let is_spare = is_unread && self.place.keep_spare(&file).map_err(Fault::io("keeping", &file))?;
         if !is_spare {
@@ -312,7 +313,10 @@ impl Engine {
         let mut files = 0;
         let mut seen = hashbrown::HashSet::with_hasher(std::hash::RandomState::new());
         let kept = background.checkpoints.iter().map(|checkpoint| &checkpoint.folder);
-        let folders = kept.chain(&background.given_up).map(|folder| folder.path());
+        let folders = kept
+            .chain(background.holds.detached().map(|(_, folder)| folder))
+            .chain(&background.given_up)
+            .map(|folder| folder.path());
         for folder in [self.directory.segments(), self.directory.images()].into_iter().chain(folders) {
             for name in self.environment.disk.list(&folder).map_err(Fault::io("listing", &folder))? {
                 // Links have one name in all folders; images of different folders can differ, and are small.

@@ -2,11 +2,12 @@
 
 use super::create::{create, log_files};
 use super::disk_cache::DiskCache;
+use super::holds::Holds;
 use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED, given_up_number};
 use super::lender::lent_len;
 use super::pins::Pins;
 use super::write_behind::{ALLOWANCE, Unwritten};
-use super::{Background, Engine, leftovers, lender, names};
+use super::{Background, Engine, hard_links, leftovers, lender, names};
 use crate::command::DEFAULT_MAX_VALUE_LEN;
 use crate::directory::{Directory, Format, Stage};
 use crate::env::{Disk, Environment};
@@ -123,6 +124,7 @@ impl Engine {
                 let log_files = log_files(&environment, &directory, &format);
                 // Refuses what does not belong there: now, rather than when files are dropped.
                 log_files.list()?;
+                hard_links::unshare(&environment, &directory, &format)?;
                 (format, Arc::new(log_files), None)
             }
             _ => {
@@ -135,8 +137,10 @@ impl Engine {
         };
         directory.renew_images(&environment)?;
         directory.put_incoming_aside(&environment)?;
-        let Checkpoints { kept: checkpoints, manifest, unreadable, mut given_up } =
+        let Checkpoints { kept: mut checkpoints, manifest, unreadable, mut given_up } =
             checkpoints(&environment, &directory, &format)?;
+        let mut holds = Holds::load(&environment, &directory);
+        checkpoints.retain(|kept| kept.instance == manifest.instance || !holds.detach(kept.instance, &kept.folder));
         let newest = checkpoints.last().map(|checkpoint| checkpoint.folder.path());
         let lent = match &newest {
             Some(newest) => lender::lent(&environment, &directory, &manifest, newest)?,
@@ -186,6 +190,7 @@ impl Engine {
             imaging: Mutex::default(),
             background: Mutex::new(Background {
                 checkpoints,
+                holds,
                 unreadable,
                 given_up_count: given_up.iter().filter_map(|folder| given_up_number(folder)).max().unwrap_or(0),
                 given_up: given_up.into_iter().map(CheckpointFolder::new).collect(),

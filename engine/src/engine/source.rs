@@ -14,6 +14,7 @@ use crate::error::Fault;
 use crate::key::{HASH_VERSION, SegmentId};
 use crate::manifest::Manifest;
 use crate::segment::{Place, SegmentCut, check_open_file, too_short};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,6 +59,8 @@ impl SegmentSource for LocalCheckpoint<'_> {
 pub(super) struct BackupFolder {
     place: Place,
     folder: PathBuf,
+    /// The segments whose image the manifest lists.
+    images: BTreeSet<SegmentId>,
 }
 
 impl BackupFolder {
@@ -68,7 +71,7 @@ impl BackupFolder {
     pub(super) fn open(environment: &Environment, folder: &Path) -> Result<(BackupFolder, Manifest), Fault> {
         let manifest = read_manifest(environment, folder)?;
         let place = super::place(environment, &Directory::at(folder), &manifest.shape, None);
-        let backup = BackupFolder { place, folder: folder.to_path_buf() };
+        let backup = BackupFolder { place, folder: folder.to_path_buf(), images: manifest.images.clone() };
         for (id, cut) in manifest.files() {
             let path = folder.join(Place::segment_name(id, cut.generation));
             let file = environment.disk.open(&path, Open::Read).map_err(|error| missing(&path, error))?;
@@ -180,6 +183,9 @@ impl SegmentSource for BackupFolder {
     }
 
     fn bring_image(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault> {
+        if !self.images.contains(&id) {
+            return Ok(());
+        }
         let disk = self.place.environment.disk.as_ref();
         let name = Place::image_name(id, cut.generation);
         let (from, to) = (self.folder.join(&name), folder.join(&name));

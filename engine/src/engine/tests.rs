@@ -5,6 +5,7 @@ mod checkpoints;
 mod compaction;
 mod full_disk;
 mod handover;
+mod hard_links;
 mod images;
 mod install;
 mod leftovers;

@@ -38,11 +38,16 @@ impl Drop for MappedFile {
     }
 }
 
+/// Whether this process has the file mapped, under any name.
+pub(super) fn is_mapped(file: &File) -> io::Result<bool> {
+    let identity = identity(file)?;
+    Ok(MAPPED.lock().contains_key(&identity))
+}
+
 /// Gives a file another length. Refused as busy where it would get shorter and is mapped; whoever asks sees to it that nobody
 /// begins to map it meanwhile.
 pub(super) fn truncate(file: &File, len: u64) -> io::Result<()> {
-    let is_mapped = MAPPED.lock().contains_key(&identity(file)?);
-    if is_mapped && len < file.metadata()?.len() {
+    if is_mapped(file)? && len < file.metadata()?.len() {
         return Err(io::Error::from(io::ErrorKind::ResourceBusy));
     }
     file.set_len(len)

@@ -6,6 +6,7 @@ use super::{Clock, Disk, DiskFile, Limits, Metadata, Open};
 use rustix::fs::{FallocateFlags, OFlags};
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -52,6 +53,7 @@ impl Disk for RealDisk {
             len: metadata.len(),
             allocated: metadata.blocks() * 512,
             links: metadata.nlink(),
+            modified_s: Some(metadata.mtime()),
             is_folder: metadata.is_dir(),
         })
     }
@@ -169,6 +171,15 @@ impl DiskFile for RealFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         mapped::truncate(&self.file, len)
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        if mapped::is_mapped(&self.file)? {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let punch = || rustix::fs::fallocate(&self.file, flags, range.start, range.end - range.start);
+        Ok(rustix::io::retry_on_intr(punch)?)
     }
 
     fn map_append(self: Arc<Self>, capacity: u64, tail: u64) -> io::Result<Appender> {

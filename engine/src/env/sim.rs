@@ -40,6 +40,8 @@ type FileId = u64;
 struct Content {
     memory: SharedMemory,
     len: u64,
+    /// Bytes that take disk space. The rest of the file is a hole.
+    allocated: u64,
     durable: Vec<u8>,
     /// What durable writes that failed have left in memory: a later sync takes it for written.
     forgotten: Vec<Range<usize>>,
@@ -183,6 +185,7 @@ impl SimDisk {
                 content.memory = memory;
             }
             content.len = survived.len() as u64;
+            content.allocated = content.allocated.min(content.len);
             content.forgotten.clear();
             content.durable = survived;
         }
@@ -301,7 +304,7 @@ impl World {
 
     fn used(&self) -> u64 {
         let named: BTreeSet<FileId> = self.names.values().filter_map(Node::file).collect();
-        named.iter().filter_map(|id| self.files.get(id)).map(|content| content.len).sum()
+        named.iter().filter_map(|id| self.files.get(id)).map(|content| content.allocated).sum()
     }
 
     fn free(&self) -> u64 {
@@ -310,7 +313,7 @@ impl World {
 
     /// Grows a file; refused where the disk is full.
     fn grow(&mut self, id: FileId, len: u64) -> io::Result<()> {
-        let more = len.saturating_sub(self.file(id)?.len);
+        let more = len.saturating_sub(self.file(id)?.allocated);
         if more == 0 {
             return Ok(());
         }
@@ -320,7 +323,8 @@ impl World {
         if more > self.free() {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
-        self.file(id)?.len = len;
+        let content = self.file(id)?;
+        (content.len, content.allocated) = (content.len.max(len), len);
         Ok(())
     }
 }
@@ -341,7 +345,8 @@ impl Disk for SimDisk {
                     let id = world.next_file;
                     world.next_file += 1;
                     let memory = SharedMemory::new(world.max_file_len)?;
-                    world.files.insert(id, Content { memory, len: 0, durable: Vec::new(), forgotten: Vec::new() });
+                    let content = Content { memory, len: 0, allocated: 0, durable: Vec::new(), forgotten: Vec::new() };
+                    world.files.insert(id, content);
                     world.set_name(path, Node::File(id));
                     id
                 }
@@ -354,11 +359,11 @@ impl Disk for SimDisk {
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         self.with(self.age(), |world| match world.names.get(path).copied() {
             None => Err(io::Error::from(io::ErrorKind::NotFound)),
-            Some(Node::Folder) => Ok(Metadata { len: 0, allocated: 0, links: 1, is_folder: true }),
+            Some(Node::Folder) => Ok(Metadata { len: 0, allocated: 0, links: 1, modified_s: None, is_folder: true }),
             Some(Node::File(id)) => {
                 let links = world.names.values().filter(|node| **node == Node::File(id)).count() as u64;
-                let len = world.file(id)?.len;
-                Ok(Metadata { len, allocated: len, links, is_folder: false })
+                let Content { len, allocated, .. } = *world.file(id)?;
+                Ok(Metadata { len, allocated, links, modified_s: None, is_folder: false })
             }
         })
     }

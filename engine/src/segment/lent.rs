@@ -24,12 +24,14 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Lent {
     folder: PathBuf,
     segments: Mutex<BTreeSet<SegmentId>>,
+    /// The segments whose image the backup's manifest lists.
+    images: BTreeSet<SegmentId>,
 }
 
 impl Lent {
     /// These segments, from the backup in this folder.
-    pub(crate) fn new(folder: PathBuf, segments: BTreeSet<SegmentId>) -> Lent {
-        Lent { folder, segments: Mutex::new(segments) }
+    pub(crate) fn new(folder: PathBuf, segments: BTreeSet<SegmentId>, images: BTreeSet<SegmentId>) -> Lent {
+        Lent { folder, segments: Mutex::new(segments), images }
     }
 
     /// The backup.
@@ -82,7 +84,9 @@ pub(super) fn borrow(place: &Place, id: SegmentId, cut: &SegmentCut, path: &Path
     };
     let mut appender = attempt().map_err(Fault::io("creating", path))?;
     appender.lay(lender.as_ref(), whole).map_err(Fault::io("mapping", &from))?;
-    borrow_image(place, id, cut);
+    if place.lent.images.contains(&id) {
+        borrow_image(place, id, cut);
+    }
     Ok(appender)
 }
 

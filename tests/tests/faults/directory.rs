@@ -67,14 +67,14 @@ fn another_version_is_refused_and_named() {
     let (_folder, data, state) = original();
     // An older checkpoint, which is there, is no way out.
     let manifest = newest_checkpoint(&data).join("MANIFEST");
-    for (path, reads) in [(manifest, "reads versions 1 to 2"), (data.join("FORMAT"), "reads version 1")] {
+    for (path, reads) in [(manifest, "reads versions 1 to 3"), (data.join("FORMAT"), "reads version 1")] {
         let bytes = fs::read(&path).unwrap();
         let mut other = bytes.clone();
         other[8] = 9;
-        let end = other.len() - 4;
-        assert_eq!(crc32(&bytes[..end]).to_le_bytes(), bytes[end..], "the checksum is at the end");
+        let end = 16 + u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
+        assert_eq!(crc32(&bytes[..end]).to_le_bytes(), bytes[end..end + 4], "the checksum follows the body");
         let crc = crc32(&other[..end]);
-        other[end..].copy_from_slice(&crc.to_le_bytes());
+        other[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &other).unwrap();
         let newer = "was written by a newer version of skink";
         assert_refused(&data, &[path.to_str().unwrap(), newer, "format version 9", reads, "the program that wrote it"]);

@@ -159,7 +159,9 @@ fn a_file_that_was_replaced_holds_only_what_a_checkpoint_names() {
     for (number, segment) in cut.segments.iter().enumerate() {
         assert_ne!(generations()[number], segment.generation);
         let name = Place::segment_name(SegmentId(number as u16), segment.generation);
-        assert_eq!(environment.disk.metadata(&root().join("segments").join(name)).unwrap().len, segment.length);
+        let file = environment.disk.metadata(&root().join("segments").join(name)).unwrap();
+        assert_eq!(file.allocated, segment.length.next_multiple_of(4096));
+        assert!(file.len > file.allocated, "a file that is being copied must not shrink");
     }
 
     engine.checkpoint(&cut, false).unwrap();
@@ -178,10 +180,9 @@ fn checkpoints_go_on_while_one_is_copied() {
     let taken = Arc::new(AtomicU64::new(0));
     let looking = {
         let (engine, taken) = (Arc::clone(&engine), Arc::clone(&taken));
+        let is_copied = |path: &Path| path.starts_with("/backup") && !path.ends_with("MANIFEST.new");
         watched(disk.clone(), move |path: &Path, touch| {
-            let Some(engine) =
-                engine.get().filter(|_| path.starts_with("/backup") && touch == Touch::Open(Open::CreateNew))
-            else {
+            let Some(engine) = engine.get().filter(|_| is_copied(path) && touch == Touch::Open(Open::CreateNew)) else {
                 return Ok(());
             };
             let number = 10 + taken.fetch_add(1, Ordering::Relaxed);
@@ -199,7 +200,7 @@ fn checkpoints_go_on_while_one_is_copied() {
     let engine = engine.get_or_init(|| opened);
     let made = engine.backup(Path::new("/backup")).unwrap();
     assert_eq!((made.instance.get(), made.live_records), (9, 9));
-    assert!(taken.load(Ordering::Relaxed) > 2, "the checkpoint that is copied is the oldest by then");
+    assert!(taken.load(Ordering::Relaxed) >= 2, "the checkpoint that is copied is no longer kept by then");
     let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
     let restored = Engine::restore(&environment, Path::new("/backup"), Path::new("/restored"), how).unwrap();
     assert_eq!(restored.instance.get(), 9);
@@ -222,4 +223,23 @@ fn a_backup_that_was_answered_survives_a_power_cut() {
         let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
         assert_eq!(Engine::restore(&environment, backup, Path::new("/restored"), how).unwrap().instance.get(), 1);
     }
+}
+
+#[test]
+fn a_held_folder_is_not_replaced_by_a_checkpoint_of_the_same_instance() {
+    let (environment, disk, _) = environment(1, 4 << 20);
+    let (engine, opened) = Engine::open(environment, root(), options()).unwrap();
+    put(&engine, 1, "k", vec![1; 300]);
+    let checkpoint = |time_ms| {
+        let cut = engine.cut(Instance::new(1).unwrap(), time_ms, opened.writer.end(), Vec::new(), Vec::new());
+        engine.checkpoint(&cut, false).unwrap();
+    };
+    checkpoint(10);
+    let held = engine.hold_checkpoint(std::time::Duration::from_secs(60)).unwrap();
+    let time_in_folder = || crate::manifest::Manifest::read(&disk, &held).unwrap().time_ms;
+    checkpoint(20);
+    assert_eq!(time_in_folder(), 10);
+    engine.release_holds().unwrap();
+    checkpoint(30);
+    assert_eq!(time_in_folder(), 30);
 }

@@ -4,6 +4,7 @@ use super::{FileId, SimDisk, World};
 use crate::env::DiskFile;
 use crate::env::map::{Appender, Backing, PrivateBytes};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A handle to a file; of no use after a power cut or a kill.
@@ -106,15 +107,31 @@ impl DiskFile for SimFile {
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.with(|world| {
             world.change()?;
+            // The file's memory has no addresses beyond this.
+            let len = len.min(world.max_file_len as u64);
             let content = world.file(self.id)?;
             if len < content.len {
                 if content.is_mapped() {
                     return Err(io::Error::from(io::ErrorKind::ResourceBusy));
                 }
                 content.memory.write(len as usize, &vec![0; (content.len - len) as usize]);
-                content.len = len;
-            } else {
-                world.grow(self.id, len)?;
+            }
+            (content.len, content.allocated) = (len, content.allocated.min(len));
+            Ok(())
+        })
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        self.with(|world| {
+            world.change()?;
+            let content = world.file(self.id)?;
+            if content.is_mapped() {
+                return Err(io::Error::from(io::ErrorKind::ResourceBusy));
+            }
+            content.memory.write(range.start as usize, &vec![0; (range.end - range.start) as usize]);
+            // Only a hole at the end is counted as free.
+            if range.end >= content.allocated {
+                content.allocated = content.allocated.min(range.start);
             }
             Ok(())
         })

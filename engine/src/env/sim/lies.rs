@@ -51,7 +51,8 @@ impl World {
         for (id, durable) in then.files {
             if let Ok(memory) = SharedMemory::new(self.max_file_len) {
                 memory.write(0, &durable);
-                self.files.insert(id, Content { memory, len: durable.len() as u64, durable, forgotten: Vec::new() });
+                let len = durable.len() as u64;
+                self.files.insert(id, Content { memory, len, allocated: len, durable, forgotten: Vec::new() });
             }
         }
     }

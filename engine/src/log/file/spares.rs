@@ -52,12 +52,15 @@ impl LogFiles {
         Ok(self.spares_and_stubs()?.0)
     }
 
-    /// The files that can be used, and those that lack their length, as whoever made them was killed.
+    /// The files that can be used, and those that can't: they lack their length, as whoever made them was killed, or are
+    /// hard-linked elsewhere.
     fn spares_and_stubs(&self) -> std::io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
         let disk = &self.environment.disk;
         let names = disk.list(&self.folder)?;
         let paths = names.iter().filter(|name| name.starts_with("spare-")).map(|name| self.folder.join(name));
-        Ok(paths.partition(|path| !disk.metadata(path).is_ok_and(|file| file.len < self.options.file_len)))
+        Ok(paths.partition(|path| {
+            !disk.metadata(path).is_ok_and(|file| file.len < self.options.file_len || file.links > 1)
+        }))
     }
 
     /// For who holds `making`: the file that is being made is short for a moment.

@@ -1,0 +1,198 @@
+//! Holds: checkpoint folders that stay in place while an external program copies them.
+//!
+//! ```text
+//! held and kept --newer checkpoints--> detached: keeps its folder, but not the log --release, timeout, low disk--> given up
+//! ```
+//!
+//! The file `HOLDS` lists the holds with their deadlines, so that they survive a restart and `verify` knows which checkpoints
+//! have no claim on the log.
+
+use super::kept::CheckpointFolder;
+use super::{Background, Engine};
+use crate::directory::Directory;
+use crate::env::Environment;
+use crate::error::Fault;
+use crate::files;
+use crate::page;
+use crate::position::Instance;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The longest hold; longer timeouts are cut to this.
+pub const MAX_HOLD: Duration = Duration::from_secs(24 * 3600);
+/// The most checkpoints that are held at a time.
+const MAX_HOLDS: usize = 64;
+const MAGIC: &[u8; 8] = b"SKINKHLD";
+const MAX_FILE_LEN: u64 = 4096;
+
+struct Hold {
+    /// By the monotonic clock.
+    deadline: Duration,
+    /// The folder, once the checkpoint is no longer one of the kept ones.
+    detached: Option<Arc<CheckpointFolder>>,
+}
+
+/// The holds of a data directory.
+pub(super) struct Holds {
+    holds: BTreeMap<Instance, Hold>,
+}
+
+impl Holds {
+    /// The holds that the previous process recorded. Those that have expired meanwhile are released by the next maintenance.
+    pub(super) fn load(environment: &Environment, directory: &Directory) -> Holds {
+        let (now, now_ms) = (environment.clock.elapsed(), environment.clock.now_ms());
+        let hold = |(instance, deadline_ms): (Instance, u64)| {
+            let left = Duration::from_millis(deadline_ms.saturating_sub(now_ms)).min(MAX_HOLD);
+            (instance, Hold { deadline: now + left, detached: None })
+        };
+        Holds { holds: read(environment, directory).into_iter().map(hold).collect() }
+    }
+
+    pub(super) fn contains(&self, instance: Instance) -> bool {
+        self.holds.contains_key(&instance)
+    }
+
+    /// Takes over the folder of a checkpoint that is no longer kept. Returns `false` if it is not held.
+    pub(super) fn detach(&mut self, instance: Instance, folder: &Arc<CheckpointFolder>) -> bool {
+        self.holds.get_mut(&instance).map(|hold| hold.detached = Some(Arc::clone(folder))).is_some()
+    }
+
+    /// The checkpoints that only a hold keeps, oldest first.
+    pub(super) fn detached(&self) -> impl Iterator<Item = (Instance, &Arc<CheckpointFolder>)> {
+        self.holds.iter().filter_map(|(instance, hold)| Some((*instance, hold.detached.as_ref()?)))
+    }
+
+    /// Records a hold durably. An existing hold of the checkpoint is never shortened.
+    fn add(
+        &mut self,
+        environment: &Environment,
+        directory: &Directory,
+        instance: Instance,
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        let (now, now_ms) = (environment.clock.elapsed(), environment.clock.now_ms());
+        let deadline = self.holds.get(&instance).map_or(now, |hold| hold.deadline).max(now + timeout);
+        let all = self.holds.iter().map(|(instance, hold)| (*instance, hold.deadline)).chain([(instance, deadline)]);
+        let recorded: BTreeMap<Instance, u64> = all
+            .map(|(instance, deadline)| (instance, now_ms + deadline.saturating_sub(now).as_millis() as u64))
+            .collect();
+        files::write_atomically(environment.disk.as_ref(), &directory.holds_file(), &page::encode(MAGIC, &recorded))?;
+        self.holds.insert(instance, Hold { deadline, detached: None });
+        Ok(())
+    }
+}
+
+/// The recorded deadlines, in milliseconds since 1970. An unreadable file must not keep the server from starting.
+fn read(environment: &Environment, directory: &Directory) -> BTreeMap<Instance, u64> {
+    let path = directory.holds_file();
+    let decoded = match environment.disk.read(&path, MAX_FILE_LEN) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return BTreeMap::new(),
+        result => result.map_err(|error| error.to_string()).and_then(|bytes| page::decode(MAGIC, &bytes)),
+    };
+    decoded.unwrap_or_else(|error| {
+        tracing::warn!(path = %path.display(), error, "ignoring unreadable checkpoint holds");
+        BTreeMap::new()
+    })
+}
+
+/// The checkpoints of a data directory that are recorded as held.
+pub(crate) fn held_instances(environment: &Environment, directory: &Directory) -> BTreeSet<Instance> {
+    read(environment, directory).into_keys().collect()
+}
+
+/// Why holds end.
+#[derive(Clone, Copy)]
+enum Release {
+    Requested,
+    Timeout,
+    LowDisk,
+}
+
+impl Engine {
+    /// Checks that a checkpoint could be held now, so that a refused request need not take one.
+    ///
+    /// # Errors
+    /// Refused: the disk is low on space, or too many checkpoints are held.
+    pub fn check_hold(&self) -> Result<(), Fault> {
+        self.check_hold_with(&self.background.lock())
+    }
+
+    fn check_hold_with(&self, background: &Background) -> Result<(), Fault> {
+        if self.is_too_full_for_holds() {
+            return Err(Fault::Refused("the data directory's disk is low on space; free some space first".into()));
+        }
+        if background.holds.holds.len() >= MAX_HOLDS {
+            return Err(Fault::Refused(format!("{MAX_HOLDS} checkpoints are held already; run CHECKPOINT RELEASE")));
+        }
+        Ok(())
+    }
+
+    /// Holds end one log file before writes would be refused, or when a checkpoint from another replica does not fit.
+    fn is_too_full_for_holds(&self) -> bool {
+        !self.has_room_for(self.format.log_file_len) || self.room_wanted.load(Ordering::Relaxed) > 0
+    }
+
+    /// Keeps the newest checkpoint's folder in place for at most `timeout`, capped at [`MAX_HOLD`], and returns it.
+    ///
+    /// # Errors
+    /// Those of [`Engine::check_hold`]; faults of the disk.
+    pub fn hold_checkpoint(&self, timeout: Duration) -> Result<PathBuf, Fault> {
+        // A checkpoint in progress may be about to replace the newest folder.
+        let _no_checkpoint = self.checkpointing.lock();
+        let mut background = self.background.lock();
+        self.check_hold_with(&background)?;
+        let Some(newest) = background.checkpoints.last() else { unreachable!("a directory is opened at a checkpoint") };
+        let (instance, folder) = (newest.instance, newest.folder.path());
+        background.holds.add(&self.environment, &self.directory, instance, timeout.min(MAX_HOLD))?;
+        Ok(folder)
+    }
+
+    /// Ends all holds.
+    ///
+    /// # Errors
+    /// Faults of the disk.
+    pub fn release_holds(&self) -> Result<(), Fault> {
+        self.release(&mut self.background.lock(), Release::Requested)
+    }
+
+    /// Ends the holds that have timed out, or all of them if the disk is low on space.
+    pub(super) fn expire_holds(&self) -> Result<(), Fault> {
+        let mut background = self.background.lock();
+        if background.holds.holds.is_empty() {
+            return Ok(());
+        }
+        self.release(&mut background, if self.is_too_full_for_holds() { Release::LowDisk } else { Release::Timeout })
+    }
+
+    fn release(&self, background: &mut Background, reason: Release) -> Result<(), Fault> {
+        let now = self.environment.clock.elapsed();
+        let ends = |hold: &Hold| !matches!(reason, Release::Timeout) || hold.deadline <= now;
+        let ending = background.holds.holds.iter().filter(|(_, hold)| ends(hold));
+        let ending: Vec<_> = ending.map(|(instance, hold)| (*instance, hold.detached.clone())).collect();
+        if ending.is_empty() {
+            return Ok(());
+        }
+        for (instance, detached) in ending {
+            // An operator may have removed the folder.
+            if let Some(folder) = detached.filter(|folder| self.environment.disk.metadata(&folder.path()).is_ok()) {
+                self.give_up(background, folder)?;
+            }
+            background.holds.holds.remove(&instance);
+            match reason {
+                Release::Requested => tracing::info!(%instance, "checkpoint hold released"),
+                Release::Timeout => tracing::warn!(%instance, "checkpoint hold released: it timed out"),
+                Release::LowDisk => tracing::warn!(%instance, "checkpoint hold released: the disk is low on space"),
+            }
+        }
+        // While other holds remain, the file may list these too: their deadlines have passed.
+        if background.holds.holds.is_empty() {
+            files::remove_gently(self.environment.disk.as_ref(), &self.directory.holds_file())?;
+        }
+        // Otherwise the folders are removed step by step in the background.
+        if matches!(reason, Release::LowDisk) { self.drop_unread(background, files::NO_JOB) } else { Ok(()) }
+    }
+}

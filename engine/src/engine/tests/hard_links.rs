@@ -1,0 +1,50 @@
+//! Unsharing a hard-link copy under power cuts.
+
+use super::{get, options, put};
+use crate::engine::Engine;
+use crate::env::Disk;
+use crate::env::sim::{Faults, SimDisk, environment};
+use crate::position::Instance;
+use crate::verify::verify;
+use std::path::Path;
+
+/// `cp -al /data /copy; sync`
+fn link_copy(disk: &SimDisk) {
+    for path in disk.paths() {
+        let copy = Path::new("/copy").join(path.strip_prefix("/data").unwrap());
+        disk.create_folder(copy.parent().unwrap()).unwrap();
+        disk.hard_link(&path, &copy).unwrap();
+        copy.ancestors().skip(1).for_each(|folder| disk.sync_folder(folder).unwrap());
+    }
+}
+
+#[test]
+fn a_power_cut_while_unsharing_leaves_both_directories_independent() {
+    for changes in 0.. {
+        let (environment, disk, _) = environment(changes, 4 << 20);
+        let open = |root: &str| Engine::open(environment.clone(), Path::new(root), options());
+        let write = |root: &str, instance: u64| {
+            let (engine, opened) = open(root).unwrap();
+            let found = get(&engine, "k0");
+            (0..20).for_each(|key| put(&engine, instance, &format!("k{key}"), format!("{root} {instance}")));
+            let cut = engine.cut(Instance::new(instance).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
+            engine.checkpoint(&cut, true).unwrap();
+            found.map(|value| String::from_utf8(value).unwrap())
+        };
+        write("/data", 1);
+        link_copy(&disk);
+        disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
+        let was_interrupted = open("/copy").is_err();
+        disk.power_cut();
+        for root in ["/copy", "/data"] {
+            assert_eq!(write(root, 2).as_deref(), Some("/data 1"), "{root} after {changes} changes");
+        }
+        for root in ["/copy", "/data"] {
+            assert!(verify(&environment, Path::new(root)).unwrap().is_clean(), "{root} after {changes} changes");
+            assert_eq!(write(root, 3), Some(format!("{root} 2")), "after {changes} changes");
+        }
+        if !was_interrupted {
+            return assert!(changes > 20, "only {changes} changes");
+        }
+    }
+}

@@ -1,5 +1,6 @@
 //! Configuration of a server.
 
+use crate::backup_dir;
 use crate::encryption::Certificate;
 use skink_engine::engine::EngineOptions;
 use skink_replication::replica::ReplicaOptions;
@@ -13,6 +14,8 @@ use std::sync::atomic::AtomicU64;
 pub struct ServerConfig {
     /// The data directory; made where there is none.
     pub data: PathBuf,
+    /// The folder below which `BACKUP TO` writes; see [`ServerConfig::effective_backup_dir`].
+    pub backup_dir: Option<PathBuf>,
     /// Where clients connect.
     pub listen: SocketAddr,
     /// What a new data directory is made with.
@@ -38,6 +41,7 @@ impl ServerConfig {
     pub fn new(data: PathBuf, listen: SocketAddr) -> ServerConfig {
         ServerConfig {
             data,
+            backup_dir: None,
             listen,
             engine: EngineOptions::default(),
             replica: ReplicaOptions::default(),
@@ -48,6 +52,11 @@ impl ServerConfig {
             metrics_listen: None,
             log_lines_dropped: Arc::default(),
         }
+    }
+
+    /// The absolute path of the backup directory: by default `DATA-backups`, beside the data directory.
+    pub fn effective_backup_dir(&self) -> PathBuf {
+        self.backup_dir.as_deref().map_or_else(|| backup_dir::default_for(&self.data), backup_dir::absolute)
     }
 
     /// How many threads execute commands where nobody says it: as many as connections leave cores, the thread that orders among them.

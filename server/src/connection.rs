@@ -12,6 +12,7 @@
 //! nothing is waiting. A connection that asks faster than it reads is not read from: memory is bounded.
 
 mod absent;
+mod backup;
 mod identity;
 mod memory;
 mod operation;

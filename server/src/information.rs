@@ -205,6 +205,7 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
     let mut all = vec![
         ("appendfsync", "always".to_string()),
         ("appendonly", "yes".to_string()),
+        ("backup_dir", config.effective_backup_dir().display().to_string()),
         ("bind", server.address.ip().to_string()),
         ("checkpoint.interval_seconds", config.replica.checkpoint_interval.as_secs().to_string()),
         ("checkpoint.log_bytes", config.replica.checkpoint_log_bytes.to_string()),

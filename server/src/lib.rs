@@ -3,6 +3,7 @@
 mod admission;
 mod alarms;
 mod auth_throttle;
+mod backup_dir;
 mod config;
 mod connection;
 mod encryption;

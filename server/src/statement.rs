@@ -13,7 +13,7 @@
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
 //! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
-//! CHECKPOINT;   BACKUP TO '<folder>';
+//! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
 //! ```
@@ -88,6 +88,10 @@ pub enum Statement {
     Show(ShowTopic),
     /// `CHECKPOINT`.
     Checkpoint,
+    /// `CHECKPOINT HOLD`, with a timeout of whole seconds.
+    Hold(std::time::Duration),
+    /// `CHECKPOINT RELEASE`.
+    Release,
     /// `BACKUP TO`.
     Backup {
         /// Where to; neither empty nor with a zero byte in it.

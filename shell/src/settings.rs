@@ -34,6 +34,9 @@ pub struct Settings {
     /// The data directory; it is made where there is none
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     pub data: Option<PathBuf>,
+    /// The folder below which BACKUP TO writes [default: DATA-backups, beside the data directory]
+    #[arg(long, value_name = "DIR")]
+    pub backup_dir: Option<PathBuf>,
     /// Address and port where clients connect; with port 0, any free one [default: 127.0.0.1:7379]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: Option<ListenAddress>,
@@ -190,6 +193,7 @@ impl Settings {
     fn or(self, other: Settings) -> Settings {
         let Settings {
             data,
+            backup_dir,
             listen,
             password_file,
             tls_cert,
@@ -211,6 +215,7 @@ impl Settings {
         } = self;
         Settings {
             data: data.or(other.data),
+            backup_dir: backup_dir.or(other.backup_dir),
             listen: listen.or(other.listen),
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),

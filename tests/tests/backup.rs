@@ -1,6 +1,15 @@
 //! Backups of a running server, and what is restored from them: the state of their cut, on a server that goes on.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
+#[path = "backup/copies.rs"]
+mod copies;
+#[path = "backup/hard_links.rs"]
+mod hard_links;
+#[path = "backup/holds.rs"]
+mod holds;
+#[path = "backup/targets.rs"]
+mod targets;
+
 use skink_tests::server::{Ended, run, verify};
 use skink_tests::{Server, Watchdog, Wire};
 use std::collections::BTreeMap;
@@ -10,6 +19,28 @@ use std::path::{Path, PathBuf};
 
 /// Keys with their values.
 type State = BTreeMap<String, String>;
+
+/// Options for a small data directory that is quick to create and to copy.
+const SMALL: &[&str] = &["--segments", "16", "--log-file-mb", "2", "--max-value-mb", "1"];
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+/// Runs `CHECKPOINT HOLD` on a connection that is closed at once, as redis-cli does.
+fn hold(server: &Server, seconds: u64) -> PathBuf {
+    redis::cmd("CHECKPOINT").arg("HOLD").arg(seconds).query::<String>(&mut server.connect()).unwrap().into()
+}
+
+/// Writes more than a small log file to the key `large` and takes a checkpoint, three times: that replaces both kept checkpoints.
+fn rotate(server: &Server) {
+    let mut wire = server.wire();
+    let incompressible: Vec<u8> = (0..112_000).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
+    for _ in 0..3 {
+        (0..3).for_each(|_| assert_eq!(wire.call(&[b"SET", b"large", &incompressible]), b"+OK\r\n"));
+        assert_eq!(wire.say("CHECKPOINT"), "+OK\\r\\n");
+    }
+}
 
 /// Writes keys, deletes some, and takes note of it.
 fn load(wire: &mut Wire, state: &mut State, keys: std::ops::Range<u32>, value: &str) {
@@ -71,7 +102,7 @@ fn what_is_restored_is_the_state_of_the_backup() {
     let _watchdog = Watchdog::minutes(5, "what_is_restored_is_the_state_of_the_backup");
     let folder = tempfile::tempdir().unwrap();
     let (made, copied) = (folder.path().join("made"), folder.path().join("copied"));
-    let mut server = Server::start(&["--segments", "16"]);
+    let mut server = Server::start(&["--segments", "16", "--backup-dir", text(folder.path())]);
     let mut state = State::new();
     // Several starts before the backup: the restored server begins with a new catalog, and must not count from 1.
     for round in 0..3 {
@@ -120,7 +151,7 @@ fn what_is_restored_on_demand_answers_at_once_and_is_copied_meanwhile() {
     let _watchdog = Watchdog::minutes(5, "what_is_restored_on_demand_answers_at_once_and_is_copied_meanwhile");
     let folder = tempfile::tempdir().unwrap();
     let [backup, data, elsewhere] = ["backup", "data", "elsewhere"].map(|name| folder.path().join(name));
-    let server = Server::start(&["--segments", "64"]);
+    let server = Server::start(&["--segments", "64", "--backup-dir", text(folder.path())]);
     let mut state = State::new();
     load(&mut server.wire(), &mut state, 0..3000, "v");
     server.wire().call(&[b"STATEMENT", format!("BACKUP TO '{}'", backup.display()).as_bytes()]);
@@ -159,7 +190,7 @@ fn what_can_not_be_restored_is_refused_with_advice() {
     let _watchdog = Watchdog::minutes(5, "what_can_not_be_restored_is_refused_with_advice");
     let folder = tempfile::tempdir().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
-    let mut server = Server::start(&["--segments", "4"]);
+    let mut server = Server::start(&["--segments", "4", "--backup-dir", text(folder.path())]);
     let mut state = State::new();
     load(&mut server.wire(), &mut state, 0..1000, "v");
     let statement = format!("BACKUP TO '{}'", backup.display());
@@ -206,7 +237,7 @@ fn what_can_not_be_restored_is_refused_with_advice() {
 fn a_damaged_state_gives_no_backup() {
     let _watchdog = Watchdog::minutes(5, "a_damaged_state_gives_no_backup");
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::on(&folder.path().join("data"), &["--segments", "1"]);
+    let server = Server::on(&folder.path().join("data"), &["--segments", "1", "--backup-dir", text(folder.path())]);
     let mut wire = server.wire();
     assert_eq!(wire.call(&[b"SET", b"key", &[b'v'; 5000]]), b"+OK\r\n");
     assert_eq!(wire.say("CHECKPOINT"), "+OK\\r\\n");
@@ -225,5 +256,5 @@ fn a_damaged_state_gives_no_backup() {
     fs::write(backup.join("older"), "kept").unwrap();
     let statement = format!("BACKUP TO '{}/none/../backup'", folder.path().display());
     let reply = wire.call(&[b"STATEMENT", statement.as_bytes()]).escape_ascii().to_string();
-    assert!(reply.contains("goes up from a folder") && backup.join("older").exists(), "{reply}");
+    assert!(reply.contains("must not contain") && backup.join("older").exists(), "{reply}");
 }

@@ -131,7 +131,7 @@ fn a_script_whose_transaction_fails_or_never_ends_has_failed() {
 fn the_server_of_a_shell_and_what_it_makes_are_not_for_other_users() {
     let _watchdog = Watchdog::minutes(5, "the_server_of_a_shell_and_what_it_makes_are_not_for_other_users");
     let folder = tempfile::tempdir().unwrap();
-    let (data, backup) = (folder.path().join("data"), folder.path().join("backup"));
+    let (data, backup) = (folder.path().join("data"), folder.path().join("data-backups/today"));
     let mut shell = start(&["--data", data.to_str().unwrap()]);
     let mut stdin = shell.stdin.take().unwrap();
     writeln!(stdin, "RESET\nBACKUP TO '{}';\nINFO server", backup.display()).unwrap();

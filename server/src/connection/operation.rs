@@ -16,7 +16,6 @@ use skink_replication::node::{Passes, Question, Touches, View};
 use skink_replication::paxos::MembershipChange;
 use skink_replication::replica::Replica;
 use std::future::Future;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -266,40 +265,6 @@ pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -
             Ok(Ok(())) => OperationResult::Frame(Frame::OK),
             Ok(Err(error)) => OperationResult::Frame(Frame::error(super::write_error_text(&error))),
             Err(_) => OperationResult::Close,
-        }
-    })
-}
-
-/// Takes a checkpoint and copies it to a folder that must not exist.
-pub(super) fn backup(replica: &Arc<Replica>, folder: PathBuf) -> Operation {
-    let (sender, done) = oneshot::channel();
-    replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
-    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.untouched.to_string());
-    let replica = Arc::clone(replica);
-    // Of the server's machine, where the client may not know what it is relative to.
-    let whole = std::path::absolute(&folder).unwrap_or_else(|_| folder.clone());
-    Box::pin(async move {
-        let error = |what: &dyn std::fmt::Display| {
-            OperationResult::Frame(Frame::error(format!("ERR the backup failed: {what}")))
-        };
-        match done.await {
-            Ok(Ok(_)) => {}
-            Ok(Err(what)) => return error(&what),
-            Err(_) => return OperationResult::Close,
-        }
-        match tokio::task::spawn_blocking(move || replica.engine().backup(&folder)).await {
-            Ok(Ok(info)) => OperationResult::Frame(Frame::Array(vec![
-                Frame::bulk("instance"),
-                Frame::Integer(info.instance.get() as i64),
-                Frame::bulk("keys"),
-                Frame::Integer(info.live_records as i64),
-                Frame::bulk("bytes"),
-                Frame::Integer(info.bytes as i64),
-                Frame::bulk("folder"),
-                Frame::bulk(whole.to_string_lossy().into_owned()),
-            ])),
-            Ok(Err(fault)) => error(&fault),
-            Err(failure) => error(&failure),
         }
     })
 }

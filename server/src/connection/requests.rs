@@ -266,6 +266,16 @@ impl Connection {
                     self.operation = Some(operation::checkpoint(&self.context.server.replica));
                 }
             }
+            ConnectionRequest::Hold(timeout) => {
+                if self.is_drained(|| Request::Connection(ConnectionRequest::Hold(timeout))) {
+                    self.operation = Some(super::backup::hold(&self.context.server, self.socket.client, timeout));
+                }
+            }
+            ConnectionRequest::Release => {
+                if self.is_drained(|| Request::Connection(ConnectionRequest::Release)) {
+                    self.operation = Some(super::backup::release(&self.context.server, self.socket.client));
+                }
+            }
             ConnectionRequest::ChangeMembers(change) => {
                 if self.is_drained(|| Request::Connection(ConnectionRequest::ChangeMembers(change.clone()))) {
                     self.operation = Some(operation::change_members(&self.context.server.replica, change));

@@ -98,6 +98,8 @@ impl Connection {
                 self.session.is_statement_stale = false;
             }
             Statement::Checkpoint => self.begin(Request::Connection(ConnectionRequest::Checkpoint)),
+            Statement::Hold(timeout) => self.begin(Request::Connection(ConnectionRequest::Hold(timeout))),
+            Statement::Release => self.begin(Request::Connection(ConnectionRequest::Release)),
             Statement::Explain(inner) => self.explain(&inner),
             Statement::Show(topic) => self.show(topic),
             Statement::Backup { folder } => self.begin_backup(folder),
@@ -132,7 +134,7 @@ impl Connection {
     }
 
     fn begin_backup(&mut self, folder: std::path::PathBuf) {
-        self.operation = Some(super::operation::backup(&self.context.server.replica, folder));
+        self.operation = Some(super::backup::backup(&self.context.server, self.socket.client, folder));
     }
 }
 

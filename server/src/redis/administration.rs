@@ -46,9 +46,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new("time", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the server's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::Time))
     }),
-    CommandSpec::new("checkpoint", 1, ADMIN, NONE, GROUP, "Takes a checkpoint and waits until it is durable.", |_| {
+    CommandSpec::new("checkpoint", -1, ADMIN, NONE, GROUP, "Takes a checkpoint and waits until it is durable.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
-    }),
+    })
+    .with_subcommands(&[
+        CommandSpec::new("checkpoint|hold", 3, ADMIN, NONE, GROUP, "Takes a checkpoint and holds its folder.", hold),
+        CommandSpec::new("checkpoint|release", 2, ADMIN, NONE, GROUP, "Releases all held checkpoints.", |_| {
+            Ok(Request::Connection(ConnectionRequest::Release))
+        }),
+        CommandSpec::new("checkpoint|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+    ]),
     CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; as CHECKPOINT.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     }),
@@ -89,6 +96,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 
 fn names(reader: ArgumentReader) -> Result<Vec<Bytes>, RequestError> {
     if reader.len() > MAX_NAMES { Err(RequestError::TooManyNames(MAX_NAMES)) } else { Ok(reader.all()) }
+}
+
+fn hold(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let seconds = u64::try_from(reader.integer()?).ok().filter(|seconds| *seconds > 0);
+    let timeout = std::time::Duration::from_secs(seconds.ok_or(RequestError::HoldTimeout)?);
+    Ok(Request::Connection(ConnectionRequest::Hold(timeout)))
 }
 
 fn bgsave(mut reader: ArgumentReader) -> Result<Request, RequestError> {

@@ -26,6 +26,9 @@ pub enum RequestError {
     /// Too few arguments, too many, or not in pairs.
     #[error("ERR wrong number of arguments for '{0}' command")]
     WrongArity(&'static str),
+    /// `CHECKPOINT HOLD` with zero or fewer seconds.
+    #[error("ERR the timeout of a hold must be a positive number of seconds")]
+    HoldTimeout,
     /// Options that don't exist or don't go together.
     #[error("ERR syntax error")]
     Syntax,

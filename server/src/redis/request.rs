@@ -88,6 +88,10 @@ pub enum ConnectionRequest {
     },
     /// `CHECKPOINT` or `SAVE`: take one now, answer with OK when it is durable.
     Checkpoint,
+    /// `CHECKPOINT HOLD`: take a checkpoint, keep it for at most this long, and answer with its folder.
+    Hold(std::time::Duration),
+    /// `CHECKPOINT RELEASE`: end all holds, answer with OK.
+    Release,
     /// `REPLICA ADD` or `REPLICA REMOVE`: answer with OK when the change is in force here.
     ChangeMembers(MembershipChange),
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.

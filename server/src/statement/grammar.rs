@@ -40,17 +40,16 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     if let Some(command) = command(tokens)? {
         return Ok(command);
     }
-    for (keyword, statement) in [
-        ("BEGIN", Statement::Begin),
-        ("COMMIT", Statement::Commit),
-        ("ROLLBACK", Statement::Rollback),
-        ("CHECKPOINT", Statement::Checkpoint),
-    ] {
+    for (keyword, statement) in
+        [("BEGIN", Statement::Begin), ("COMMIT", Statement::Commit), ("ROLLBACK", Statement::Rollback)]
+    {
         if tokens.keyword(keyword)? {
             return Ok(statement);
         }
     }
-    if tokens.keyword("EXPLAIN")? {
+    if tokens.keyword("CHECKPOINT")? {
+        checkpoint(tokens)
+    } else if tokens.keyword("EXPLAIN")? {
         match command(tokens)? {
             Some(command) => Ok(Statement::Explain(Box::new(command))),
             None => Err(tokens.unexpected()),
@@ -71,6 +70,18 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
         Ok(Statement::Backup { folder: PathBuf::from(OsStr::from_bytes(&folder)) })
     } else {
         Err(tokens.unexpected())
+    }
+}
+
+/// What follows `CHECKPOINT`.
+fn checkpoint(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
+    if !tokens.keyword("HOLD")? {
+        return Ok(if tokens.keyword("RELEASE")? { Statement::Release } else { Statement::Checkpoint });
+    }
+    let (text, offset) = tokens.number("a number of seconds")?;
+    match text.parse() {
+        Ok(seconds @ 1..) => Ok(Statement::Hold(std::time::Duration::from_secs(seconds))),
+        _ => Err(Failure::new(offset, "the timeout of a hold must be a positive number of seconds")),
     }
 }
 

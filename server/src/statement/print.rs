@@ -21,6 +21,8 @@ impl Statement {
             Statement::Explain(statement) => format!("EXPLAIN {}", statement.to_text()?),
             Statement::Show(topic) => format!("SHOW {}", topic.keyword()),
             Statement::Checkpoint => "CHECKPOINT".to_string(),
+            Statement::Hold(timeout) => format!("CHECKPOINT HOLD {}", timeout.as_secs()),
+            Statement::Release => "CHECKPOINT RELEASE".to_string(),
             Statement::Backup { folder } => format!("BACKUP TO {}", Literal(folder.as_os_str().as_bytes())),
         })
     }

@@ -167,6 +167,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         None => default_listen(),
     };
     let mut config = ServerConfig::new(data, listen);
+    config.backup_dir = settings.backup_dir;
     if let Some(segments) = settings.segments {
         config.engine.segments = u16::try_from(segments.get()).unwrap_or(u16::MAX);
     }

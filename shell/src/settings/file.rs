@@ -129,6 +129,7 @@ mod tests {
 
     const ALL: &str = r#"
 data = "d"
+backup_dir = "b"
 listen = "localhost:7000"
 password_file = "p"
 tls_cert = "c"
@@ -175,7 +176,7 @@ request_timeout_ms = 250
 
     #[test]
     fn a_file_has_the_settings_that_flags_have() {
-        let flags = "x --data d --listen 127.0.0.1:7000 --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
+        let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                      --checkpoint-log-mb 32 --checkpoint-seconds 9 --scheduler graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --secret-file s --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::settings::tests::flags(flags);

@@ -32,7 +32,8 @@ Statements end with a semicolon; keywords in any case, strings in single quotes 
   INCREMENT 'visits' [BY -5];
   BEGIN; ...; COMMIT;                         all or nothing
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
-  CHECKPOINT;   BACKUP TO '/new/folder';      a folder on the server's machine
+  CHECKPOINT [HOLD <seconds> | RELEASE];
+  BACKUP TO 'name';                           a new folder in the server's backup directory
 Other words are commands of Redis, a line each: GET user:1, INFO, SCAN 0, ...
 Commands to this shell:
   .mode table|list|json    how results look

@@ -11,13 +11,15 @@ fn restore(backup: &Path, data: &Path, options: &[&str]) {
     assert_eq!(restored.code, Some(0), "{}", restored.text);
 }
 
-/// Writes keys of this name, and takes a backup.
+/// Writes keys of this name, takes a backup, and moves it to `backup`.
 fn fill(wire: &mut Wire, name: &str, backup: &Path) {
     for number in 0..500 {
         assert_eq!(wire.say(&format!("SET {name}:{number} {number}")), "+OK\\r\\n");
     }
-    let reply = wire.call(&[b"STATEMENT", format!("BACKUP TO '{}'", backup.display()).as_bytes()]);
-    assert!(reply.starts_with(b"*8"), "{}", String::from_utf8_lossy(&reply));
+    let reply = wire.call(&[b"STATEMENT", format!("BACKUP TO '{name}'").as_bytes()]);
+    let reply = String::from_utf8(reply).unwrap();
+    assert!(reply.starts_with("*8"), "{reply}");
+    std::fs::rename(reply.lines().last().unwrap(), backup).unwrap();
     assert_eq!(wire.say(&format!("SET {name}:late 1")), "+OK\\r\\n");
 }
 

@@ -115,14 +115,14 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
 fn a_stop_does_not_wait_for_a_backup() {
     let _watchdog = Watchdog::minutes(2, "a_stop_does_not_wait_for_a_backup");
     let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
-    let mut server = Server::start(SMALL);
+    let mut server = Server::start(&[SMALL, &["--backup-dir", disk.path("backups").to_str().unwrap()]].concat());
     let mut wire = server.wire();
     assert_eq!(wire.say("SET k v"), "+OK\\r\\n");
     if !disk.stall(true) {
         return tools::forbidden("a file system can't be told to stall here");
     }
-    wire.send(&request(&[b"STATEMENT", format!("BACKUP TO '{}'", disk.path("backup").display()).as_bytes()]));
-    wait_until("its checkpoint", || server.log().contains("checkpoint instance="), || server.log());
+    wire.send(&request(&[b"STATEMENT", b"BACKUP TO 'today'"]));
+    wait_until("the backup", || server.log().contains("backup started"), || server.log());
     server.ask_to_stop();
     // The system keeps the thread that waits for this disk, and so the process; the one that it began with has ended.
     let has_ended = || std::fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap().contains(") Z ");

@@ -118,8 +118,7 @@ fn a_backup_is_a_copy_that_verifies() {
     for number in 0..500 {
         let _: () = redis::cmd("SET").arg(number).arg(number).query(&mut connection).unwrap();
     }
-    let folder = tempfile::tempdir().unwrap();
-    let backup = folder.path().join("backup");
+    let backup = server.data().with_file_name("data-backups").join("today");
     let text = format!("BACKUP TO '{}'", backup.display());
     let reply = statement(&mut connection, &text);
     assert!(reply.contains("\"keys\" :500"), "{reply}");

@@ -218,6 +218,8 @@ fn requests_about_the_connection_or_the_server() {
         ("STATEMENT ROWS", C::Statement { text: "ROWS".into(), rows: false }),
         ("STATEMENT rows k", C::Statement { text: key(), rows: true }),
         ("CHECKPOINT", C::Checkpoint),
+        ("CHECKPOINT hold 60", C::Hold(std::time::Duration::from_secs(60))),
+        ("CHECKPOINT RELEASE", C::Release),
         ("SAVE", C::Checkpoint),
         ("REPLICA ADD 4 host:7380", C::ChangeMembers(MembershipChange::Add { replica, address: "host:7380".into() })),
         ("replica remove 4", C::ChangeMembers(MembershipChange::Remove { replica })),

@@ -54,6 +54,8 @@ pub struct ServerContext {
     pub saving: Arc<AtomicBool>,
     /// Places for reads over many keys.
     pub range_reads: Arc<Semaphore>,
+    /// Permits for running backups.
+    pub backups: Arc<Semaphore>,
 }
 
 impl ServerContext {

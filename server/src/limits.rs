@@ -15,6 +15,9 @@ const CLUSTER_DESCRIPTORS: u64 = 152;
 /// The fewest client connections that a server starts with.
 const MIN_CONNECTIONS: u64 = 8;
 
+/// Backups that run at the same time; others wait. Each has up to six files open.
+pub(crate) const MAX_BACKUPS: usize = 4;
+
 /// Heap and stacks of any command, in bytes.
 const BASE_MEMORY: u64 = 512 << 20;
 /// What a server needs on top of that, and what each IO thread does for its clients' requests and replies.

@@ -171,6 +171,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         troubles: Seldom::default(),
         passwords,
         range_reads: Arc::new(tokio::sync::Semaphore::new(crate::io_thread::MAX_RANGE_READS)),
+        backups: Arc::new(tokio::sync::Semaphore::new(crate::limits::MAX_BACKUPS)),
         encryption,
         saving: Arc::default(),
     });

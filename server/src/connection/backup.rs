@@ -17,10 +17,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
+use tokio::sync::OwnedSemaphorePermit;
 
-/// Takes a checkpoint and copies it to a new folder below the backup directory.
+/// Takes a checkpoint and copies it to a new folder below the backup directory, once few enough other backups are running.
 pub(super) fn backup(server: &Arc<ServerContext>, client: Option<IpAddr>, target: PathBuf) -> Operation {
+    let server = Arc::clone(server);
+    Box::pin(async move {
+        let Ok(permit) = Arc::clone(&server.backups).acquire_owned().await else { return OperationResult::Close };
+        run_backup(&server, client, target, permit).await
+    })
+}
+
+fn run_backup(
+    server: &Arc<ServerContext>,
+    client: Option<IpAddr>,
+    target: PathBuf,
+    permit: OwnedSemaphorePermit,
+) -> Operation {
     run(server, client, "the backup failed", move |server, client| {
+        let _permit = permit;
         let folder = backup_dir::resolve(&server.config.effective_backup_dir(), &target).map_err(|error| {
             tracing::warn!(%client, target = %Literal(target.as_os_str().as_bytes()), %error, "backup refused");
             error.to_string()

@@ -1,5 +1,6 @@
 //! Limits of the process. More connections than it may have files: the server's own files come first.
 
+use skink_tests::cluster::wait_until;
 use skink_tests::limited::{self, LimitedServer};
 use skink_tests::wire::request;
 use skink_tests::{Server, Watchdog, Wire};
@@ -117,4 +118,27 @@ fn pinned_cuts_do_not_use_up_the_open_file_limit() {
     assert_eq!(wire.call(&fill), b"+OK\r\n");
     let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count();
     assert!(open < 256 + 100, "{open} files are open");
+}
+
+#[test]
+fn concurrent_backups_do_not_use_up_the_open_file_limit() {
+    let _watchdog = Watchdog::minutes(5, "concurrent_backups_do_not_use_up_the_open_file_limit");
+    let folder = tempfile::tempdir().unwrap();
+    let server = LimitedServer::start(folder.path(), "-n 300", SMALL);
+    let mut wires: Vec<Wire> = (0..80).map(|_| server.wire()).collect();
+    assert_eq!(wires[0].call(&[b"SET", b"k", &vec![b'v'; 200_000]]), b"+OK\r\n");
+    for (number, wire) in wires.iter_mut().enumerate() {
+        let target = folder.path().join(format!("data-backups/{number}"));
+        wire.send(&request(&[b"STATEMENT", format!("BACKUP TO '{}'", target.display()).as_bytes()]));
+    }
+    for wire in &mut wires {
+        let reply = wire.reply();
+        assert!(reply.starts_with(b"*"), "{}", reply.escape_ascii());
+    }
+    wait_until("the log of all backups", || server.log().matches("backup finished").count() == 80, || server.log());
+    let mut running = 0;
+    for line in server.log().lines() {
+        running += i32::from(line.contains("backup started")) - i32::from(line.contains("backup finished"));
+        assert!(running <= 4, "{running} backups ran at a time");
+    }
 }

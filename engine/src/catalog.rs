@@ -33,7 +33,6 @@ impl Catalog {
     /// # Errors
     /// Faults of the disk, and damage.
     pub fn open(environment: &Environment, folder: &Path) -> Result<Catalog, Fault> {
-        let path = path_in(folder);
         let disk = &environment.disk;
         if let Err(error) = disk.metadata(folder) {
             if error.kind() != io::ErrorKind::NotFound {
@@ -44,6 +43,15 @@ impl Catalog {
             let parent = folder.parent().unwrap_or(Path::new("/"));
             created.and_then(|()| disk.sync_folder(parent).map_err(Fault::sync(parent)))?;
         }
+        Catalog::read_only(environment, folder)
+    }
+
+    /// Reads the one in this folder without creating the folder. The result is for [`Catalog::get`].
+    ///
+    /// # Errors
+    /// IO errors, and corruption.
+    pub fn read_only(environment: &Environment, folder: &Path) -> Result<Catalog, Fault> {
+        let path = path_in(folder);
         let facts = read(environment, &path)?;
         Ok(Catalog { environment: environment.clone(), path, facts: Mutex::new(facts) })
     }
@@ -121,14 +129,6 @@ fn read(environment: &Environment, path: &Path) -> Result<Facts, Fault> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Facts::new()),
         Err(error) => Err(Fault::io("reading", path)(error)),
     }
-}
-
-/// Checks the one in this folder, if there is one, and changes nothing.
-///
-/// # Errors
-/// Faults of the disk, and damage.
-pub(crate) fn check(environment: &Environment, folder: &Path) -> Result<(), Fault> {
-    read(environment, &path_in(folder)).map(drop)
 }
 
 /// Decodes the file.

@@ -23,6 +23,7 @@ use crate::page;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKDIR";
 /// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
@@ -77,9 +78,10 @@ pub struct Format {
 }
 
 /// A data directory that this process holds.
+#[derive(Clone)]
 pub struct Directory {
     root: PathBuf,
-    _lock: Option<Box<dyn Send + Sync>>,
+    _lock: Option<Arc<dyn Send + Sync>>,
 }
 
 fn refused(text: String) -> Fault {
@@ -164,6 +166,7 @@ impl Directory {
                     "{} is in use by another skink process; stop that one first, or connect to it",
                     root.display()
                 )),
+                io::ErrorKind::PermissionDenied => Fault::io("locking", &lock_file)(error),
                 _ => denied(error),
             })
         };
@@ -174,9 +177,24 @@ impl Directory {
             drop(lock);
             lock = take_lock()?;
         }
-        let directory = Directory { root: root.to_path_buf(), _lock: Some(lock) };
+        let directory = Directory { root: root.to_path_buf(), _lock: Some(lock.into()) };
         let format = if is_made { Some(directory.read_format(environment)?) } else { None };
         Ok((directory, format))
+    }
+
+    /// Opens a directory for reading only. No server can start on it while the result lives.
+    ///
+    /// # Errors
+    /// A server is running on it; IO errors.
+    pub fn take_read_only(environment: &Environment, root: &Path) -> Result<Directory, Fault> {
+        let path = Directory::at(root).lock_file();
+        let lock = environment.disk.lock_shared(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => {
+                refused(format!("{} is in use by another skink process; stop that one first", root.display()))
+            }
+            _ => Fault::io("locking", &path)(error),
+        })?;
+        Ok(Directory { root: root.to_path_buf(), _lock: Some(lock.into()) })
     }
 
     /// Whether a path that does not exist yet is inside of a data directory: one that finds there what it does not know
@@ -192,6 +210,17 @@ impl Directory {
     /// A directory to look at without taking hold of it, a backup for example.
     pub fn at(root: &Path) -> Directory {
         Directory { root: root.to_path_buf(), _lock: None }
+    }
+
+    /// Whether it has a `FORMAT` file.
+    ///
+    /// # Errors
+    /// IO errors, which say nothing about whether the file exists.
+    pub fn has_format(&self, environment: &Environment) -> Result<bool, Fault> {
+        match environment.disk.metadata(&self.format()) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+            result => result.map(|_| true).map_err(Fault::io("looking at", &self.format())),
+        }
     }
 
     /// Reads what the directory is.
@@ -220,9 +249,26 @@ impl Directory {
     /// Why a directory can't be used whose restore did not come to its end.
     pub fn half_restored(&self) -> Fault {
         refused(format!(
-            "{} is half restored: skink restore ended before it was done; remove the folder and restore again",
+            "{} is half restored: skink restore ended before it was done; run it again, or remove the folder",
             self.root.display()
         ))
+    }
+
+    /// Removes everything that a restore wrote. `FORMAT` goes last, so that a crash leaves a directory that is empty or marked as half restored.
+    pub(crate) fn erase(&self, environment: &Environment) -> Result<(), Fault> {
+        let disk = environment.disk.as_ref();
+        if self.has_format(environment)? {
+            let format = self.read_format(environment)?;
+            if format.stage != Stage::BeingRestored {
+                self.write_format(environment, &Format { stage: Stage::BeingRestored, ..format })?;
+            }
+        }
+        for name in FOLDERS.iter().chain(&OTHERS).filter(|name| !["FORMAT", "LOCK", "lost+found"].contains(name)) {
+            files::remove_tree(disk, &self.root.join(name))?;
+        }
+        disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
+        files::remove_tree(disk, &self.format())?;
+        disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))
     }
 
     /// Writes what the directory is, durably.
@@ -296,12 +342,25 @@ impl Directory {
             let folder = self.root.join(name);
             match environment.disk.metadata(&folder) {
                 Ok(metadata) if metadata.is_folder => {}
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(Fault::io("looking at", &folder)(error));
+                }
                 // Made on demand.
                 _ if name == "images" || name == "catalog" => {}
-                _ => {
+                Ok(_) => {
                     return Err(refused(format!(
-                        "{} is missing: the data directory was deleted in part; restore it from a backup",
+                        "{} is a link or a file, and must be a folder; move the real folder to this place",
                         folder.display()
+                    )));
+                }
+                Err(_) => {
+                    let advice = match name {
+                        "segments" => "create it as an empty folder, and the server fills it from the checkpoint",
+                        _ => "put it back, or restore it from a backup",
+                    };
+                    let shown = folder.display();
+                    return Err(refused(format!(
+                        "{shown} is missing: the data directory was deleted in part; {advice}"
                     )));
                 }
             }
@@ -370,6 +429,11 @@ impl Directory {
     /// The file that says what the directory is.
     pub fn format(&self) -> PathBuf {
         self.root.join("FORMAT")
+    }
+
+    /// The file that a server locks.
+    pub(crate) fn lock_file(&self) -> PathBuf {
+        self.root.join("LOCK")
     }
 
     /// Folder of the catalog.

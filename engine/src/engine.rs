@@ -56,7 +56,7 @@ pub(crate) use names::check as check_names;
 pub(crate) use open::place;
 pub use open::{EngineOptions, Identity, Opened};
 pub use range::PinnedCut;
-pub use restore::{RestoreError, RestoreInfo, RestoreOptions};
+pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 pub use write_behind::{Behind, WriteBehind};
 
 use crate::directory::{Directory, Format};

@@ -8,6 +8,7 @@ mod buffer;
 mod limits;
 pub mod map;
 mod mapped;
+mod owner;
 mod real;
 pub mod sim;
 
@@ -76,6 +77,10 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_folder(&self, path: &Path) -> io::Result<()>;
     /// Takes a lock that one process at a time can have, for as long as the answer lives; `WouldBlock` where another has it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
+    /// Keeps other processes from taking that lock, without creating or writing anything; `WouldBlock` if one of them holds it.
+    fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        self.lock(path)
+    }
     /// What tells one run of the machine from another, if that is known: what was written and not synced is there as long
     /// as it is the same.
     fn boot(&self) -> Option<u64> {

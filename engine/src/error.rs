@@ -7,6 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
+const SYNCING: &str = "syncing";
+
 /// A fault.
 #[derive(Debug, Error)]
 pub enum Fault {
@@ -87,7 +89,7 @@ impl Fault {
     /// For `map_err` of a sync of this file or folder. It is final, also where the system says that the disk is full: what
     /// was to be durable may be lost, and the next sync would not say so.
     pub fn sync(path: &Path) -> impl FnOnce(io::Error) -> Fault + '_ {
-        move |source| Fault::Io { action: "syncing", path: path.to_path_buf(), source }
+        move |source| Fault::Io { action: SYNCING, path: path.to_path_buf(), source }
     }
 
     /// A damaged file.
@@ -98,6 +100,18 @@ impl Fault {
     /// A file that is whole, and of a version after the one that is read: to go on without it would be to go back.
     pub(crate) fn newer(path: &Path, what: &str) -> Fault {
         Fault::Refused(format!("{} was written by a newer version of skink: {what}", path.display()))
+    }
+
+    /// The message without the advice that follows its first semicolon, for callers that know better what to do.
+    pub fn without_advice(&self) -> String {
+        let mut text = self.to_string();
+        text.truncate(text.find("; ").unwrap_or(text.len()));
+        text
+    }
+
+    /// Whether the operation was denied permission, and so changed nothing. A sync never counts: what it covers may be lost.
+    pub fn is_permission_denied(&self) -> bool {
+        matches!(self, Fault::Io { action, source, .. } if *action != SYNCING && source.kind() == io::ErrorKind::PermissionDenied)
     }
 
     /// Whether the same operation may succeed later without anybody repairing something.

@@ -166,7 +166,22 @@ pub fn remove_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
     remove_folder_with(disk, folder, NO_JOB)
 }
 
-/// The same, with something else to do after each file.
+/// Removes a file, or a folder with everything below it, if it exists. Links are not followed.
+pub(crate) fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
+    match disk.metadata(path) {
+        Ok(metadata) if metadata.is_folder => {
+            let names = disk.list(path).map_err(Fault::io("listing", path))?;
+            names.iter().try_for_each(|name| remove_tree(disk, &path.join(name)))?;
+            disk.remove_folder(path)
+        }
+        Ok(_) => disk.remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+    .map_err(Fault::io("removing", path))
+}
+
+/// [`remove_folder`], with something else to do after each file.
 pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_>) -> Result<(), Fault> {
     let names = match disk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -126,7 +126,7 @@ impl Manifest {
         let path = Manifest::path(folder);
         let bytes = disk.read(&path, MAX_LEN).map_err(|error| match error.kind() {
             // A checkpoint's folder gets its name with the manifest in it.
-            std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing; restore it from a backup"),
+            std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
             _ => Fault::io("reading", &path)(error),
         })?;
         Manifest::decode(&bytes).map_err(|what| match page::is_newer(MAGIC, VERSION, &bytes) {

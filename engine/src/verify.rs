@@ -1,6 +1,6 @@
 //! Verifying: every checksum of a data directory or a backup, without using any index.
 
-use crate::catalog;
+use crate::catalog::Catalog;
 use crate::directory::{Directory, Format, Stage};
 use crate::engine::{check_names, held_instances, lender_of, place};
 use crate::env::Environment;
@@ -90,7 +90,7 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     note(directory.check_folders(environment), &mut report)?;
     note(check_names(environment, &directory), &mut report)?;
     report.incoming = incoming_bytes(environment, &directory);
-    note(catalog::check(environment, &directory.catalog()), &mut report)?;
+    note(Catalog::read_only(environment, &directory.catalog()), &mut report)?;
     let lender = note(lender_of(environment, &directory), &mut report)?.flatten();
     let checkpoints = directory.checkpoints();
     let mut manifests: Vec<Manifest> = Vec::new();
@@ -212,8 +212,10 @@ fn verify_log(
         let is_newest_whole = oldest.instance < newest.instance && log::scan(&files, newest.log_position, false).is_ok();
         match fault {
             Fault::Corrupt { .. } | Fault::Refused(_) if is_newest_whole => Fault::Refused(format!(
-                "the older checkpoint, of instance {}, can't be started from, which is needed only if the newest one is damaged: {fault}",
-                oldest.instance
+                "the older checkpoint, of instance {}, can't be started from, which is needed only if the newest one is damaged: {}; \
+                 no data is lost, and the next checkpoint replaces it",
+                oldest.instance,
+                fault.without_advice()
             )),
             fault => fault,
         }

@@ -205,7 +205,7 @@ impl Worker {
                     if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
                         self.abandon(&cut);
                     } else {
-                        allow_full(self.checkpoint(&cut, replies))?;
+                        allow_denied(self.checkpoint(&cut, replies))?;
                     }
                 }
                 Some(BackgroundJob::LastCheckpoint(_)) if engine.lent_count() > 0 => {
@@ -385,7 +385,7 @@ impl Worker {
     fn remove_leftovers_for_room(&self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
         if engine.has_leftovers() && !engine.can_keep_leftovers() {
-            while allow_full(engine.remove_leftover())? == Some(true) {}
+            while allow_denied(engine.remove_leftover())? == Some(true) {}
         }
         Ok(())
     }
@@ -451,6 +451,14 @@ fn allow_full<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
         Ok(value) => Ok(Some(value)),
         Err(fault) if fault.is_transient() => Ok(None),
         Err(fault) => Err(fault),
+    }
+}
+
+/// So does a denied permission, for work that the log makes up for in the meantime.
+fn allow_denied<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match result {
+        Err(fault) if fault.is_permission_denied() => Ok(None),
+        result => allow_full(result),
     }
 }
 

@@ -267,13 +267,14 @@ impl Formation {
         if announcement.restored != self.restored {
             let state = |restored: &Option<Restored>| match restored {
                 None => "is empty".to_string(),
-                Some(Restored { instance, wish, .. }) => {
-                    format!("was restored as of {instance} ({:016x})", wish.cluster)
+                Some(Restored { instance, digest, .. }) => {
+                    format!("was restored as of {instance} (state {digest:016x})")
                 }
             };
             return Err(format!(
                 "the directory of replica {from} {}, this one {}: begin with empty directories, or restore the same backup for \
-                 each replica",
+                 each replica, with the same --revision-steps and --reset-clock. After --force-new-cluster or --shift-deadlines, restore \
+                 the others from the first one's new directory",
                 state(&announcement.restored),
                 state(&self.restored)
             ));

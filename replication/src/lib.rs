@@ -25,6 +25,7 @@ mod payload_reader;
 pub mod read_ahead;
 pub mod recovery;
 pub mod replica;
+pub mod restore;
 pub mod scheduler;
 pub mod status;
 pub mod transport;

@@ -45,6 +45,7 @@ mod unfit;
 mod unread;
 
 pub(crate) use checkpoints::max_sync_len;
+pub use clocks::MAX_LEAD_MS;
 pub(crate) use clocks::OrderedTime;
 pub use divergence::{Fingerprints, LogHistory, LogSummary};
 pub(crate) use handoff::PartReader;

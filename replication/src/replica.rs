@@ -35,6 +35,7 @@ mod watch;
 pub use expiry_guard::ClockAhead;
 pub use job::{BatchReply, CheckpointReply};
 pub use options::{ClusterOptions, ReplicaOptions};
+pub(crate) use restored::is_unused_restore;
 
 pub(crate) use job::Job;
 

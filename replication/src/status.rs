@@ -118,6 +118,8 @@ pub struct ClusterStatus {
     pub leader: Option<ReplicaId>,
     /// Number of the membership, from 1.
     pub configuration: u32,
+    /// The last instance before that membership's first.
+    pub start: Instance,
     /// All members, ascending, and the one that says so if it is none; what others said last. That is a tenth of a second old, and
     /// up to three of one that hangs.
     pub replicas: Vec<ReplicaStatus>,
@@ -133,12 +135,21 @@ impl ClusterStatus {
 
     /// How many decided instances a replica has still to execute.
     pub fn lag(&self, replica: &ReplicaStatus) -> u64 {
-        self.decided().get().saturating_sub(replica.executed.get())
+        self.decided().get().saturating_sub(backlog_start(replica.executed, self.start).get())
     }
 
     /// How the replica stands that says so.
     pub fn own(&self) -> Option<&ReplicaStatus> {
         self.replicas.iter().find(|replica| replica.replica == self.own)
+    }
+}
+
+/// The instance after which a replica's backlog is counted. An empty replica gets everything up to the `start` of its membership as one snapshot,
+/// which counts as one batch: most of those instances may be a restore's revision step, and were never batches.
+pub(crate) fn backlog_start(executed: Instance, start: Instance) -> Instance {
+    match executed {
+        Instance::ZERO => Instance::new(start.get().saturating_sub(1)).unwrap_or_default(),
+        executed => executed,
     }
 }
 
@@ -191,7 +202,14 @@ mod tests {
         };
         let own = ReplicaId::FIRST;
         let replicas = vec![replica(1), replica(2)];
-        let status = ClusterStatus { own, leader: None, configuration: 1, replicas, peer_alarms: Vec::new() };
+        let status = ClusterStatus {
+            own,
+            leader: None,
+            configuration: 1,
+            start: Instance::ZERO,
+            replicas,
+            peer_alarms: Vec::new(),
+        };
         let mut told = Told::now(status.clone());
         assert_eq!(told.as_of_now(), status);
         told.at = told.at.checked_sub(MAX_AGE).unwrap();

@@ -5,6 +5,7 @@ use crate::settings::{AddressError, NewMember, PeerAddress, Settings};
 use clap::{Args, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
 use std::ffi::OsString;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 /// Skink, a durable key-value database that speaks the protocol of Redis.
@@ -27,7 +28,7 @@ pub enum Command {
     Verify(VerifyArguments),
     /// Look into a data directory.
     Inspect(InspectArguments),
-    /// Make a data directory from a backup.
+    /// Make a data directory from a backup, or from a surviving replica.
     Restore(RestoreArguments),
     /// Show how the replicas of a cluster stand.
     Status(StatusArguments),
@@ -118,18 +119,35 @@ pub enum InspectCommand {
 /// `skink restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
-    /// The backup: a checkpoint's folder, or a copy of one.
-    #[arg(value_name = "BACKUP")]
-    pub backup: PathBuf,
+    /// A backup or checkpoint folder; the output of another restore; or, with --force-new-cluster, a survivor's data directory
+    #[arg(value_name = "SOURCE")]
+    pub source: PathBuf,
     /// The data directory to make; an empty folder, or none.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// Length of a log file, in MiB [default: 64, or what the longest value needs]
+    /// Length of a log file, in MiB [default: that of a source directory; else 64, or what the longest value needs]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub log_file_mb: Option<u32>,
     /// Copy nothing now: the server reads from the backup, and copies it while it answers. The backup must stay until then
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["force_new_cluster", "reset_clock"])]
     pub on_demand: bool,
+    /// Recover a stopped replica or single server: its checkpoint and everything that its log has accepted since. Run this on one survivor,
+    /// and restore the other replicas from the result
+    #[arg(long)]
+    pub force_new_cluster: bool,
+    /// If the survivor has a gap, a corrupt log or an unfinished hand-off, keep what comes before it and drop the rest
+    #[arg(long, requires = "force_new_cluster")]
+    pub accept_data_loss: bool,
+    /// Advance revisions by N steps of 4,000,000,000 batches, so that stale conditional writes fail. Use 2 when you restore a backup for the
+    /// second time, 3 for the third, and the same N for all replicas [default: 1]
+    #[arg(long, value_name = "N")]
+    pub revision_steps: Option<NonZeroU32>,
+    /// Repair the effects of a clock that was ahead: drop expired keys, reset the ordered time, and report the surviving deadlines
+    #[arg(long)]
+    pub reset_clock: bool,
+    /// Move the surviving deadlines by SECONDS (negative: earlier). Without a value, move them back by as much as the old clock was ahead
+    #[arg(long, value_name = "SECONDS", requires = "reset_clock", allow_negative_numbers = true)]
+    pub shift_deadlines: Option<Option<i64>>,
 }
 
 /// `skink replica`.
@@ -264,9 +282,14 @@ mod tests {
         let Ok(Command::Restore(restore)) = parsed("skink restore b --data d --log-file-mb 8") else {
             panic!("not parsed")
         };
-        assert_eq!((restore.backup.to_str(), restore.data.to_str()), (Some("b"), Some("d")));
+        assert_eq!((restore.source.to_str(), restore.data.to_str()), (Some("b"), Some("d")));
         assert_eq!(restore.log_file_mb, Some(8));
-        for line in ["skink restore b", "skink restore --data d"] {
+        for line in [
+            "skink restore b",
+            "skink restore --data d",
+            "skink restore b --data d --accept-data-loss",
+            "skink restore b --data d --shift-deadlines -5",
+        ] {
             assert_eq!(parsed(line).unwrap_err().kind(), ErrorKind::MissingRequiredArgument, "{line}");
         }
     }

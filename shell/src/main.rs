@@ -16,6 +16,7 @@ mod live;
 mod logging;
 mod membership;
 mod numbers;
+mod ownership;
 mod recovery;
 mod replicas;
 mod report;

@@ -27,10 +27,10 @@ pub fn error_text(error: &dyn Error) -> String {
     text("error", error)
 }
 
-/// Prints something that is wrong and stops nothing, and what follows from it, on stderr.
-pub fn warn(error: &dyn Error, what_follows: &str) {
+/// Prints a warning on stderr.
+pub fn warn(warning: &str) {
     use std::io::Write;
-    let _ = std::io::stderr().write_all(format!("{}  {what_follows}\n", text("warning", error)).as_bytes());
+    let _ = writeln!(std::io::stderr(), "warning: {}", harmless(warning));
 }
 
 fn text(what: &str, error: &dyn Error) -> String {

@@ -54,6 +54,9 @@ pub enum ShellError {
         /// Why.
         source: StartError,
     },
+    /// This user must not write to the data directory.
+    #[error(transparent)]
+    Directory(Fault),
     /// There is no password for it.
     #[error(
         "can't write a password for the shell's own server to the folder for temporary files; TMPDIR names another one"
@@ -84,6 +87,7 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let Some(data) = &arguments.data else {
         return converse(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
     };
+    crate::ownership::check_user(data).map_err(ShellError::Directory)?;
     // Every user of this machine can reach its port.
     let password = password_file().map_err(ShellError::Password)?;
     let password_file = Some(password.path().to_path_buf());

@@ -219,16 +219,11 @@ fn what_can_not_be_restored_is_refused_with_advice() {
     let name = segment.file_name().unwrap().to_string_lossy().into_owned();
     let ended = restore(&backup, &data);
     assert_eq!(ended.code, Some(1));
-    for what in [name.as_str(), "damaged at offset", "half-way", "remove"] {
+    for what in [name.as_str(), "damaged at offset"] {
         assert!(ended.text.contains(what), "{what}: {}", ended.text);
     }
-    // What it left is no database, and everybody says what to do about it.
+    assert!(!data.exists(), "a failed restore erases its partial copy");
     fs::write(&segment, &whole).unwrap();
-    refused(&backup, &data, "half restored");
-    let refusal = Server::try_on(&data, &[]).err().expect("half of a state is not served");
-    assert!(refusal.text.contains("half restored") && refusal.status.code() == Some(1), "{refusal:?}");
-    assert!(verify(&data).text.contains("half restored"));
-    fs::remove_dir_all(&data).unwrap();
     restore_well(&backup, &data, state.len());
     assert_holds(&Server::on(&data, &[]), &state);
 }

@@ -15,6 +15,8 @@ mod failing;
 mod full;
 #[path = "faults/output.rs"]
 mod output;
+#[path = "faults/permissions.rs"]
+mod permissions;
 #[path = "faults/process.rs"]
 mod process;
 #[path = "faults/scrubbing.rs"]

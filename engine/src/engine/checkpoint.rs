@@ -187,7 +187,7 @@ impl Engine {
     ) -> Result<(), Fault> {
         let keep = if self.is_short_of_space(background) { 1 } else { KEPT };
         match self.drop_old(background, keep, replaced, between) {
-            Err(fault) if fault.is_transient() => {
+            Err(fault) if fault.is_transient() || fault.is_permission_denied() => {
                 tracing::warn!(%fault, "not all that is older than the checkpoint could be removed");
                 Ok(())
             }

@@ -64,7 +64,9 @@ pub(super) fn create(
         ordering: Vec::new(),
         images: BTreeSet::new(),
     };
-    make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))
+    let (format, log_files, writer) =
+        make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))?;
+    Ok((complete(environment, directory, format)?, log_files, writer))
 }
 
 /// Checks that log files of this length can be made, and hold the longest value.
@@ -91,7 +93,7 @@ pub(super) fn fitting_log_file_len(max_value_len: u32) -> u64 {
 }
 
 /// Makes a data directory with one checkpoint, and a new log that begins where the checkpoint says. `fill` puts the
-/// checkpoint's files into its folder, each durable.
+/// checkpoint's files into its folder, each durable. The directory can't be opened until it is marked [`complete`].
 pub(super) fn make(
     environment: &Environment,
     directory: &Directory,
@@ -118,9 +120,14 @@ pub(super) fn make(
         // Its note in the outline spares the first start a search of the whole file.
         writer.reserve(0)?;
     }
+    Ok((format, log_files, writer))
+}
+
+/// Durably marks a new directory as ready to be opened.
+pub(super) fn complete(environment: &Environment, directory: &Directory, format: Format) -> Result<Format, Fault> {
     let format = Format { stage: Stage::Complete, ..format };
     directory.write_format(environment, &format)?;
-    Ok((format, log_files, writer))
+    Ok(format)
 }
 
 pub(super) fn log_files(environment: &Environment, directory: &Directory, format: &Format) -> LogFiles {

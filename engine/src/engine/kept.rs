@@ -227,6 +227,7 @@ impl Engine {
                 match if is_replacing { self.give_up(background, old) } else { Ok(()) } {
                     // Its folder is in the way of the next one now, until a start removes it.
                     Err(Fault::Full { action, path, source }) => Err(Fault::Io { action, path, source }),
+                    Err(fault) if fault.is_permission_denied() => Err(Fault::Refused(fault.to_string())),
                     result => result,
                 }
             }

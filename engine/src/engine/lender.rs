@@ -107,8 +107,12 @@ pub(super) fn lent(
         ))
     };
     let images = match BackupFolder::open(environment, &folder) {
-        Ok((_, found)) if (found.instance, &found.segments) == (manifest.instance, &manifest.segments) => found.images,
+        // Not by instance, which the restore has advanced.
+        Ok((_, found)) if (found.shape.seed, &found.segments) == (manifest.shape.seed, &manifest.segments) => {
+            found.images
+        }
         Ok(_) => return Err(refused("another backup is there")),
+        Err(fault @ Fault::Io { .. }) => return Err(fault),
         Err(fault) => return Err(refused(&fault.to_string())),
     };
     tracing::info!(

@@ -14,7 +14,7 @@ use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
-use crate::log::{LogScan, LogWriter};
+use crate::log::{LogFiles, LogScan, LogWriter};
 use crate::manifest::{Manifest, Shape};
 use crate::segment::{Lent, Place, Segment};
 use parking_lot::Mutex;
@@ -135,6 +135,18 @@ impl Engine {
                 (format, log_files, Some(writer))
             }
         };
+        Engine::load(environment, directory, format, log_files, writer, writes)
+    }
+
+    /// Loads the newest checkpoint and the log of a directory that is locked and checked. `writer` is that of a log that was just created.
+    pub(super) fn load(
+        environment: Environment,
+        directory: Directory,
+        format: Format,
+        log_files: Arc<LogFiles>,
+        writer: Option<LogWriter>,
+        writes: Option<usize>,
+    ) -> Result<(Engine, Opened), Fault> {
         directory.renew_images(&environment)?;
         directory.put_incoming_aside(&environment)?;
         let Checkpoints { kept: mut checkpoints, manifest, unreadable, mut given_up } =
@@ -146,6 +158,7 @@ impl Engine {
             Some(newest) => lender::lent(&environment, &directory, &manifest, newest)?,
             None => Lent::default(),
         };
+        let limits = environment.disk.limits();
         limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
         let place = Place { lent: Arc::new(lent), ..place(&environment, &directory, &format.shape, newest) };
         let mut leftovers = leftovers::tidy(&place, &manifest, &directory.segments_aside())?;

@@ -1,29 +1,32 @@
-//! Restoring: from a backup, a data directory again.
+//! Builds a data directory from a checkpoint.
 //!
 //! ```text
-//! look at the backup -> take the target -> FORMAT (being restored) -> copy and check each file -> FORMAT (complete)
-//!        refused: nothing has happened     |   anything wrong: the directory says that it is half restored
+//! open the source -> lock the target -> FORMAT (being restored) -> copy and verify -> rewrite (optional) -> FORMAT (complete)
 //! ```
 //!
-//! On demand, segments are not copied here but while the directory is open: see `lender.rs`.
+//! A restore that fails erases what it wrote. One that is killed leaves a directory marked as half restored: no server opens it,
+//! and the next restore erases it. An on-demand restore copies no segments here; see `lender.rs`.
 //!
-//! The state is that of the backup's cut: its instance, time and window of ids, so that the next instance and the next
-//! incarnation follow. The log is new, and the directory is one of a cluster of its own; see
-//! `docs/decisions/0008-restored-directories.md`.
+//! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty log
+//! (`docs/decisions/0008-restored-directories.md`).
 
-use super::Engine;
-use super::create::{check_log_file_len, fitting_log_file_len, make};
-use super::lender;
+use super::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use super::source::{BackupFolder, SegmentSource};
-use crate::directory::{Directory, Stage};
+use super::{Engine, lender, names};
+use crate::directory::{Directory, Format, Stage};
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::key::{KeyHash, SegmentId};
-use crate::manifest::{Manifest, Shape};
+use crate::key::KeyHash;
+use crate::log::LogFiles;
+use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::Instance;
-use crate::segment::SegmentCut;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use thiserror::Error;
+
+/// Bytes of records per segment that a rewrite may leave for the first start to index.
+const UNINDEXED_TAIL: u64 = 256 << 10;
 
 /// How a backup is restored.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,6 +42,8 @@ pub struct RestoreOptions {
 pub struct RestoreInfo {
     /// The last instance that is in it.
     pub instance: Instance,
+    /// Its ordered time, in milliseconds since 1970.
+    pub time_ms: u64,
     /// Keys in it.
     pub live_records: u64,
     /// Segment files.
@@ -56,67 +61,219 @@ pub struct RestoreInfo {
 pub struct RestoreError {
     /// What is wrong.
     pub fault: Fault,
-    /// Whether anything was made in the target. It must be removed before another attempt then.
+    /// Whether the partial copy could not be erased. The next restore into the same directory erases it.
     pub is_half_restored: bool,
 }
 
-impl Engine {
-    /// Makes a data directory from a backup: a checkpoint's folder, or a copy of one.
+impl From<Fault> for RestoreError {
+    fn from(fault: Fault) -> RestoreError {
+        RestoreError { fault, is_half_restored: false }
+    }
+}
+
+/// A request to stop a restore, usually set by a signal handler.
+#[derive(Debug, Clone, Default)]
+pub struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// The flag to set.
+    pub fn flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0)
+    }
+
+    /// Fails once the flag is set.
     ///
     /// # Errors
-    /// The target is neither empty nor absent; the backup is none, of another version, incomplete or damaged; faults of
-    /// the disk. Nothing but a restore that came to its end can be opened.
+    /// The restore was interrupted.
+    pub fn check(&self) -> Result<(), Fault> {
+        if self.0.load(Ordering::Relaxed) { Err(Fault::Refused("interrupted by a signal".into())) } else { Ok(()) }
+    }
+}
+
+/// Changes the copied state before the new directory becomes usable. Returns the ordered time and the deduplication window that go with the result.
+pub type Rewrite<'a> = &'a mut dyn FnMut(&Arc<Engine>) -> Result<(u64, Vec<ProxyPosition>), Fault>;
+
+/// How the new directory relates to its source.
+pub enum Lineage<'a> {
+    /// It is identical to the source, which is the output of another restore: the two can form a cluster.
+    Sibling,
+    /// It starts a new cluster, which never talks to the source's.
+    NewCluster {
+        /// The new cluster continues after this instance, which is not below the checkpoint's.
+        instance: Instance,
+        /// Applied to the copy. It must not use revisions above `instance`.
+        rewrite: Option<Rewrite<'a>>,
+    },
+}
+
+/// A checkpoint to restore. Its segment files exist and are long enough; their records are verified while they are copied.
+pub struct RestoreSource {
+    environment: Environment,
+    files: BackupFolder,
+    manifest: Manifest,
+}
+
+impl RestoreSource {
+    /// Opens a backup, or a checkpoint folder.
+    ///
+    /// # Errors
+    /// The folder is not a backup, is incomplete or has another version; IO errors.
+    pub fn open(environment: &Environment, folder: &Path) -> Result<RestoreSource, Fault> {
+        let (files, manifest) = BackupFolder::open(environment, folder)?;
+        Ok(RestoreSource { environment: environment.clone(), files, manifest })
+    }
+
+    /// Opens a checkpoint of a data directory. Like a server, it takes files that the checkpoint folder lacks from `segments/`, or from the
+    /// backup of an unfinished on-demand restore.
+    ///
+    /// # Errors
+    /// Those of [`RestoreSource::open`].
+    pub fn open_in(environment: &Environment, directory: &Directory, folder: &Path) -> Result<RestoreSource, Fault> {
+        // While a backup lends a segment, the file of that name in `segments/` is incomplete.
+        let fallback = lender::lender_of(environment, directory)?.unwrap_or_else(|| directory.segments());
+        let (files, manifest) = BackupFolder::open_with(environment, folder, Some(fallback))?;
+        Ok(RestoreSource { environment: environment.clone(), files, manifest })
+    }
+
+    /// The checkpoint's manifest.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Builds a data directory at `root`, which must be absent, empty or half restored.
+    ///
+    /// # Errors
+    /// The target can't be used; a segment is corrupt; the rewrite fails; an interrupt; IO errors.
+    pub fn restore(
+        &self,
+        root: &Path,
+        options: RestoreOptions,
+        lineage: Lineage<'_>,
+        interrupt: &Interrupt,
+    ) -> Result<RestoreInfo, RestoreError> {
+        let environment = &self.environment;
+        if options.is_on_demand {
+            lender::check_that_it_stays(environment, self.files.folder())?;
+        }
+        let max_value_len = self.manifest.shape.max_value_len;
+        let log_file_len = options.log_file_len.unwrap_or_else(|| fitting_log_file_len(max_value_len));
+        check_log_file_len(log_file_len, max_value_len)?;
+        let existed = environment.disk.metadata(root).is_ok();
+        let directory = take_target(environment, root)?;
+        self.build(&directory, log_file_len, options.is_on_demand, lineage, interrupt).map_err(|fault| {
+            let is_half_restored = directory.erase(environment).is_err();
+            if !is_half_restored {
+                // What may remain is an empty directory as far as a server or another restore is concerned.
+                let _ = environment.disk.remove_file(&directory.lock_file());
+                let _ = (!existed).then(|| environment.disk.remove_folder(root));
+            }
+            RestoreError { fault: final_fault(fault), is_half_restored }
+        })
+    }
+
+    fn build(
+        &self,
+        directory: &Directory,
+        log_file_len: u64,
+        is_on_demand: bool,
+        lineage: Lineage<'_>,
+        interrupt: &Interrupt,
+    ) -> Result<RestoreInfo, Fault> {
+        let environment = &self.environment;
+        // A server needs room for the next log file as well.
+        let log_files = if is_on_demand { 2 } else { 1 };
+        check_room(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
+        // The old cluster's members and ballots mean nothing to the new one.
+        let mut manifest = Manifest { ordering: Vec::new(), ..self.manifest.clone() };
+        let rewrite = match lineage {
+            Lineage::Sibling => None,
+            Lineage::NewCluster { instance, rewrite } => {
+                assert!(instance >= manifest.instance, "a restore never lowers revisions");
+                manifest.instance = instance;
+                manifest.shape.cluster = cluster_number(&manifest);
+                rewrite
+            }
+        };
+        let (mut result, mut damaged_images) = (manifest.clone(), Vec::new());
+        let fill = |folder: &Path| match is_on_demand {
+            true => lender::note(environment, directory, self.files.folder()),
+            false => self.copy_files(folder, interrupt).map(|damaged| damaged_images = damaged),
+        };
+        let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
+        if let Some(rewrite) = rewrite {
+            result = apply(environment, directory, format, log_files, rewrite)?;
+        }
+        interrupt.check()?;
+        complete(environment, directory, format)?;
+        Ok(RestoreInfo {
+            instance: result.instance,
+            time_ms: result.time_ms,
+            live_records: result.live_records(),
+            segment_files: result.files().count(),
+            bytes: result.files().map(|(_, cut)| cut.length).sum(),
+            damaged_images,
+        })
+    }
+
+    /// Copies segment files and index images into a checkpoint folder. Returns the corrupt images, which are skipped.
+    fn copy_files(&self, folder: &Path, interrupt: &Interrupt) -> Result<Vec<Fault>, Fault> {
+        let mut damaged_images = Vec::new();
+        for (id, cut) in self.manifest.files() {
+            interrupt.check()?;
+            self.files.bring_segment(id, &cut, folder)?;
+            match self.files.bring_image(id, &cut, folder) {
+                Err(damage @ Fault::Corrupt { .. }) => damaged_images.push(damage),
+                result => result?,
+            }
+        }
+        Ok(damaged_images)
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Engine {
+    /// Restores a backup as a new cluster that continues at the backup's own instance.
+    ///
+    /// # Errors
+    /// Those of [`RestoreSource::open`] and [`RestoreSource::restore`].
     pub fn restore(
         environment: &Environment,
         backup: &Path,
         root: &Path,
         options: RestoreOptions,
     ) -> Result<RestoreInfo, RestoreError> {
-        let refused = |fault| RestoreError { fault, is_half_restored: false };
-        let (source, mut manifest) = BackupFolder::open(environment, backup).map_err(refused)?;
-        if options.is_on_demand {
-            lender::check_that_it_stays(environment, backup).map_err(refused)?;
-        }
-        let max_value_len = manifest.shape.max_value_len;
-        let log_file_len = options.log_file_len.unwrap_or_else(|| fitting_log_file_len(max_value_len));
-        check_log_file_len(log_file_len, max_value_len).map_err(refused)?;
-        let directory = take_empty(environment, root).map_err(refused)?;
-        // A server needs room for the next log file as well.
-        let log_files = if options.is_on_demand { 2 } else { 1 };
-        check_room(environment, root, &manifest, log_files * log_file_len).map_err(refused)?;
-        // The directory that the backup is of may go on: what the two are from here on must not be taken for one. Those that are
-        // restored from one state are alike, so that they can become a cluster.
-        manifest.shape = Shape { cluster: number_of(&manifest), ..manifest.shape };
-        // Nor does it know the members of the cluster that it was of.
-        manifest.ordering.clear();
-        let (instance, live_records) = (manifest.instance, manifest.live_records());
-        let mut info = RestoreInfo { instance, live_records, segment_files: 0, bytes: 0, damaged_images: Vec::new() };
-        let files: Vec<_> = manifest.files().collect();
-        let fill = |folder: &Path| match options.is_on_demand {
-            true => {
-                info.segment_files = files.len();
-                info.bytes = files.iter().map(|(_, cut)| cut.length).sum();
-                lender::note(environment, &directory, backup)
-            }
-            false => bring_all(&source, &files, folder, &mut info),
-        };
-        match make(environment, &directory, Stage::BeingRestored, log_file_len, manifest, fill) {
-            Ok(_) => Ok(info),
-            Err(fault) => Err(RestoreError { fault: final_fault(fault), is_half_restored: true }),
-        }
+        let source = RestoreSource::open(environment, backup)?;
+        let lineage = Lineage::NewCluster { instance: source.manifest.instance, rewrite: None };
+        source.restore(root, options, lineage, &Interrupt::default())
     }
 }
 
-/// The number of the cluster that begins with a checkpoint's state: another one than that of before, and the same for all replicas'
-/// checkpoints at one instance.
-fn number_of(manifest: &Manifest) -> u64 {
-    let digest = manifest.segments.iter().fold(0_u64, |sum, segment| sum.wrapping_add(segment.totals.digest));
-    let parts = [manifest.shape.cluster, manifest.instance.get(), digest].map(u64::to_le_bytes);
+/// Opens the copy, rewrites it and replaces its only checkpoint with the result. Returns that checkpoint's manifest.
+fn apply(
+    environment: &Environment,
+    directory: &Directory,
+    format: Format,
+    log_files: Arc<LogFiles>,
+    rewrite: Rewrite<'_>,
+) -> Result<Manifest, Fault> {
+    let (engine, opened) = Engine::load(environment.clone(), directory.clone(), format, log_files, None, None)?;
+    let engine = Arc::new(engine);
+    engine.hurry();
+    let (time_ms, proxies) = rewrite(&engine)?;
+    engine.refresh_images(UNINDEXED_TAIL)?;
+    let cut = engine.cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());
+    engine.checkpoint(&cut, true)?;
+    Ok(engine.newest_checkpoint()?.manifest().clone())
+}
+
+/// The number of the new cluster: different from the old one, and equal for all restores of the same state to the same instance.
+fn cluster_number(manifest: &Manifest) -> u64 {
+    let parts = [manifest.shape.cluster, manifest.instance.get(), manifest.digest()].map(u64::to_le_bytes);
     KeyHash::of(parts.as_flattened(), manifest.shape.seed).get()
 }
 
-/// Takes hold of a directory in which nothing is; it is created where there is none.
-fn take_empty(environment: &Environment, root: &Path) -> Result<Directory, Fault> {
+/// Locks the target, creating it if necessary, and erases what a killed restore left in it.
+fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Fault> {
     let (directory, format) = Directory::take(environment, root)?;
     let shown = root.display();
     match format.map(|format| format.stage) {
@@ -125,7 +282,11 @@ fn take_empty(environment: &Environment, root: &Path) -> Result<Directory, Fault
             "{shown} is not empty: a replica of a cluster was started there; remove it, or name another folder"
         ))),
         None => Ok(directory),
-        Some(Stage::BeingRestored) => Err(directory.half_restored()),
+        Some(Stage::BeingRestored) => {
+            names::check(environment, &directory)?;
+            directory.erase(environment)?;
+            Ok(directory)
+        }
         Some(Stage::Complete) => Err(Fault::Refused(format!(
             "{shown} is a data directory already, and nothing is restored over one; name an empty or new folder"
         ))),
@@ -142,24 +303,6 @@ fn check_room(environment: &Environment, root: &Path, manifest: &Manifest, log_l
     if free < needed {
         let shown = root.display();
         return Err(Fault::Refused(format!("{shown}: {free} bytes are free on this disk, and {needed} are needed")));
-    }
-    Ok(())
-}
-
-fn bring_all(
-    source: &dyn SegmentSource,
-    files: &[(SegmentId, SegmentCut)],
-    folder: &Path,
-    info: &mut RestoreInfo,
-) -> Result<(), Fault> {
-    for (id, cut) in files {
-        source.bring_segment(*id, cut, folder)?;
-        info.segment_files += 1;
-        info.bytes += cut.length;
-        match source.bring_image(*id, cut, folder) {
-            Err(damage @ Fault::Corrupt { .. }) => info.damaged_images.push(damage),
-            result => result?,
-        }
     }
     Ok(())
 }

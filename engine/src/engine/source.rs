@@ -61,6 +61,8 @@ pub(super) struct BackupFolder {
     folder: PathBuf,
     /// The segments whose image the manifest lists.
     images: BTreeSet<SegmentId>,
+    /// Where to look for segment files that `folder` lacks.
+    fallback: Option<PathBuf>,
 }
 
 impl BackupFolder {
@@ -69,11 +71,20 @@ impl BackupFolder {
     /// # Errors
     /// It is no backup, or of another version, or not all of one; damage; faults of the disk.
     pub(super) fn open(environment: &Environment, folder: &Path) -> Result<(BackupFolder, Manifest), Fault> {
+        BackupFolder::open_with(environment, folder, None)
+    }
+
+    /// Like [`BackupFolder::open`], with a second folder to search for segment files.
+    pub(super) fn open_with(
+        environment: &Environment,
+        folder: &Path,
+        fallback: Option<PathBuf>,
+    ) -> Result<(BackupFolder, Manifest), Fault> {
         let manifest = read_manifest(environment, folder)?;
         let place = super::place(environment, &Directory::at(folder), &manifest.shape, None);
-        let backup = BackupFolder { place, folder: folder.to_path_buf(), images: manifest.images.clone() };
+        let backup = BackupFolder { place, folder: folder.to_path_buf(), images: manifest.images.clone(), fallback };
         for (id, cut) in manifest.files() {
-            let path = folder.join(Place::segment_name(id, cut.generation));
+            let path = backup.locate(&Place::segment_name(id, cut.generation));
             let file = environment.disk.open(&path, Open::Read).map_err(|error| missing(&path, error))?;
             let len = file.len().map_err(Fault::io("reading", &path))?;
             if len < cut.length {
@@ -81,6 +92,16 @@ impl BackupFolder {
             }
         }
         Ok((backup, manifest))
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    fn locate(&self, name: &str) -> PathBuf {
+        let exists = |path: &PathBuf| self.place.environment.disk.metadata(path).is_ok();
+        let (own, fallback) = (self.folder.join(name), self.fallback.as_ref().map(|folder| folder.join(name)));
+        fallback.filter(|fallback| !exists(&own) && exists(fallback)).unwrap_or(own)
     }
 }
 
@@ -92,7 +113,8 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
             return Err(Fault::Refused(match disk.list(folder) {
                 Err(_) => format!("there is no folder {shown}"),
                 Ok(names) if names.iter().any(|name| name == "FORMAT") => format!(
-                    "{shown} is a data directory, no backup: serve it as it is, or name a folder in {shown}/checkpoints"
+                    "{shown} is a data directory, no backup: serve it as it is, add --force-new-cluster to recover its checkpoint and \
+                     its log, or name a folder in {shown}/checkpoints"
                 ),
                 Ok(_) => format!("{shown} holds no MANIFEST: it is no backup, or a copy that was cut short"),
             }));
@@ -178,7 +200,7 @@ fn missing(path: &Path, error: io::Error) -> Fault {
 impl SegmentSource for BackupFolder {
     fn bring_segment(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault> {
         let name = Place::segment_name(id, cut.generation);
-        let (from, to) = (self.folder.join(&name), folder.join(&name));
+        let (from, to) = (self.locate(&name), folder.join(&name));
         copy_to_new(&self.place, id, cut, &open(self.place.environment.disk.as_ref(), from)?, &to)
     }
 
@@ -191,7 +213,7 @@ impl SegmentSource for BackupFolder {
         let (from, to) = (self.folder.join(&name), folder.join(&name));
         let file = match disk.open(&from, Open::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            result => result.map_err(|error| Fault::corrupt(&from, 0, format!("it can't be opened: {error}")))?,
+            result => result.map_err(Fault::io("opening", &from))?,
         };
         copy_image(&self.place, id, cut, &(from, file), &to)
     }

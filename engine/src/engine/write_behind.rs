@@ -78,7 +78,7 @@ impl WriteBehind {
         let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
         let removes = self.removes_leftovers;
         let remove = || match removes.then(|| engine.remove_leftover()) {
-            Some(Err(fault)) if fault.is_transient() => Ok(false),
+            Some(Err(fault)) if fault.is_transient() || fault.is_permission_denied() => Ok(false),
             result => result.unwrap_or(Ok(false)),
         };
         // In a burst, or with something overdue, there may be no turns for long.

@@ -2,8 +2,8 @@
 
 use super::map::{Appender, Backing, PrivateBytes};
 use super::mapped;
-use super::{Clock, Disk, DiskFile, Limits, Metadata, Open};
-use rustix::fs::{FallocateFlags, OFlags};
+use super::{Clock, Disk, DiskFile, Limits, Metadata, Open, owner};
+use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -32,7 +32,7 @@ impl Disk for RealDisk {
         let file = match how {
             Open::Read => options.open(path),
             Open::ReadWrite => options.write(true).open(path),
-            Open::CreateNew => options.write(true).create_new(true).open(path),
+            Open::CreateNew => owner::create_file(path),
             Open::Durable => {
                 let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
                 match options.write(true).custom_flags(flags).open(path) {
@@ -77,8 +77,7 @@ impl Disk for RealDisk {
     }
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
-        // What a server's password protects is not for every user of the machine. A backup tool may be of its group.
-        std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o750).create(path)
+        owner::create_folder(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -114,19 +113,35 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
-        rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
-        // The file may be removed and made anew while somebody has it. Some network file systems lock no folders.
-        let folder = fs::File::open(path.parent().unwrap_or(Path::new("/")))?;
-        match rustix::fs::flock(&folder, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(io::ErrorKind::WouldBlock.into()),
-            _ => Ok(Box::new((file, folder))),
-        }
+        let file = match owner::create_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => fs::OpenOptions::new().write(true).open(path),
+            result => result,
+        }?;
+        lock_with_folder(Some(file), path, FlockOperation::NonBlockingLockExclusive)
+    }
+
+    fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        let file = match fs::File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            result => Some(result?),
+        };
+        lock_with_folder(file, path, FlockOperation::NonBlockingLockShared)
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+}
+
+/// Locks the lock file at `path`, and its folder.
+fn lock_with_folder(file: Option<fs::File>, path: &Path, how: FlockOperation) -> io::Result<Box<dyn Send + Sync>> {
+    file.iter().try_for_each(|file| rustix::fs::flock(file, how))?;
+    // The file may be removed and made anew while somebody has it. Some network file systems lock no folders.
+    let folder = fs::File::open(path.parent().unwrap_or(Path::new("/")))?;
+    match rustix::fs::flock(&folder, how) {
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(io::ErrorKind::WouldBlock.into()),
+        _ => Ok(Box::new((file, folder))),
     }
 }
 

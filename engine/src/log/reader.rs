@@ -251,10 +251,35 @@ pub(super) fn scan_until(
     was_clean: bool,
     outline: &Outline,
 ) -> Result<LogScan, Fault> {
-    // The end of a file, as a cut may name it, is where the next one has its header.
-    let from = if files.first_of(start) == start { start.plus(BLOCK as u64) } else { start };
-    let mut scan =
-        LogScan { start, frames: Vec::new(), end: from, torn: 0, is_clean_end: false, unproven: None, last_file: None };
+    let mut scan = LogScan::empty(files, start);
+    walk(files, &mut scan, until, was_clean, outline)?;
+    Ok(scan)
+}
+
+/// Like [`scan_with`], for disaster recovery: after a fault it also returns the intact frames before it.
+pub fn salvage(files: &LogFiles, from: LogPosition, outline: &Outline) -> (LogScan, Result<(), Fault>) {
+    let mut scan = LogScan::empty(files, from);
+    let result = walk(files, &mut scan, None, false, outline);
+    (scan, result)
+}
+
+impl LogScan {
+    fn empty(files: &LogFiles, start: LogPosition) -> LogScan {
+        // The end of a file, as a cut may name it, is where the next one has its header.
+        let end = if files.first_of(start) == start { start.plus(BLOCK as u64) } else { start };
+        LogScan { start, frames: Vec::new(), end, torn: 0, is_clean_end: false, unproven: None, last_file: None }
+    }
+}
+
+/// Fills an empty scan.
+fn walk(
+    files: &LogFiles,
+    scan: &mut LogScan,
+    until: Option<LogPosition>,
+    was_clean: bool,
+    outline: &Outline,
+) -> Result<(), Fault> {
+    let from = scan.end;
     let mut position = from;
     let mut write = WriteMark { frames: 0, heads: Vec::new() };
     // The last complete write, whose bodies are checked if nothing comes after it.
@@ -264,7 +289,7 @@ pub(super) fn scan_until(
     let mut open = files.open_whole(files.first_of(from))?;
     loop {
         if Some(scan.end) == until {
-            return Ok(scan);
+            return Ok(());
         }
         let file_end = open.first.plus(files.options.file_len);
         let noted = outline.durable(position, open.header.epoch).filter(|_| write.heads.is_empty());
@@ -318,7 +343,8 @@ pub(super) fn scan_until(
                 Err(_) => {
                     let after = head.write_start;
                     if files.later_write(&open, after, blocks_to_search(outline, after))?.is_none() {
-                        return Ok(cut(files, scan, &open, write.frames, after, position));
+                        cut(files, scan, &open, write.frames, after, position);
+                        return Ok(());
                     }
                     files.body_of(open.anew(), &head)??
                 }
@@ -369,43 +395,36 @@ fn missing(files: &LogFiles, first: LogPosition) -> Fault {
 /// unless a torn write began.
 fn finish(
     files: &LogFiles,
-    mut scan: LogScan,
+    scan: &mut LogScan,
     open: &OpenFile,
     last: Option<WriteMark>,
     another_began: bool,
-) -> Result<LogScan, Fault> {
+) -> Result<(), Fault> {
     if scan.last_file.is_none() && files.first_of(scan.end) == open.first {
         scan.last_file = Some((open.first, open.header.clone()));
     }
-    let Some(last) = last else { return Ok(scan) };
+    let Some(last) = last else { return Ok(()) };
     for head in &last.heads {
         if head.kind == FrameKind::Payload && files.body_of(open, head)?.is_err() {
             if !another_began {
                 let end = scan.end;
-                return Ok(cut(files, scan, open, last.frames, head.write_start, end));
+                cut(files, scan, open, last.frames, head.write_start, end);
+                return Ok(());
             }
             files.body_of(open.anew(), head)??;
         }
     }
     scan.unproven = last.heads.first().filter(|_| !another_began).map(|head| head.write_start..scan.end);
-    Ok(scan)
+    Ok(())
 }
 
-fn cut(
-    files: &LogFiles,
-    mut scan: LogScan,
-    open: &OpenFile,
-    frames: usize,
-    end: LogPosition,
-    seen: LogPosition,
-) -> LogScan {
+fn cut(files: &LogFiles, scan: &mut LogScan, open: &OpenFile, frames: usize, end: LogPosition, seen: LogPosition) {
     scan.frames.truncate(frames);
     scan.torn = seen.since(end).max(1);
     scan.end = end;
     if files.first_of(end) == open.first {
         scan.last_file = Some((open.first, open.header.clone()));
     }
-    scan
 }
 
 /// Reads the bodies of frames, and keeps the file open in which the last one was.

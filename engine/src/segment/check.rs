@@ -148,7 +148,7 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, window: &W
 /// Checks an image's file; there need not be one.
 ///
 /// # Errors
-/// Damage.
+/// Corruption, or an IO error.
 pub(crate) fn check_image_file(place: &Place, id: SegmentId, generation: Generation, path: &Path) -> Result<(), Fault> {
-    open_image(place, id, generation, path).map(|_| ()).map_err(|what| Fault::corrupt(path, 0, what))
+    open_image(place, id, generation, path).map(drop)
 }

@@ -215,8 +215,8 @@ fn usable_image(place: &Place, id: SegmentId, cut: &SegmentCut) -> Option<(u64, 
     let path = place.checkpoint.lock().as_ref()?.join(Place::image_name(id, cut.generation));
     match open_image(place, id, cut.generation, &path) {
         Ok(found) => found.filter(|(covered, _, _)| *covered <= cut.length),
-        Err(what) => {
-            tracing::warn!(path = %path.display(), what, "an image is damaged: the segment is indexed from its records");
+        Err(fault) => {
+            tracing::warn!(%fault, "an image can't be used: the segment is indexed from its records");
             None
         }
     }
@@ -228,16 +228,17 @@ pub(super) fn open_image(
     id: SegmentId,
     generation: Generation,
     path: &Path,
-) -> Result<Option<(u64, Totals, Image)>, String> {
+) -> Result<Option<(u64, Totals, Image)>, Fault> {
     let file = match place.environment.disk.open(path, Open::Read) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(Fault::io("opening", path)(error)),
     };
-    let bytes = file.map_private().map_err(|error| error.to_string())?;
-    let (header, image) = Image::open(bytes)?;
+    let bytes = file.map_private().map_err(Fault::io("mapping", path))?;
+    let (header, image) = Image::open(bytes).map_err(|what| Fault::corrupt(path, 0, what))?;
     if (header.segment, header.generation, header.seed) != (id, generation, place.seed) {
-        return Err(format!("it belongs to segment {} generation {}", header.segment, header.generation));
+        let what = format!("it belongs to segment {} generation {}", header.segment, header.generation);
+        return Err(Fault::corrupt(path, 0, what));
     }
     Ok(Some((header.covered, header.totals, image)))
 }

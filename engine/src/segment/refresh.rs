@@ -217,8 +217,8 @@ impl Installed {
             (self.image, self.imaged) = (image, covered);
             return Ok(());
         }
-        let opened = install::open_image(place, id, generation, &path).unwrap_or_else(|what| {
-            tracing::warn!(path = %path.display(), what, "a new image can't be mapped, and stays in memory");
+        let opened = install::open_image(place, id, generation, &path).unwrap_or_else(|fault| {
+            tracing::warn!(%fault, "a new image can't be mapped, and stays in memory");
             None
         });
         match opened {

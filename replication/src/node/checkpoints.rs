@@ -390,7 +390,7 @@ impl Node {
                 %checkpoint,
                 decided,
                 "the newest checkpoint lacks acknowledged writes, as the replica stops before it has caught up; the next start goes on \
-                 with them, a restore of that checkpoint would not have them"
+                 with them, a restore of that checkpoint would not have them (see skink restore --force-new-cluster)"
             );
         }
         is_needed.then(|| self.cut_here(instance))

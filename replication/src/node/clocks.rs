@@ -16,9 +16,9 @@ const CLOCK_SKEW_MS: u64 = 5000;
 const PATIENCE: u64 = 20;
 /// For so long a peer's clock must be heard to be set back, in milliseconds: a message that has waited here says the same.
 const SET_BACK_MS: u64 = 1000;
-/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. Tolerated skew accounts for twice [`CLOCK_SKEW_MS`] (a
+/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. Tolerated skew accounts for twice `CLOCK_SKEW_MS` (a
 /// replica goes by a clock near one that is near the majority), and a delayed reading of a peer's clock for once more.
-const MAX_LEAD_MS: u64 = 3 * CLOCK_SKEW_MS;
+pub const MAX_LEAD_MS: u64 = 3 * CLOCK_SKEW_MS;
 
 /// The ordered time and the peers' clocks at one moment. The local clock is read at each use, so that a step takes effect at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

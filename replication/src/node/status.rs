@@ -73,9 +73,8 @@ impl PeerStatuses {
             self.voteless_since = None;
         } else if now.saturating_sub(*self.voteless_since.get_or_insert(now)) == VOTELESS {
             tracing::error!(
-                "too many of the replicas have lost their disks: nothing can be decided any more. Begin a new cluster: restore a backup, or \
-                 the newest checkpoint of a replica that still has its disk, for each of them. Stop that one with SIGTERM first, when its lag \
-                 is 0: its checkpoints of before lack the last writes"
+                "too many of the replicas have lost their disks: nothing can be decided any more. Stop a replica that still has its disk, \
+                 and begin a new cluster from it with `skink restore DIR --data NEW --force-new-cluster`"
             );
         }
     }
@@ -358,6 +357,7 @@ impl Node {
             own: self.own,
             leader: self.leader(),
             configuration: configuration.id(),
+            start: configuration.start(),
             replicas: configuration.members().iter().chain(self.is_removed().then_some(&self.own)).map(of).collect(),
             peer_alarms: self.peer_alarms.of(configuration.members()),
         }

@@ -18,7 +18,9 @@ use super::frame::OrderingFrame;
 use super::rules::{Rule, Rules};
 use super::state::DurableState;
 use super::succession::incarnations_after;
+use crate::header::Header;
 use skink_engine::position::{Instance, LogPosition};
+use std::sync::Arc;
 use thiserror::Error;
 
 /// What a checkpoint's manifest says to the order.
@@ -152,6 +154,24 @@ impl Recovery {
         self.start
             .filter(|start| is_plain && (base..=decided).contains(&start))
             .map(|start| configuration.instance(start))
+    }
+
+    /// Every accepted entry above the checkpoint, decided or not, in order; `None` stands for a barrier or a stop sign. The caller checks for gaps.
+    pub fn into_accepted(self) -> Vec<(Instance, Option<Arc<Header>>)> {
+        let Recovery { checkpoint, ended, state, start, .. } = self;
+        let mut accepted = Vec::new();
+        for Recovered { state, start } in ended.into_iter().chain([Recovered { state, start }]) {
+            let DurableState { configuration, entries, stop_sign, .. } = state;
+            let start = start.or_else(|| configuration.len_at(checkpoint)).unwrap_or_default();
+            let headers = entries.into_iter().map(|(entry, _)| match entry {
+                Entry::Header(header) => Some(header),
+                Entry::Barrier(_) => None,
+            });
+            let instances = (start + 1..).map(|len| configuration.instance(len));
+            accepted.extend(instances.zip(headers.chain(stop_sign.map(|_| None))));
+        }
+        accepted.retain(|(instance, _)| *instance > checkpoint);
+        accepted
     }
 
     /// The next configuration begins.

@@ -52,8 +52,8 @@ pub(super) fn alone(
     options: &ReplicaOptions,
 ) -> Result<(Joined, Transport), Fault> {
     // One that was about to begin a cluster with what it holds, and did not, can still go on alone.
-    let is_made = environment.disk.metadata(&root.join("FORMAT")).is_ok();
     let label = label_of(environment, root)?;
+    let is_made = Directory::at(root).has_format(environment)?;
     let is_of_no_cluster =
         label.as_ref().is_some_and(|label| Label::decode(label).is_ok_and(|it| it.founding.is_none()));
     if is_of_no_cluster && !is_made {
@@ -215,7 +215,7 @@ fn read_label(
     cluster: &ClusterOptions,
 ) -> Result<(Label, Option<Restored>), Fault> {
     let shown = root.display();
-    let is_made = environment.disk.metadata(&root.join("FORMAT")).is_ok();
+    let is_made = Directory::at(root).has_format(environment)?;
     let Some(bytes) = label::read(environment, root)? else {
         let restored = is_made.then(|| restored_in(environment, root)).transpose()?;
         let disk = (environment.random)();

@@ -1,12 +1,27 @@
 //! What a data directory holds that is not part of a cluster yet: with the state of a backup it can become one.
 
+use super::joining::is_of_a_cluster;
+use crate::encoding::extend;
 use crate::formation::{Restored, Wish};
 use crate::inspect::{DependencyLog, newest_checkpoint};
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
+use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
 use std::path::Path;
+
+/// Whether a directory is as a restore left it: it has joined no cluster, and nothing was written to it.
+///
+/// # Errors
+/// It is corrupt; IO errors.
+pub(crate) fn is_unused_restore(environment: &Environment, directory: &Directory) -> Result<bool, Fault> {
+    let manifest = newest_checkpoint(environment, directory)?;
+    Ok(manifest.instance > Instance::ZERO
+        && manifest.ordering.is_empty()
+        && !is_of_a_cluster(environment, directory.root())
+        && DependencyLog::read(environment, directory.root())?.batches.is_empty())
+}
 
 /// The state in a directory that was restored, and that nobody has used since.
 ///
@@ -18,18 +33,19 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
         return Err(directory.half_restored());
     }
     let shown = root.display();
-    let manifest = newest_checkpoint(environment, &directory)?;
-    let is_used = || Ok(!DependencyLog::read(environment, root)?.batches.is_empty());
-    if manifest.instance == Instance::ZERO || !manifest.ordering.is_empty() || is_used()? {
+    if !is_unused_restore(environment, &directory)? {
         return Err(Fault::Refused(format!(
             "{shown} holds the data of a single replica: start it without --cluster, or name an empty folder. To begin a cluster \
-             with its state, take a backup, and restore that for each replica"
+             with its state, take a backup, and restore that for each replica; or use skink restore --force-new-cluster"
         )));
     }
+    let manifest = newest_checkpoint(environment, &directory)?;
     let shape = manifest.shape;
+    // The ordered time and the deduplication window decide what later commands do, so replicas must start with the same ones.
+    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
     Ok(Restored {
         instance: manifest.instance,
-        digest: manifest.segments.iter().fold(0, |sum, segment| sum.wrapping_add(segment.totals.digest)),
+        digest: KeyHash::of(&state, shape.seed).get(),
         wish: Wish {
             cluster: shape.cluster,
             seed: shape.seed,

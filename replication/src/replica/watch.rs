@@ -2,6 +2,7 @@
 
 use crate::node::{Node, SMALL_BACKLOG};
 use crate::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
+use crate::status::backlog_start;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -46,7 +47,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn new(began: Instant, mode: RecoveryMode, node: &Node) -> Watch {
-        let from = node.settled();
+        let from = progress_of(node);
         let report = RecoveryReport { mode, installation: node.installation(), ..RecoveryReport::default() };
         let looked = (Instant::now(), from.get(), 0);
         Watch {
@@ -86,7 +87,7 @@ impl Watch {
                 std::mem::replace(&mut self.told_answer, self.report.first_answer) != self.report.first_answer;
             return has_news.then(|| self.report.clone());
         }
-        let (now, executed) = (Instant::now(), node.settled().get() + node.executed_backwards());
+        let (now, executed) = (Instant::now(), progress_of(node).get() + node.executed_backwards());
         if self.target.is_none()
             && let Some(target) = node.known_decided()
         {
@@ -152,6 +153,11 @@ impl Watch {
         };
         left_of(now - began, handoff.segments)
     }
+}
+
+/// How far a node has got, for counting batches.
+fn progress_of(node: &Node) -> Instance {
+    backlog_start(node.settled(), node.configuration().start())
 }
 
 /// The time that is left of something of which so many parts of all are done after a time.

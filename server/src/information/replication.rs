@@ -139,7 +139,14 @@ mod tests {
             replica(2, Role::Follower, Condition::CatchingUp, 40),
             replica(3, Role::Searching, Condition::Unreachable, 10),
         ];
-        ClusterStatus { own: id(own), leader: Some(id(1)), configuration: 1, replicas, peer_alarms: Vec::new() }
+        ClusterStatus {
+            own: id(own),
+            leader: Some(id(1)),
+            configuration: 1,
+            start: Instance::ZERO,
+            replicas,
+            peer_alarms: Vec::new(),
+        }
     }
 
     fn field<'a>(fields: &'a super::Fields, name: &str) -> Option<&'a str> {

@@ -9,6 +9,7 @@ mod configuration;
 mod counter;
 mod cuts;
 mod damage;
+mod disaster;
 mod disks;
 mod divergence;
 mod expiry;

@@ -136,7 +136,7 @@ fn a_directory_that_was_deleted_in_part_is_refused() {
     assert!(!log.is_empty());
     let cases: [(&[&str], &[&str]); 8] = [
         (&["FORMAT"], &["FORMAT is missing", in_part, "restore it from a backup"]),
-        (&["segments"], &["segments is missing", in_part, "restore it from a backup"]),
+        (&["segments"], &["segments is missing", in_part, "create it as an empty folder"]),
         (&["checkpoints"], &["checkpoints is missing", in_part]),
         (&["log"], &["log is missing", in_part]),
         (&["checkpoints/*"], &["holds no checkpoint", in_part]),

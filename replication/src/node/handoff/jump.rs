@@ -60,7 +60,7 @@ impl Jump {
     }
 
     /// Says durably that this jump is made.
-    pub(in crate::node) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
+    pub(crate) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
         catalog.put(FACT, &self.encode())
     }
 

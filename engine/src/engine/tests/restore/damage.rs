@@ -39,21 +39,18 @@ pub(super) fn remove_all(disk: &SimDisk, folder: &Path) {
     disk.sync_folder(folder.parent().unwrap()).unwrap();
 }
 
-/// A restore of a backup in which this file is damaged says so; where it has begun, what it leaves is never opened.
+/// A restore of a backup in which this file is damaged says so; it leaves nothing behind.
 fn expect_found(environment: &Environment, path: &Path, label: &str) {
     let error = restore(environment).expect_err(label);
     let Fault::Corrupt { path: named, .. } = &error.fault else { panic!("{label}: {error}") };
     assert_eq!(named, path, "{label}: {error}");
-    if error.is_half_restored {
-        expect_half_restored(environment, label);
-    }
+    assert!(!error.is_half_restored && environment.disk.metadata(target()).is_err(), "{label}");
 }
 
 /// Whoever wants to use the directory is told what it is and what to do.
 pub(super) fn expect_half_restored(environment: &Environment, label: &str) {
     let told = [
         super::open(environment, target()).map(drop).unwrap_err().to_string(),
-        restore(environment).unwrap_err().to_string(),
         verify(environment, target()).unwrap_err().to_string(),
     ];
     for text in told {

@@ -47,7 +47,7 @@ fn a_power_cut_at_any_moment_leaves_the_whole_state_or_what_says_that_it_is_not(
             disk.power_cut();
             let found = look(&environment, &model, &label);
             assert!(!is_done || found == Found::Whole, "{label}: {found:?} after it was done");
-            if found == Found::Nothing {
+            if found != Found::Whole {
                 restore(&environment).unwrap();
                 assert_restored(&environment, &model, &label);
             }
@@ -75,13 +75,13 @@ fn a_failed_sync_is_never_passed_over() {
                 assert!(found == Found::Whole && syncs > 10, "{label}: {found:?}");
                 break;
             }
-            Err(error) => assert!(error.is_half_restored && error.to_string().contains("sync"), "{label}: {error}"),
+            Err(error) => assert!(error.to_string().contains("sync"), "{label}: {error}"),
         }
     }
 }
 
 #[test]
-fn a_full_disk_is_refused_or_leaves_what_says_that_it_is_half_restored() {
+fn a_full_disk_fails_the_restore_and_leaves_nothing() {
     let (mut refused, mut half) = (0, 0);
     for free in (0_u64..).step_by(900) {
         let label = format!("{free} bytes free");
@@ -95,14 +95,13 @@ fn a_full_disk_is_refused_or_leaves_what_says_that_it_is_half_restored() {
                 assert_restored(&environment, &model, &label);
                 break;
             }
-            Err(error) if error.is_half_restored => {
+            Err(error) if !error.to_string().contains("are needed") => {
                 half += 1;
                 assert!(!error.fault.is_transient(), "nobody goes on when there is room: {error}");
-                assert_eq!(look(&environment, &model, &label), Found::Half, "{label}");
+                assert_eq!(look(&environment, &model, &label), Found::Nothing, "{label}");
             }
-            Err(error) => {
+            Err(_) => {
                 refused += 1;
-                assert!(error.to_string().contains("are needed"), "{label}: {error}");
                 assert_eq!(look(&environment, &model, &label), Found::Nothing, "{label}");
                 restore(&environment).unwrap();
             }

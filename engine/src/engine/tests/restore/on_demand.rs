@@ -179,7 +179,7 @@ fn without_its_backup_nothing_is_opened() {
     let manifest = crate::manifest::Manifest::path(backup());
     disk.remove_file(&manifest).unwrap();
     let mut changed = crate::manifest::Manifest::read(&other, backup()).unwrap();
-    changed.instance = instance(49);
+    changed.segments[0].totals.digest ^= 1;
     disk.open(&manifest, Open::CreateNew).unwrap().write_all_at(&changed.encode(), 0).unwrap();
     let refusal = open(&environment, target()).map(drop).unwrap_err().to_string();
     assert!(refusal.contains("another backup is there"), "{refusal}");

@@ -1,0 +1,218 @@
+//! Offline restore: from a backup, from a surviving replica, or from the output of another restore.
+//!
+//! ```text
+//! backup ----------------------------------.
+//! survivor: checkpoint + accepted log -----+--> reset the clock (optional) --> advance revisions --> new cluster
+//! output of a restore, not used yet ------------------------------------------ identical copy -----> the same new cluster
+//! ```
+//!
+//! The old cluster may have handed out revisions that the source knows nothing about. The new one therefore continues a whole
+//! [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
+
+mod clock;
+mod survivor;
+
+pub use clock::{ClockReset, ClockResetReport, DeadlineShift};
+pub use survivor::{Loss, LossCause, ReplayReport};
+
+use crate::inspect::{DependencyLog, Touched};
+use crate::progress::Progress;
+use crate::replica::is_unused_restore;
+use skink_engine::directory::{Directory, Stage};
+use skink_engine::engine::{Engine, Interrupt, Lineage, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
+use skink_engine::env::Environment;
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::sync::Arc;
+use survivor::Survivor;
+use thiserror::Error;
+
+/// Instances that a restore skips. At 10,000 batches a second the old cluster needs 4.6 days to use as many. A revision is the instance
+/// times 2^16, so revisions stay below 2^53, which any JSON parser holds exactly, for 2^37 / (4 * 10^9) = 34 steps.
+pub const REVISION_STEP: u64 = 4_000_000_000;
+
+/// How much of the source is restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// A checkpoint.
+    Checkpoint,
+    /// A data directory's checkpoint and all of its log.
+    WholeLog,
+    /// A data directory's checkpoint, and its log up to the first gap.
+    LogUpToGap,
+}
+
+/// What to restore, and how.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// A backup, a checkpoint folder or a data directory, by its canonical path.
+    pub source: &'a Path,
+    /// The data directory to create.
+    pub target: &'a Path,
+    /// How much of the source.
+    pub scope: Scope,
+    /// By how many [steps](REVISION_STEP) revisions advance. The default is one, or none for a copy of another restore's output.
+    pub revision_steps: Option<NonZeroU32>,
+    /// Whether to reset the ordered time.
+    pub clock_reset: Option<ClockReset>,
+    /// How the files are created.
+    pub options: RestoreOptions,
+}
+
+/// What a restore did.
+#[derive(Debug)]
+pub struct Report {
+    /// The new directory.
+    pub restored: RestoreInfo,
+    /// The instance of the checkpoint that was copied.
+    pub checkpoint: Instance,
+    /// Steps that revisions advanced by; 0 for a copy of another restore's output.
+    pub revision_steps: u32,
+    /// What was taken from a survivor's log.
+    pub replay: Option<ReplayReport>,
+    /// What resetting the clock did.
+    pub clock_reset: Option<ClockResetReport>,
+    /// Whether the checkpoint lies in a data directory that holds later writes, or may hold some.
+    pub skips_later_writes: bool,
+}
+
+/// Why nothing was restored.
+#[derive(Debug, Error)]
+pub enum Error {
+    /// The source or the target can't be used.
+    #[error(transparent)]
+    Failed(#[from] Fault),
+    /// The same, and the partial copy could not be erased.
+    #[error(transparent)]
+    HalfRestored(Fault),
+    /// The survivor lacks writes that it once had or knows of.
+    #[error(
+        "{0}. Use another survivor if there is one, or add --accept-data-loss to keep everything up to instance {kept}",
+        kept = .0.last_kept
+    )]
+    DataLoss(Box<Loss>),
+}
+
+/// Creates a data directory. The source is never modified.
+///
+/// # Errors
+/// See [`Error`]. The target is left as it was, unless the error says otherwise.
+pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Interrupt) -> Result<Report, Error> {
+    let directory = data_directory_of(environment, request.source)?;
+    let is_directory = directory.as_ref().is_some_and(|directory| directory.root() == request.source);
+    let _lock = match request.scope {
+        Scope::Checkpoint => None,
+        _ if is_directory => Some(Directory::take_read_only(environment, request.source)?),
+        _ => return Err(not_a_data_directory(request.source).into()),
+    };
+    let mut options = request.options;
+    let mut is_restore_output = false;
+    // A checkpoint that is named directly must be restorable whatever the state of the directory around it.
+    let format = match directory.as_ref().map(|directory| directory.read_format(environment)) {
+        Some(Err(fault)) if is_directory => return Err(fault.into()),
+        format => format.and_then(Result::ok),
+    };
+    if let (Some(directory), Some(format)) = (&directory, format) {
+        if format.stage == Stage::BeingRestored {
+            return Err(directory.half_restored().into());
+        }
+        is_restore_output = match is_unused_restore(environment, directory) {
+            Err(fault @ Fault::Io { .. }) if is_directory && request.scope == Scope::Checkpoint => {
+                return Err(fault.into());
+            }
+            result => result.unwrap_or(false),
+        };
+        if is_directory || is_restore_output {
+            // Replicas must agree on it.
+            options.log_file_len.get_or_insert(format.log_file_len);
+        }
+    }
+    let (source, survivor) = match &directory {
+        Some(directory) if is_directory && (is_restore_output || request.scope != Scope::Checkpoint) => {
+            let (source, survivor) = Survivor::read(environment, directory, interrupt)?;
+            (source, Some(survivor.accept(request.scope)?).filter(|_| !is_restore_output))
+        }
+        _ => (RestoreSource::open(environment, request.source)?, None),
+    };
+    let start = survivor.as_ref().map_or_else(|| Progress::at(source.manifest()), Survivor::progress);
+    let now_ms = environment.clock.now_ms();
+    let resets_clock = request.clock_reset.is_some_and(|reset| reset.changes(start.time_ms, now_ms));
+    let is_sibling = is_restore_output && !resets_clock;
+    let revision_steps = request.revision_steps.map_or(u32::from(!is_sibling), NonZeroU32::get);
+    let instance = advance(survivor.as_ref().map_or(start.instance, Survivor::highest), revision_steps)?;
+
+    let mut clock_reset = None;
+    let mut rewrite = |engine: &Arc<Engine>| {
+        survivor.iter().try_for_each(|survivor| survivor.replay(engine, interrupt))?;
+        let mut time_ms = start.time_ms;
+        if let Some(reset) = request.clock_reset {
+            clock_reset = Some(reset.apply(engine, instance, time_ms, now_ms, interrupt)?);
+            time_ms = clock::RESET_TIME_MS;
+        }
+        Ok((time_ms, start.ids.to_manifest()))
+    };
+    let rewrite = (survivor.is_some() || request.clock_reset.is_some()).then_some(&mut rewrite as Rewrite<'_>);
+    let lineage = if revision_steps == 0 { Lineage::Sibling } else { Lineage::NewCluster { instance, rewrite } };
+    let restored = source.restore(request.target, options, lineage, interrupt).map_err(|error| {
+        if error.is_half_restored { Error::HalfRestored(error.fault) } else { Error::Failed(error.fault) }
+    })?;
+
+    let checkpoint = source.manifest().instance;
+    let skips_later_writes =
+        !is_directory && directory.is_some_and(|directory| has_writes_after(environment, &directory, checkpoint));
+    let replay = survivor.map(Survivor::into_report);
+    Ok(Report { restored, checkpoint, revision_steps, replay, clock_reset, skips_later_writes })
+}
+
+/// The data directory that `source` is, or whose `checkpoints/` holds it.
+fn data_directory_of(environment: &Environment, source: &Path) -> Result<Option<Directory>, Fault> {
+    let holder = source.parent().filter(|parent| parent.ends_with("checkpoints")).and_then(Path::parent);
+    for directory in [Some(source), holder].into_iter().flatten().map(Directory::at) {
+        if directory.has_format(environment)? {
+            return Ok(Some(directory));
+        }
+    }
+    Ok(None)
+}
+
+fn not_a_data_directory(source: &Path) -> Fault {
+    Fault::Refused(format!(
+        "{} is not a data directory: --force-new-cluster needs the survivor's whole directory, with FORMAT and log/; a backup is \
+         restored without that flag",
+        source.display()
+    ))
+}
+
+/// Whether a data directory holds writes after an instance. A log that can't be read may hold some.
+fn has_writes_after(environment: &Environment, directory: &Directory, instance: Instance) -> bool {
+    let Ok(log) = DependencyLog::read(environment, directory.root()) else { return true };
+    log.checkpoint > instance || log.batches.iter().any(|batch| batch.touched != Touched::Nothing)
+}
+
+/// The instance so many steps after `last`. One more step must fit behind it, for the new cluster to use.
+fn advance(last: Instance, steps: u32) -> Result<Instance, Fault> {
+    let instance = REVISION_STEP.checked_mul(steps.into()).and_then(|distance| last.get().checked_add(distance));
+    instance.filter(|instance| *instance <= Instance::MAX.get() - REVISION_STEP).and_then(Instance::new).ok_or_else(|| {
+        Fault::Refused(format!(
+            "revisions can't advance by {steps} step(s) from instance {last} without overflowing; use a smaller --revision-steps, or copy \
+             the keys to a new cluster"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Instance, REVISION_STEP, advance};
+
+    #[test]
+    fn revisions_stay_exact_in_a_double_for_34_steps_and_never_overflow() {
+        let start = Instance::new(1_000_000).unwrap();
+        assert!(advance(start, 34).unwrap().revision(u16::MAX).get() < 1 << 53);
+        assert_eq!(advance(start, 0).unwrap(), start);
+        assert!(advance(start, u32::MAX).is_err());
+        let near_end = Instance::new(Instance::MAX.get() - 2 * REVISION_STEP).unwrap();
+        assert!(advance(near_end, 1).is_ok() && advance(near_end, 2).is_err());
+    }
+}

@@ -1,0 +1,137 @@
+//! Resets the ordered time of a restored state, after a wrong clock has pushed it into the future.
+//!
+//! Keys that had expired by the old ordered time are deleted first, or they would become visible again. The result depends on this machine's
+//! clock only with [`DeadlineShift::KeepTimeToLive`].
+
+use bytes::Bytes;
+use skink_engine::engine::{Among, Engine, Found, Interrupt, Version};
+use skink_engine::error::Fault;
+use skink_engine::key::SegmentId;
+use skink_engine::position::Instance;
+use std::sync::Arc;
+
+/// The ordered time after a reset: that of a new database. The first write sets it.
+pub(super) const RESET_TIME_MS: u64 = 0;
+/// Keys and bytes that are read from a segment at a time.
+const CHUNK: (usize, usize) = (4096, 16 << 20);
+
+/// What happens to the deadlines of the keys that have not expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadlineShift {
+    /// They move by this many milliseconds; a negative number makes them earlier.
+    By(i64),
+    /// They move back by as much as the ordered time is ahead of this machine's clock, so each key keeps its remaining time to live.
+    KeepTimeToLive,
+}
+
+/// A request to reset the ordered time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockReset {
+    /// What happens to the surviving deadlines.
+    pub shift: DeadlineShift,
+}
+
+/// What a reset did. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClockResetReport {
+    /// The ordered time before the reset.
+    pub old_time_ms: u64,
+    /// How far that was ahead of this machine's clock.
+    pub ahead_ms: u64,
+    /// Expired keys that were deleted.
+    pub dropped: u64,
+    /// How far deadlines moved.
+    pub shift_ms: i64,
+    /// Keys that still have a deadline.
+    pub deadlines: u64,
+    /// The earliest and the latest of those deadlines, after the shift.
+    pub range_ms: Option<(u64, u64)>,
+    /// How many of them have already passed by this machine's clock.
+    pub overdue: u64,
+}
+
+impl ClockResetReport {
+    fn count(&mut self, deadline_ms: u64, now_ms: u64) {
+        let (earliest, latest) = self.range_ms.unwrap_or((deadline_ms, deadline_ms));
+        self.range_ms = Some((earliest.min(deadline_ms), latest.max(deadline_ms)));
+        self.deadlines += 1;
+        self.overdue += u64::from(deadline_ms <= now_ms);
+    }
+}
+
+impl ClockReset {
+    fn shift_ms(self, time_ms: u64, now_ms: u64) -> i64 {
+        match self.shift {
+            DeadlineShift::By(ms) => ms,
+            DeadlineShift::KeepTimeToLive => 0_i64.saturating_sub_unsigned(time_ms.saturating_sub(now_ms)),
+        }
+    }
+
+    /// Whether it would change a state with this ordered time.
+    pub(super) fn changes(self, time_ms: u64, now_ms: u64) -> bool {
+        time_ms != RESET_TIME_MS || self.shift_ms(time_ms, now_ms) != 0
+    }
+
+    /// Deletes the keys that have expired at `time_ms` and shifts the other deadlines, as writes of `instance`.
+    pub(super) fn apply(
+        self,
+        engine: &Arc<Engine>,
+        instance: Instance,
+        time_ms: u64,
+        now_ms: u64,
+        interrupt: &Interrupt,
+    ) -> Result<ClockResetReport, Fault> {
+        let (shift_ms, revision) = (self.shift_ms(time_ms, now_ms), instance.revision(0));
+        let ahead_ms = time_ms.saturating_sub(now_ms);
+        let mut report = ClockResetReport { old_time_ms: time_ms, ahead_ms, shift_ms, ..ClockResetReport::default() };
+        for (number, cut) in engine.segment_cuts().into_iter().enumerate() {
+            if cut.totals.expiring_records == 0 {
+                continue;
+            }
+            let (before, mut from) = (engine.pin(instance, time_ms), 0);
+            while let Ok(digest) = u32::try_from(from) {
+                interrupt.check()?;
+                let (mut expired, mut shifted) = (Vec::new(), Vec::new());
+                let mut visit = |_, _, found: Found<'_>| match found {
+                    Found::Version(Version { expires_at_ms: 0, .. }) | Found::Removed(_) | Found::Unread => {}
+                    Found::Version(version) if version.expires_at_ms <= time_ms => {
+                        expired.push(Bytes::copy_from_slice(version.key));
+                    }
+                    Found::Version(version) => {
+                        let deadline_ms = shift(version.expires_at_ms, shift_ms);
+                        report.count(deadline_ms, now_ms);
+                        if shift_ms != 0 {
+                            shifted.push((version.key.to_vec(), version.value.to_vec(), deadline_ms));
+                        }
+                    }
+                };
+                from = before.versions(SegmentId(number as u16), digest, Among::All, CHUNK, &|_| false, &mut visit)?;
+                report.dropped += expired.len() as u64;
+                engine.disown(&expired, revision)?;
+                for (key, value, expires_at_ms) in shifted {
+                    engine.adopt(&Version { key: &key, value: &value, revision, expires_at_ms })?;
+                }
+            }
+            drop(before);
+            while engine.maintain(&|_| ())? {}
+        }
+        Ok(report)
+    }
+}
+
+/// A deadline stays one that commands can express: 0 would mean "never".
+fn shift(deadline_ms: u64, by_ms: i64) -> u64 {
+    deadline_ms.saturating_add_signed(by_ms).clamp(1, i64::MAX.cast_unsigned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shift;
+
+    #[test]
+    fn a_shifted_deadline_never_becomes_permanent_or_overflows() {
+        assert_eq!(shift(5000, -2000), 3000);
+        assert_eq!((shift(5000, -5000), shift(5000, i64::MIN)), (1, 1));
+        assert_eq!(shift(5000, i64::MAX), i64::MAX.cast_unsigned());
+    }
+}

@@ -1,0 +1,365 @@
+//! Reads everything that a stopped replica has accepted, without changing its directory.
+//!
+//! ```text
+//! checkpoint | decided entries | accepted, not known to be decided | (gap | later entries)
+//!            '------------- replayed, with deduplication ----------'  '------- lost -----'
+//! ```
+//!
+//! The undecided tail is replayed because the lost majority may have decided and acknowledged it. Nothing after a gap is, because those commands
+//! would run on a state that never existed.
+
+use super::{Error, Scope};
+use crate::batch::{self, LocalCommand};
+use crate::crew::OnEngine;
+use crate::executor::{Work, execute_in_order};
+use crate::formation::Label;
+use crate::header::{BatchId, Content, Header};
+use crate::identity::Verdict;
+use crate::node::{Jump, OrderingFacts};
+use crate::paxos::{Configuration, OrderingFrame, Recovery, ReplicaId, Rules};
+use crate::progress::Progress;
+use skink_engine::catalog::Catalog;
+use skink_engine::directory::{Directory, Format};
+use skink_engine::engine::{Engine, Interrupt, RestoreSource};
+use skink_engine::env::Environment;
+use skink_engine::error::Fault;
+use skink_engine::label;
+use skink_engine::log::{self, BodyReader, Frame, FrameKind, LogFiles, LogOptions};
+use skink_engine::manifest::Manifest;
+use skink_engine::position::{Instance, LogPosition};
+use std::collections::HashMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Batches that are replayed between two rounds of compaction.
+const COMPACTION_INTERVAL: usize = 1024;
+
+/// What was taken from a survivor's log.
+#[derive(Debug, Default)]
+pub struct ReplayReport {
+    /// The last instance that was kept.
+    pub last_kept: Instance,
+    /// Batches that were replayed.
+    pub batches: u64,
+    /// Their commands.
+    pub commands: u64,
+    /// Those of the batches that the survivor did not know to be decided.
+    pub undecided: u64,
+    /// Batches that were skipped as duplicates (O3).
+    pub duplicates: u64,
+    /// Whether the log ends with an incomplete write, which this replica never acknowledged.
+    pub has_torn_tail: bool,
+    /// Newer checkpoints that could not be used.
+    pub skipped_checkpoints: Vec<Fault>,
+    /// What is missing.
+    pub loss: Option<Loss>,
+}
+
+/// Writes that a survivor once had or knows of, and can't supply.
+#[derive(Debug)]
+pub struct Loss {
+    /// The last instance before the gap.
+    pub last_kept: Instance,
+    /// The highest instance that the survivor mentions. A corrupt log may have held more.
+    pub last_known: Instance,
+    /// Why there is a gap.
+    pub cause: LossCause,
+}
+
+/// Why a survivor has a gap.
+#[derive(Debug)]
+pub enum LossCause {
+    /// It was receiving the state from another replica.
+    UnfinishedHandoff,
+    /// It has not got the next entry, or that entry's commands.
+    Gap,
+    /// A file is corrupt or missing.
+    Damage(Fault),
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.last_known > self.last_kept {
+            true => write!(f, "instances {} to {} can't be recovered: ", self.last_kept.next(), self.last_known)?,
+            false => write!(f, "any writes after instance {} can't be recovered: ", self.last_kept)?,
+        }
+        match &self.cause {
+            LossCause::UnfinishedHandoff => f.write_str("the replica stopped during an unfinished hand-off"),
+            LossCause::Gap => f.write_str("the log has a gap, as when a replica stops before it has caught up"),
+            LossCause::Damage(fault) => f.write_str(&fault.without_advice()),
+        }
+    }
+}
+
+/// A batch to replay.
+struct Batch {
+    instance: Instance,
+    time_ms: u64,
+    header: Arc<Header>,
+    payload: LogPosition,
+}
+
+/// The part of a survivor's log that can be replayed. Every payload in it has been read once, so data loss is known before anything is copied.
+pub(super) struct Survivor {
+    files: LogFiles,
+    batches: Vec<Batch>,
+    /// Where execution stands after them.
+    progress: Progress,
+    report: ReplayReport,
+}
+
+impl Survivor {
+    /// Reads a data directory. Returns its newest usable checkpoint, and the log after it.
+    pub(super) fn read(
+        environment: &Environment,
+        directory: &Directory,
+        interrupt: &Interrupt,
+    ) -> Result<(RestoreSource, Survivor), Fault> {
+        let format = directory.read_format(environment)?;
+        let (folder, skipped) = newest_usable_checkpoint(environment, directory, &format)?;
+        let source = RestoreSource::open_in(environment, directory, &folder)?;
+        let manifest = source.manifest();
+        let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
+        let files =
+            LogFiles::new(environment, &directory.log(), options, format.directory).with_outline(&directory.outline());
+        let (scan, scanned) = log::salvage(&files, manifest.log_position, &files.outline_from(manifest.log_position));
+        let (configuration, is_newcomer) = membership(environment, directory, manifest)?;
+        let mut log = AcceptedLog::new(configuration, manifest.instance);
+        scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).for_each(|frame| log.add(&files, frame));
+
+        let report = ReplayReport { has_torn_tail: scan.torn > 0, ..ReplayReport::default() };
+        let mut survivor = Survivor { files, batches: Vec::new(), progress: Progress::at(manifest), report };
+        let AcceptedLog { recovery, payloads, decided, highest, end, .. } = log;
+        let gap = survivor.plan(recovery.into_accepted(), &payloads, decided, interrupt)?;
+        let last_kept = survivor.progress.instance;
+
+        let (jump, catalog_damage) = match jump_target(environment, directory, manifest.instance) {
+            Ok(jump) => (jump, None),
+            Err(fault) => (None, Some(as_damage(fault)?)),
+        };
+        let known_decided = skipped.iter().map(|(instance, _)| *instance).chain(jump).fold(decided, Ord::max);
+        let is_behind = known_decided > last_kept || is_newcomer && last_kept == Instance::ZERO;
+        let cause = gap.or(end).or(scanned.err().map(as_damage).transpose()?).or(catalog_damage);
+        let cause = match cause.or(is_behind.then_some(LossCause::Gap)) {
+            Some(LossCause::Gap) if jump.is_some() => Some(LossCause::UnfinishedHandoff),
+            cause => cause,
+        };
+        survivor.report.last_kept = last_kept;
+        survivor.report.loss = cause.map(|cause| Loss { last_kept, last_known: highest.max(known_decided), cause });
+        survivor.report.skipped_checkpoints = skipped.into_iter().map(|(_, fault)| fault).collect();
+        Ok((source, survivor))
+    }
+
+    /// Delivers entries as a replica would, up to the first one that can't be executed. Returns why it stopped early.
+    fn plan(
+        &mut self,
+        entries: Vec<(Instance, Option<Arc<Header>>)>,
+        payloads: &HashMap<BatchId, LogPosition>,
+        decided: Instance,
+        interrupt: &Interrupt,
+    ) -> Result<Option<LossCause>, Fault> {
+        let mut reader = BodyReader::new(&self.files);
+        for (instance, header) in entries {
+            interrupt.check()?;
+            if instance != self.progress.instance.next() {
+                return Ok(Some(LossCause::Gap));
+            }
+            let Some(header) = header else {
+                self.progress.pass(instance);
+                continue;
+            };
+            let is_duplicate = self.progress.ids.verdict(&header.id) == Verdict::Skip;
+            if is_duplicate || header.content == Content::CheckpointMarker {
+                self.report.duplicates += u64::from(is_duplicate);
+                self.progress.deliver(instance, &header);
+                continue;
+            }
+            let Some(&payload) = payloads.get(&header.id) else { return Ok(Some(LossCause::Gap)) };
+            match read_commands(&self.files, &mut reader, &header, payload) {
+                Ok(commands) => self.report.commands += commands.len() as u64,
+                Err(fault) => return as_damage(fault).map(Some),
+            }
+            self.report.batches += 1;
+            self.report.undecided += u64::from(instance > decided);
+            let (time_ms, _) = self.progress.deliver(instance, &header);
+            self.batches.push(Batch { instance, time_ms, header, payload });
+        }
+        Ok(None)
+    }
+
+    /// Refuses a survivor with a gap, unless the scope allows one.
+    pub(super) fn accept(mut self, scope: Scope) -> Result<Survivor, Error> {
+        match self.report.loss.take_if(|_| scope != Scope::LogUpToGap) {
+            Some(loss) => Err(Error::DataLoss(Box::new(loss))),
+            None => Ok(self),
+        }
+    }
+
+    /// Where execution stands after the replay.
+    pub(super) fn progress(&self) -> Progress {
+        self.progress.clone()
+    }
+
+    /// The highest instance that the old cluster is known to have used.
+    pub(super) fn highest(&self) -> Instance {
+        self.report.loss.as_ref().map_or(self.progress.instance, |loss| loss.last_known.max(loss.last_kept))
+    }
+
+    /// Executes the batches on a copy of the checkpoint, with their original revisions and times.
+    pub(super) fn replay(&self, engine: &Arc<Engine>, interrupt: &Interrupt) -> Result<(), Fault> {
+        let (executor, mut reader) = (OnEngine::new(engine), BodyReader::new(&self.files));
+        for batches in self.batches.chunks(COMPACTION_INTERVAL) {
+            for batch in batches {
+                interrupt.check()?;
+                let commands = read_commands(&self.files, &mut reader, &batch.header, batch.payload)?;
+                let work = Work { instance: batch.instance, time_ms: batch.time_ms, commands: &commands };
+                execute_in_order(&work, &executor, &mut Vec::new())?;
+            }
+            while engine.maintain(&|_| ())? {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_report(self) -> ReplayReport {
+        self.report
+    }
+}
+
+/// The accepted entries, rebuilt from ordering frames up to the first frame that does not continue them.
+struct AcceptedLog {
+    recovery: Recovery,
+    /// The configuration of the last frame that was used.
+    configuration: u32,
+    is_single_server: bool,
+    payloads: HashMap<BatchId, LogPosition>,
+    /// The last instance that the checkpoint or a frame shows to be decided.
+    decided: Instance,
+    /// The highest instance that any frame mentions.
+    highest: Instance,
+    /// Why later frames are not used.
+    end: Option<LossCause>,
+}
+
+impl AcceptedLog {
+    fn new(configuration: Configuration, checkpoint: Instance) -> AcceptedLog {
+        AcceptedLog {
+            configuration: configuration.id(),
+            is_single_server: configuration.members().len() == 1,
+            payloads: HashMap::new(),
+            // A replica that joined later members lacks everything before their start.
+            decided: checkpoint.max(configuration.start()),
+            highest: checkpoint,
+            end: None,
+            recovery: Recovery::new(configuration, checkpoint, Rules::default()),
+        }
+    }
+
+    fn add(&mut self, files: &LogFiles, frame: &Frame) {
+        let added = OrderingFrame::decode(&frame.body).map_err(|error| error.to_string()).and_then(|it| self.apply(it));
+        if let Err(what) = added {
+            self.end.get_or_insert(LossCause::Damage(log::damaged(files, frame.position, what)));
+        }
+    }
+
+    fn apply(&mut self, frame: OrderingFrame) -> Result<(), String> {
+        self.payloads.extend(frame.payloads.iter().copied());
+        if frame.configuration < self.configuration {
+            return Ok(());
+        }
+        let last = frame.suffix.as_ref().map(|suffix| suffix.after.get().saturating_add(suffix.entries.len() as u64));
+        self.highest = last.and_then(Instance::new).into_iter().fold(self.highest.max(frame.decided), Ord::max);
+        // Another replica's state took the place of entries that this one had not seen decided. That state is not in the checkpoint.
+        if frame.configuration == self.configuration && frame.base > self.decided && !self.is_single_server {
+            self.end.get_or_insert(LossCause::Gap);
+        }
+        if self.end.is_none() {
+            let (configuration, decided) = (frame.configuration, frame.decided);
+            self.recovery.replay(frame).map_err(|error| error.to_string())?;
+            (self.configuration, self.decided) = (configuration, self.decided.max(decided));
+        }
+        Ok(())
+    }
+}
+
+fn read_commands(
+    files: &LogFiles,
+    reader: &mut BodyReader<'_>,
+    header: &Header,
+    payload: LogPosition,
+) -> Result<Vec<LocalCommand>, Fault> {
+    batch::commands(header, &reader.read(payload)?.into()).map_err(|what| log::damaged(files, payload, what))
+}
+
+/// Tells lost data from data that this process merely can't get at: `--accept-data-loss` must not drop writes because of a permission or a limit.
+fn as_damage(fault: Fault) -> Result<LossCause, Fault> {
+    match &fault {
+        Fault::Corrupt { .. } | Fault::Refused(_) => Ok(LossCause::Damage(fault)),
+        Fault::Io { source, .. } if rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO) => {
+            Ok(LossCause::Damage(fault))
+        }
+        _ => Err(fault),
+    }
+}
+
+/// The folder of the newest checkpoint with an intact manifest, and the newer ones with what is wrong with them.
+fn newest_usable_checkpoint(
+    environment: &Environment,
+    directory: &Directory,
+    format: &Format,
+) -> Result<(PathBuf, Vec<(Instance, Fault)>), Fault> {
+    let (disk, checkpoints) = (environment.disk.as_ref(), directory.checkpoints());
+    let mut skipped = Vec::new();
+    for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))?.iter().rev() {
+        // A crash while a checkpoint is replaced by one of the same instance may leave only the old one, under this name.
+        let Some(instance) = Manifest::instance_of_name(name.trim_end_matches(".replaced")) else { continue };
+        let folder = checkpoints.join(name);
+        let fault = match Manifest::read(disk, &folder) {
+            Ok(manifest) if manifest.shape == format.shape && manifest.instance == instance => {
+                return Ok((folder, skipped));
+            }
+            Ok(_) => Fault::corrupt(&Manifest::path(&folder), 0, "it belongs to another data directory"),
+            Err(fault @ Fault::Corrupt { .. }) => fault,
+            Err(fault) => return Err(fault),
+        };
+        skipped.push((instance, fault));
+    }
+    let none = || Fault::Refused(format!("{} holds no checkpoint", checkpoints.display()));
+    Err(skipped.into_iter().next().map_or_else(none, |(_, fault)| fault))
+}
+
+/// The configuration that the log continues with after a checkpoint, and whether the replica joined an existing cluster with an empty directory.
+fn membership(
+    environment: &Environment,
+    directory: &Directory,
+    manifest: &Manifest,
+) -> Result<(Configuration, bool), Fault> {
+    let facts = OrderingFacts::decode(&manifest.ordering).map_err(Fault::Refused)?;
+    let label = match label::read(environment, directory.root()) {
+        Err(Fault::Corrupt { .. }) if facts.is_some() => None,
+        result => result?,
+    };
+    let label = label.map(|bytes| Label::decode(&bytes)).transpose();
+    let label = label.map_err(|what| Fault::Refused(format!("{}: {what}", directory.root().display())))?;
+    let is_newcomer = label.as_ref().is_some_and(|label| label.founding.is_some() && !label.is_founder());
+    let first = label.and_then(|label| label.first_configuration());
+    let known = first.into_iter().chain(facts.map(|facts| facts.configuration)).max_by_key(Configuration::id);
+    match known.or_else(|| Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO)) {
+        Some(configuration) => Ok((configuration, is_newcomer)),
+        None => unreachable!("one replica is a configuration"),
+    }
+}
+
+/// The instance that an unfinished hand-off was to bring the state to.
+fn jump_target(
+    environment: &Environment,
+    directory: &Directory,
+    checkpoint: Instance,
+) -> Result<Option<Instance>, Fault> {
+    let folder = directory.catalog();
+    let jump = Jump::load(&Catalog::read_only(environment, &folder)?, checkpoint);
+    Ok(jump.map_err(|what| Fault::corrupt(&folder, 0, what))?.map(|jump| jump.instance))
+}
+
+#[cfg(test)]
+mod tests;

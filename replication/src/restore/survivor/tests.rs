@@ -1,0 +1,161 @@
+//! Survivors with hand-written logs, on a simulated disk.
+
+use crate::batch::{BatchEncoder, LocalCommand};
+use crate::formation::{Founding, Label};
+use crate::header::{BatchId, Header};
+use crate::node::Jump;
+use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
+use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, restore};
+use skink_engine::catalog::Catalog;
+use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
+use skink_engine::env::{Environment, sim};
+use skink_engine::label;
+use skink_engine::log::{FrameKind, LogWriter};
+use skink_engine::position::{Instance, LogPosition};
+use std::path::Path;
+use std::sync::Arc;
+
+const SOURCE: &str = "/survivor";
+const TARGET: &str = "/new";
+const OPTIONS: EngineOptions =
+    EngineOptions { segments: 2, log_file_len: 256 << 10, max_value_len: 1024, identity: None };
+
+fn at(instance: u64) -> Instance {
+    Instance::new(instance).unwrap()
+}
+
+fn replica(number: u8) -> ReplicaId {
+    ReplicaId::new(number).unwrap()
+}
+
+fn frame(after: u64, entries: Vec<Entry>, decided: u64) -> OrderingFrame {
+    OrderingFrame {
+        configuration: 1,
+        base: Instance::ZERO,
+        decided: at(decided),
+        promise: Ballot::NONE,
+        accepted_round: Ballot::NONE,
+        stop_sign: None,
+        incarnations: Vec::new(),
+        suffix: Some(Suffix { after: at(after), entries }),
+        payloads: Vec::new(),
+    }
+}
+
+/// A founder of a cluster of three, with an empty checkpoint.
+struct Fixture {
+    environment: Environment,
+    engine: Engine,
+    writer: LogWriter,
+    /// Payloads that the next frame announces.
+    payloads: Vec<(BatchId, LogPosition)>,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let (environment, ..) = sim::environment(1, 1 << 20);
+        let (engine, opened) = Engine::open(environment.clone(), Path::new(SOURCE), OPTIONS).unwrap();
+        let disks = (1..=3).map(|number| (replica(number), 7)).collect();
+        let founding = Some(Founding { cluster: 1, seed: 2, segments: 2, max_value_len: 1024, disks });
+        let label = Label {
+            own: replica(1),
+            disk: 7,
+            incarnation: 1,
+            founding,
+            is_made: true,
+            joined: None,
+            log_file_len: None,
+        };
+        label::write(&environment, Path::new(SOURCE), &label.encode()).unwrap();
+        Fixture { environment, engine, writer: opened.writer, payloads: Vec::new() }
+    }
+
+    /// Logs the payload of a batch that sets the only key.
+    fn set(&mut self, sequence: u64, value: &'static str) -> Entry {
+        let command = Command::Put(Put::new(PutMode::Upsert, "key", value));
+        let commands = [LocalCommand { command, is_ordered: true }];
+        let (content, payload) = BatchEncoder::default().encode(&commands, |key| self.engine.hash(key));
+        let id = BatchId { proxy: 1, incarnation: 1, sequence };
+        self.payloads.push((id, self.writer.append(FrameKind::Payload, &[&payload]).unwrap()));
+        Entry::Header(Arc::new(Header { id, time_ms: sequence, content }))
+    }
+
+    fn write(&mut self, frame: OrderingFrame) {
+        let frame = OrderingFrame { payloads: std::mem::take(&mut self.payloads), ..frame };
+        self.writer.append(FrameKind::Ordering, &[&frame.encode()]).unwrap();
+        self.writer.flush().unwrap();
+    }
+
+    /// Returns the report and the key's value.
+    fn restore(&self, scope: Scope) -> Result<(Report, String), Error> {
+        let (source, target) = (Path::new(SOURCE), Path::new(TARGET));
+        let options = RestoreOptions::default();
+        let request = Request { source, target, scope, revision_steps: None, clock_reset: None, options };
+        let report = restore(&self.environment, request, &Interrupt::default())?;
+        let (engine, _) = Engine::open(self.environment.clone(), target, OPTIONS).unwrap();
+        let value = engine.read(b"key", 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();
+        Ok((report, String::from_utf8(value.unwrap_or_default()).unwrap()))
+    }
+
+    /// Checks that the survivor is refused without a trace; returns why.
+    fn refusal(&self) -> LossCause {
+        let Err(Error::DataLoss(loss)) = self.restore(Scope::WholeLog) else { panic!("no loss was reported") };
+        assert!(self.environment.disk.metadata(Path::new(TARGET)).is_err());
+        loss.cause
+    }
+}
+
+#[test]
+fn the_undecided_tail_is_replayed_without_duplicates_or_overwritten_entries() {
+    let mut survivor = Fixture::new();
+    let [first, second, third] = [(1, "first"), (2, "second"), (3, "third")].map(|(n, value)| survivor.set(n, value));
+    survivor.write(frame(0, vec![first.clone(), second.clone(), third], 1));
+    survivor.write(frame(1, vec![second, first], 1));
+    let (report, value) = survivor.restore(Scope::WholeLog).unwrap();
+    let replay = report.replay.unwrap();
+    assert_eq!((value.as_str(), replay.batches, replay.undecided, replay.duplicates), ("second", 2, 1, 1));
+    assert_eq!((report.restored.instance, report.restored.time_ms), (at(3 + REVISION_STEP), 2));
+}
+
+#[test]
+fn the_replay_continues_across_a_membership_change() {
+    let mut survivor = Fixture::new();
+    let before = survivor.set(1, "before");
+    let stop_sign = StopSign { configuration: 2, members: vec![replica(1), replica(2)], addresses: Vec::new() };
+    survivor.write(OrderingFrame { stop_sign: Some(stop_sign), ..frame(0, vec![before], 0) });
+    let after = survivor.set(2, "after");
+    survivor.write(OrderingFrame { configuration: 2, base: at(2), ..frame(2, vec![after], 2) });
+    let (report, value) = survivor.restore(Scope::WholeLog).unwrap();
+    assert_eq!((value.as_str(), report.replay.unwrap().last_kept), ("after", at(3)));
+}
+
+#[test]
+fn a_decided_entry_without_its_payload_is_a_gap() {
+    let mut survivor = Fixture::new();
+    let entries = [(1, "kept"), (2, "missing"), (3, "behind")].map(|(n, value)| survivor.set(n, value));
+    survivor.payloads.remove(1);
+    survivor.write(frame(0, entries.into(), 3));
+    assert!(matches!(survivor.refusal(), LossCause::Gap));
+    assert_eq!(survivor.restore(Scope::LogUpToGap).unwrap().1, "kept");
+}
+
+#[test]
+fn an_unfinished_handoff_keeps_only_what_precedes_it() {
+    for has_logged_the_jump in [false, true] {
+        let mut survivor = Fixture::new();
+        let before = survivor.set(1, "before");
+        survivor.write(frame(0, vec![before], 0));
+        let jump = Jump { instance: at(50), time_ms: 0, proxies: Vec::new(), ordering: Vec::new() };
+        jump.store(&Catalog::open(&survivor.environment, &survivor.engine.directory().catalog()).unwrap()).unwrap();
+        if has_logged_the_jump {
+            let after = survivor.set(2, "after");
+            survivor.write(OrderingFrame { base: at(50), ..frame(50, vec![after], 50) });
+        }
+        assert!(matches!(survivor.refusal(), LossCause::UnfinishedHandoff));
+        let (report, value) = survivor.restore(Scope::LogUpToGap).unwrap();
+        let (loss, last_known) = (report.replay.unwrap().loss.unwrap(), 50 + u64::from(has_logged_the_jump));
+        assert_eq!((value.as_str(), loss.last_kept, loss.last_known), ("before", at(1), at(last_known)));
+        assert_eq!(report.restored.instance, at(last_known + REVISION_STEP));
+    }
+}

@@ -35,4 +35,3 @@ pub mod workers;
 mod background;
 mod encoding;
 mod progress;
-mod slice;

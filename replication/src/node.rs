@@ -131,9 +131,6 @@ pub struct NodeOptions {
     pub long_write: usize,
     /// Bytes of entries that a part of a long sync has, about.
     pub sync_part_len: u64,
-    /// Times that old batches touch each of their keys, on average, from which on it is worth to look for dead commands among them: that
-    /// reads all of them once more.
-    pub slice_repeats: usize,
 }
 
 impl NodeOptions {

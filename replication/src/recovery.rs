@@ -38,8 +38,8 @@ impl RecoveryMode {
         self == RecoveryMode::Handoff
     }
 
-    /// Whether a replay of the own log leaves out what was written over. The paper's baselines execute everything.
-    pub fn slices(self) -> bool {
+    /// Whether a replay may start with the newest overwrites. The paper's modes replay in log order.
+    pub fn replays_newest_first(self) -> bool {
         matches!(self, RecoveryMode::OnDemand | RecoveryMode::Handoff)
     }
 

@@ -91,8 +91,6 @@ pub struct Statistics {
     pub parked_batches: AtomicU64,
     /// Commands that were executed before older ones.
     pub early_commands: AtomicU64,
-    /// Old commands that a replay has left out, as later ones write over what they wrote.
-    pub dead_commands: AtomicU64,
     /// Commands that were decided since it came back, and are executed.
     pub new_commands: AtomicU64,
     /// Milliseconds that a request waited at most, since the start, while this replica had old commands to execute.

@@ -107,7 +107,6 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("early_reads", count(&statistics.early_reads)),
                 ("parked_batches", count(&statistics.parked_batches)),
                 ("early_commands", count(&statistics.early_commands)),
-                ("dead_commands", count(&statistics.dead_commands)),
                 ("checkpoints", count(&statistics.checkpoints)),
                 ("checkpoint_stall_us", count(&statistics.checkpoint_stall_us)),
             ],

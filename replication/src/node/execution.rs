@@ -6,7 +6,6 @@
 mod ahead;
 mod passing;
 mod payload;
-mod slicing;
 
 use super::Node;
 use super::batches::{Asker, PendingReply};
@@ -27,7 +26,6 @@ use skink_engine::command::Reply;
 use skink_engine::error::Fault;
 use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
-use slicing::Slicing;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -69,7 +67,6 @@ pub(super) struct Execution {
     floor: Option<Instance>,
     pub(super) plan: Plan,
     pub(super) early: Early,
-    pub(super) slicing: Slicing,
     pub(super) rest: Rest,
     /// Reads payloads of what is executed next.
     pub(super) ahead: Option<ReadAhead>,
@@ -97,7 +94,6 @@ impl Execution {
             floor: None,
             plan: Plan::default(),
             early: Early::default(),
-            slicing: Slicing::default(),
             rest: Rest::default(),
             ahead: None,
             parallel: Parallel::default(),
@@ -174,7 +170,6 @@ impl Execution {
         // What was executed ahead is not in that state, unless the state is as new.
         self.plan.clear();
         self.early.clear();
-        self.stop_slicing();
         self.note_room(None);
         self.progress = progress;
     }
@@ -194,9 +189,9 @@ impl Execution {
         self.floor.is_none() && !self.is_within_a_batch() && self.last_early() <= self.progress.instance
     }
 
-    /// The last instance that the state owes something to: of which something was executed ahead, or for which something was left out.
+    /// The last instance of which a command was executed out of order.
     pub(super) fn last_early(&self) -> Instance {
-        self.plan.last_early().max(self.slicing.end())
+        self.plan.last_early()
     }
 
     /// The state up to an instance is being handed over; or no longer.
@@ -204,7 +199,6 @@ impl Execution {
         self.floor = floor;
         self.plan.set_floor(floor.unwrap_or_default());
         self.early.forget_chains();
-        self.stop_slicing();
     }
 
     /// Whether an instance is never executed, as what it wrote is handed over.
@@ -243,9 +237,6 @@ impl Node {
         }
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
-        if self.slice(&mut reader)? {
-            return Ok(());
-        }
         // Long before that would count as being behind.
         let has_many =
             self.execution.delivered.len() > self.early_lag() || self.execution.delivered_bytes > HEAVY_BYTES / 8;

@@ -219,9 +219,6 @@ impl Node {
         if let Some(own) = self.batches.take(&header.id) {
             return Ok(Some(own.into_parts()));
         }
-        if let Some(nothing) = self.execution.slicing.in_place_of_all(instance) {
-            return Ok(Some((nothing, None)));
-        }
         let is_in_memory = self.payloads.get(&header.id).is_some();
         let read_ahead = if is_in_memory { None } else { self.take_read_ahead(instance) };
         let commands = match read_ahead {

@@ -174,8 +174,6 @@ pub struct EarlyCounts {
     pub reads: u64,
     /// Commands, since the start, that were executed before older ones.
     pub commands: u64,
-    /// Old commands, since the start, that were left out as later ones write over what they wrote.
-    pub dead: u64,
     /// Old batches, since the start, that were executed from the end of what was missed.
     pub backward_batches: u64,
     /// Ticks that the request waited that waited longest, since the start, while there were old commands.
@@ -409,7 +407,6 @@ impl Node {
             parked_batches: if self.is_behind() { early.waiting() as u64 } else { 0 },
             reads: early.reads,
             commands: early.commands,
-            dead: self.execution.slicing.found(),
             backward_batches: early.backward_batches,
             longest_wait: early.longest_wait,
         }

@@ -35,7 +35,6 @@ mod reads;
 mod removals;
 mod replay;
 mod restored;
-mod slicing;
 mod takeover;
 mod unread;
 mod wide;

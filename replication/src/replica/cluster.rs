@@ -78,7 +78,6 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         flow_window: DEFAULT_FLOW_WINDOW,
         long_write: LONG_WRITE,
         sync_part_len: SYNC_PART_LEN,
-        slice_repeats: 4,
         handoff: HandoffOptions::default(),
     }
 }
@@ -462,7 +461,6 @@ impl Runner {
         statistics.parked_batches.store(early.parked_batches, Ordering::Relaxed);
         statistics.early_reads.store(early.reads, Ordering::Relaxed);
         statistics.early_commands.store(early.commands, Ordering::Relaxed);
-        statistics.dead_commands.store(early.dead, Ordering::Relaxed);
         let longest_ms = early.longest_wait.saturating_mul(TICK.as_millis() as u64);
         statistics.longest_wait_ms.store(longest_ms, Ordering::Relaxed);
         statistics.flow_control_ms.store(self.node.flow_control_ticks() * TICK.as_millis() as u64, Ordering::Relaxed);

@@ -32,7 +32,6 @@ pub(super) fn rows(report: &RecoveryReport, statistics: &Statistics) -> Fields {
         ("parked_batches", count(&statistics.parked_batches)),
         ("early_reads", count(&statistics.early_reads)),
         ("early_commands", count(&statistics.early_commands)),
-        ("dead_commands", count(&statistics.dead_commands)),
         ("new_commands", count(&statistics.new_commands)),
         ("longest_wait_ms", count(&statistics.longest_wait_ms)),
     ];

@@ -47,8 +47,6 @@ pub struct Recoveries {
     pub early_reads: u64,
     /// Commands that were executed before older ones.
     pub early_commands: u64,
-    /// Old commands that replays have left out.
-    pub dead_commands: u64,
     /// Batches that were executed from the end of what was missed.
     pub backward_batches: u64,
 }
@@ -61,7 +59,6 @@ impl Recoveries {
             transfers: node.transfer().is_some_and(|it| it.installation.is_some()).into(),
             early_reads: counts.reads,
             early_commands: counts.commands,
-            dead_commands: counts.dead,
             backward_batches: counts.backward_batches,
         });
     }
@@ -72,7 +69,6 @@ impl Recoveries {
             transfers: self.transfers + other.transfers,
             early_reads: self.early_reads + other.early_reads,
             early_commands: self.early_commands + other.early_commands,
-            dead_commands: self.dead_commands + other.dead_commands,
             backward_batches: self.backward_batches + other.backward_batches,
         }
     }

@@ -134,7 +134,7 @@ fn whole_replicas_keep_their_promises() {
         let [classic, speedy, on_demand, handoff] = by_mode;
         assert!(classic.transfers > 0 && classic.early_commands == 0 && classic.handoffs == 0);
         assert!(speedy.early_reads > 0 && speedy.early_commands > 0 && speedy.handoffs == 0);
-        assert!(on_demand.early_reads > 0 && on_demand.backward_batches > 0 && on_demand.dead_commands > 0);
+        assert!(on_demand.early_reads > 0 && on_demand.backward_batches > 0);
         assert!(handoff.early_reads > 0 && handoff.handoffs > 0);
     }
 }

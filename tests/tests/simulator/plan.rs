@@ -155,7 +155,6 @@ impl Plan {
             flow_window: [32 << 20, 64 << 10, 1][(self.seed / 41 % 3) as usize],
             sync_part_len: [1, 1 << 10, 64 << 10][(self.seed / 37 % 3) as usize],
             long_write: [1, 4 << 10, 128 << 10][(self.seed / 29 % 3) as usize],
-            slice_repeats: 1,
             handoff: HandoffOptions {
                 lag: [1, 3, 20][(self.seed / 13 % 3) as usize],
                 busy_keys: 1,

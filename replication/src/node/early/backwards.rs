@@ -61,7 +61,8 @@ impl Node {
 
     /// Whether enough is missing for that, and the way of recovery allows it.
     pub(super) fn may_go_backwards(&self) -> bool {
-        let is_replay = self.options.recovery.slices() && !self.handoffs.is_open() && !self.stays_in_order();
+        let is_replay =
+            self.options.recovery.replays_newest_first() && !self.handoffs.is_open() && !self.stays_in_order();
         is_replay && self.protocol.missing_payloads() > self.options.early_lag
     }
 

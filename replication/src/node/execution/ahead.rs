@@ -24,10 +24,6 @@ impl Node {
     /// Asks for payloads that are in the log alone, in the order in which they are executed. Where nothing is executed in order for now, the
     /// disk is left to those who wait for it.
     pub(super) fn read_ahead(&mut self, is_executing: bool) {
-        // The search for dead commands has the reader, and other numbers.
-        if self.execution.is_searching() {
-            return;
-        }
         let (next, waiting) = (self.executed().next(), self.execution.delivered.len());
         let Some(mut ahead) = self.execution.ahead.take() else { return };
         let is_of_use = waiting >= FEW && is_executing;
@@ -51,13 +47,12 @@ impl Node {
         let position = payload.or_else(|| self.protocol.payload(&header.id)).filter(|it| self.log.is_written(*it))?;
         let is_here = self.payloads.get(&header.id).is_some() || self.batches.get(&header.id).is_some();
         let (instance, execution) = (delivered.instance, &self.execution);
-        let is_needed = !is_here && !execution.plan.is_executed(instance) && !execution.slicing.is_all_dead(instance);
+        let is_needed = !is_here && !execution.plan.is_executed(instance);
         is_needed.then(|| OldBatch { number: instance.get(), header: header.clone(), position })
     }
 
     /// The commands of the next batch, if they were read ahead.
     pub(in crate::node) fn take_read_ahead(&mut self, instance: Instance) -> Option<Vec<LocalCommand>> {
-        let commands = self.execution.ahead.as_mut()?.take(instance.get())?;
-        Some(self.execution.slicing.live(instance, commands))
+        self.execution.ahead.as_mut()?.take(instance.get())
     }
 }

@@ -62,8 +62,6 @@ impl Node {
     /// ahead, if it can be.
     fn ready(&mut self, touches: &Touches, index: Instance, reader: &mut BodyReader<'_>) -> Result<Ready, Fault> {
         let executed = self.execution.progress.instance;
-        // Before its end, a slice may lack what was left out.
-        let index = index.max(self.execution.slicing.end());
         // What was executed ahead, or handed over, may be seen only with all that is before it (R1).
         let upto = match touches.is_wide() {
             true => {

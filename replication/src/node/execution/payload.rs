@@ -17,20 +17,17 @@ impl Node {
         payload: Option<LogPosition>,
         reader: &mut BodyReader<'_>,
     ) -> Result<Option<Vec<LocalCommand>>, Fault> {
-        if let Some(nothing) = self.execution.slicing.in_place_of_each(instance) {
-            return Ok(Some(nothing));
-        }
         let payload = payload.filter(|_| !self.payloads.is_damaged(&header.id));
         match self.commands_at(header, payload, reader) {
             Err(fault @ Fault::Corrupt { .. }) if !self.protocol.is_alone() => {
                 self.payload_damaged(header.id, Some(instance), &fault);
                 Ok(None)
             }
-            result => Ok(result?.map(|commands| self.execution.slicing.live(instance, commands))),
+            result => result,
         }
     }
 
-    pub(super) fn commands_at(
+    fn commands_at(
         &self,
         header: &Header,
         payload: Option<LogPosition>,

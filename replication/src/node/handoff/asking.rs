@@ -68,7 +68,6 @@ impl Node {
             && !self.execution.is_within_a_batch()
             // Nothing is compacted in a hand-off, which may be all that can make room.
             && !self.execution.is_full()
-            && self.executed() >= self.execution.slicing.end()
     }
 
     /// Whether a donor is going to be asked for, as the leader's log does not reach back to this one.
@@ -99,9 +98,7 @@ impl Node {
         if self.handoffs.is_open() {
             return self.asks_for_later_cut(peer);
         }
-        // A slice ends by itself, and the question comes again.
-        let is_in_slice = self.executed() < self.execution.slicing.end() && !self.execution.is_full();
-        let waits = self.handoffs.is_asking() || is_in_slice;
+        let waits = self.handoffs.is_asking();
         if waits || !self.can_take_donor() || self.handoffs.gaps >= MAX_GAPS {
             return waits;
         }

@@ -72,11 +72,9 @@ impl Node {
             return Some(open.next);
         }
         let split = self.execution.split.filter(|split| *split > self.executed())?;
-        // What stands for a dead command has no keys: its batch would be done before the live ones that later batches must wait for.
-        let first = split.max(self.execution.slicing.end()).next();
         // Without clients it is worth more that checkpoints stay possible.
         let is_wanted = !self.stays_in_order() && (self.execution.early.has_clients || !self.is_in_order());
-        (is_wanted && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(first))
+        (is_wanted && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(split.next()))
     }
 
     /// Whether nothing is executed ahead that nobody waits for: a state that is in order gets a donor without holding anybody up.

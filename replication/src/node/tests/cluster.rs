@@ -95,7 +95,6 @@ fn options() -> NodeOptions {
         flow_window: crate::node::DEFAULT_FLOW_WINDOW,
         long_write: 4 << 10,
         sync_part_len: 1 << 10,
-        slice_repeats: 4,
         handoff: HandoffOptions {
             lag: 100,
             part: 1 << 10,

@@ -43,7 +43,6 @@ pub fn ordering(data: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
         include_str!("../../replication/tests/golden/peer-messages.txt"),
-        include_str!("../../replication/tests/golden/peer-messages-2.txt"),
         include_str!("../../replication/tests/golden/ordering-frames-3.txt"),
     ];
     let lines = golden.iter().flat_map(|text| text.lines());

@@ -36,7 +36,6 @@ mod questions;
 mod reads;
 mod start;
 mod status;
-mod sync_parts;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -54,7 +53,6 @@ pub use members::ChangeReply;
 pub use output::{Channel, Output, Passes, Question, ReadKey, TellReads, Touches, View};
 pub use start::{Membership, OrderingFacts};
 pub(crate) use status::SMALL_BACKLOG;
-pub use sync_parts::{SyncPart, SyncParts};
 pub use transfer::TransferReport;
 
 use crate::batch::{BatchEncoder, LocalBatch};
@@ -129,8 +127,6 @@ pub struct NodeOptions {
     pub flow_window: u64,
     /// Bytes from which on a log write is worth to go on while batches are executed.
     pub long_write: usize,
-    /// Bytes of entries that a part of a long sync has, about.
-    pub sync_part_len: u64,
 }
 
 impl NodeOptions {
@@ -188,9 +184,7 @@ pub struct Node {
     members: Members,
     encoder: BatchEncoder,
     sessions: BTreeMap<ReplicaId, PeerSession>,
-    /// What has come of long syncs in these.
-    gathered_syncs: BTreeMap<ReplicaId, sync_parts::Gathered>,
-    /// What has yet to be said in them.
+    /// Decisions that wait for the next message to each peer.
     piggybacks: BTreeMap<ReplicaId, piggyback::Piggyback>,
     /// Ticks since the start.
     now: u64,
@@ -257,7 +251,6 @@ impl Node {
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
         let opened = self.engine.environment().clock.elapsed();
         self.sessions.insert(peer, PeerSession { since: self.now, opened, number: session, incarnation, version });
-        self.gathered_syncs.remove(&peer);
         self.piggybacks.remove(&peer);
         self.divergence.forget(peer);
         self.send(peer, Channel::Control, &PeerMessage::Summary(self.divergence.summary(&self.protocol)));
@@ -283,7 +276,6 @@ impl Node {
         if self.is_in(peer, session) || self.divergence.suspended(peer) == Some(session) {
             self.divergence.forget(peer);
             self.sessions.remove(&peer);
-            self.gathered_syncs.remove(&peer);
             self.piggybacks.remove(&peer);
             self.transfer_session_ended(peer);
             self.handoff_session_ended(peer);
@@ -331,7 +323,6 @@ impl Node {
                 self.heard_of(peer, envelope.configuration);
                 self.order_received(peer, envelope);
             }
-            PeerMessage::SyncPart(part) => self.sync_part_arrived(peer, session, part, body.len()),
             PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
             PeerMessage::Digest(digest) if self.digests.has_cut_with(peer) => self.digest_heard(peer, digest),
             PeerMessage::Summary(summary) => {
@@ -476,6 +467,15 @@ impl Node {
         if let Some(&PeerSession { number: session, version, .. }) = self.sessions.get(&peer) {
             let (head, body) = message.encode(version);
             self.outputs.push(Output::Send { peer, session, channel, head, body });
+        }
+    }
+
+    /// Sends a Paxos message, unless the session that it belongs to has ended.
+    fn send_order(&mut self, peer: ReplicaId, envelope: paxos::Envelope) {
+        if self.is_in(peer, envelope.session)
+            && let Some(envelope) = self.hold_decision(peer, envelope)
+        {
+            self.send(peer, Channel::Control, &PeerMessage::Order(envelope));
         }
     }
 

@@ -87,11 +87,6 @@ impl ReadAhead {
         self.batches <= MAX_BATCHES / 2
     }
 
-    /// How many more may be asked for.
-    pub(crate) fn room(&self) -> usize {
-        MAX_BATCHES.saturating_sub(self.batches)
-    }
-
     /// Asks for what of the next numbers, up to `last`, is to be read; in their order.
     pub(crate) fn ask(&mut self, last: u64, wanted: Vec<OldBatch>) {
         self.last = last;

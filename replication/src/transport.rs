@@ -211,14 +211,6 @@ impl Transport {
         }
     }
 
-    /// The same, also to a connection that was full: for who sends much without a poll, which would tell that it has room again.
-    pub fn flush_again(&mut self, peer: ReplicaId, channel: Channel) {
-        if let Some(session) = self.peers.get_mut(&peer).and_then(Peer::session_mut) {
-            session.expect_room(channel);
-        }
-        self.flush();
-    }
-
     /// Bytes that wait to be written to a peer.
     pub fn backlog(&self, peer: ReplicaId, channel: Channel) -> usize {
         let session = self.peers.get(&peer).and_then(Peer::session);

@@ -4,10 +4,7 @@
 //! encoded as that version has it. A release speaks the newest version of the release before, too, so that replicas can be
 //! brought to it one after the other (`docs/decisions/0021-rolling-upgrade.md`).
 //!
-//! | version | came with | what is new |
-//! | --- | --- | --- |
-//! | 1 | 0.1.0 | all of it |
-//! | 2 | unreleased | a long sync comes in parts; a hand-off names only keys that have changed, and is drawn out unless it is hurried; replicas report their alarms |
+//! Until the first release, a change of the protocol raises both versions, and other builds are refused.
 
 use std::fmt;
 
@@ -17,15 +14,9 @@ pub struct WireVersion(u8);
 
 impl WireVersion {
     /// The newest one that is spoken.
-    pub const NEWEST: WireVersion = WireVersion(2);
+    pub const NEWEST: WireVersion = WireVersion(3);
     /// The oldest one that is spoken: the newest of the release before, if there is one.
-    pub const OLDEST: WireVersion = WireVersion(1);
-    /// The first one in which a long sync comes in parts.
-    pub(crate) const SYNC_PARTS: WireVersion = WireVersion(2);
-    /// The first one in which a hand-off names only keys that have changed, and can be hurried.
-    pub(crate) const CHANGES: WireVersion = WireVersion(2);
-    /// The first one in which replicas report their alarms.
-    pub(crate) const ALARMS: WireVersion = WireVersion(2);
+    pub const OLDEST: WireVersion = WireVersion(3);
 
     /// Any one, for tests. What is beyond the newest one has what that has.
     #[cfg(any(test, feature = "testing"))]
@@ -115,12 +106,6 @@ mod tests {
         assert_eq!(common((2, 1), (1, 2)), None, "what nobody can speak");
         assert_eq!(common((300, 300), (300, 300)), None, "what no message can say");
         assert_eq!(WireVersions::OWN.common(WireVersions::OWN), Some(WireVersion::NEWEST));
-    }
-
-    #[test]
-    fn a_release_speaks_the_version_of_the_one_before_and_no_older_one() {
-        let (oldest, newest) = (WireVersion::OLDEST.get(), WireVersion::NEWEST.get());
-        assert_eq!(oldest, (newest - 1).max(1));
     }
 
     #[test]

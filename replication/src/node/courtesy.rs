@@ -2,7 +2,7 @@
 //! clients wait longer for it than they did before (R4): its own, or, where it has none that write, those of the others.
 //!
 //! A replay is given to more gently than the rest (`docs/decisions/0043-a-gentle-replay.md`): it goes on for long, and each of its bytes is read from a
-//! disk and written to another one. So is a state that would be handed over sooner than it need be (`docs/decisions/0054-a-short-hand-off-takes-its-time.md`).
+//! disk and written to another one.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(super) struct Courtesy {
     /// How long clients wait now, and did before anything was given.
     anyway: Duration,
     share: u32,
-    /// The share while only a replay is given to; it also says how much a state that has time counts.
+    /// The share while only a replay is given to.
     gentle: u32,
     /// Whether anybody's clients write.
     has_clients: bool,
@@ -91,12 +91,6 @@ impl Courtesy {
     pub(super) fn give(&mut self, bytes: usize) {
         self.count(bytes);
         self.hurry();
-    }
-
-    /// So many were, of a state that has time. Beside clients they count 32 times at first, and less for as long as those hardly feel it.
-    pub(super) fn give_early(&mut self, bytes: usize) {
-        let weight = if self.has_clients { (WHOLE.pow(2) / (2 * self.gentle.pow(2))).max(1) } else { 1 };
-        self.give(bytes.saturating_mul(weight as usize));
     }
 
     /// So many were, of a checkpoint. They count half: who gets them is in a race with the next checkpoint here, and begins again if it loses.
@@ -203,18 +197,6 @@ mod tests {
         assert_eq!(room(courtesy, 300, Some(4), give), 1600);
         assert_eq!(room(courtesy, 30, Some(4), |_, _| ()), 1600);
         assert_eq!(room(courtesy, 8, Some(4), give), 250, "the next one begins anew");
-    }
-
-    #[test]
-    fn a_state_that_has_time_counts_more_while_clients_feel_it() {
-        let mut courtesy = used();
-        let mut counted_after = |ticks, ms| {
-            let before = room(&mut courtesy, ticks, ms, Courtesy::give_early);
-            courtesy.give_early(10);
-            before - courtesy.room
-        };
-        let waits = [(0, Some(4)), (32, Some(4)), (200, Some(4)), (50, Some(6)), (1, None)];
-        assert_eq!(waits.map(|(ticks, ms)| counted_after(ticks, ms)), [320, 80, 10, 320, 10]);
     }
 
     #[test]

@@ -30,7 +30,6 @@ mod open;
 mod options;
 mod parts;
 mod receiver;
-mod spread;
 
 use super::message::PeerMessage;
 use super::{Channel, Node};
@@ -237,7 +236,6 @@ impl Node {
         self.handoffs.donor.tick(now);
         self.cut_handed_over();
         self.let_go_for_room();
-        self.hurry_givers();
         let takes_none = !self.takes_parts();
         match &mut self.handoffs.receiving {
             Receiving::Nothing => self.look_for_donor_if_behind(),
@@ -330,7 +328,6 @@ impl Node {
                     self.hand(from, Channel::Control, answer);
                 }
             }
-            Handoff::Hurry { instance } => self.handoffs.donor.hurry(from, instance, self.now),
             Handoff::Done { instance } => self.handoffs.donor.done(from, instance),
             Handoff::Pinned { instance, time_ms, jump } => self.pinned(from, instance, time_ms, jump),
             Handoff::Refused => match self.handoffs.receiving {

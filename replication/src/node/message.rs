@@ -12,7 +12,6 @@
 //! Peers are authenticated, and still may send anything: what can't be decoded is an error, and nothing is allocated
 //! on the word of a length.
 
-use super::SyncPart;
 use super::divergence::LogSummary;
 use super::handoff::message::Handoff;
 use crate::alarm::AlarmSet;
@@ -37,8 +36,6 @@ const SHARED_LEN: usize = 64 << 10;
 pub enum PeerMessage {
     /// Of the order.
     Order(Envelope),
-    /// A part of a long one; from version 2 on.
-    SyncPart(SyncPart),
     /// Batches of the sender's clients, for the leader to give places to. Their payloads come by themselves.
     Propose(Vec<Arc<Header>>),
     /// A payload.
@@ -59,7 +56,7 @@ pub enum PeerMessage {
     },
     /// How the sender stands, and what its clock says, in milliseconds since 1970.
     Status(ReplicaStatus, u64),
-    /// The sender's active alarms, whenever they change; from version 2 on.
+    /// The sender's active alarms, whenever they change.
     Alarms(AlarmSet),
     /// What the sender's state adds up to at an instance (S3).
     Digest(StateDigest),
@@ -142,7 +139,6 @@ mod kind {
     pub const HANDOFF: u8 = 12;
     pub const ASK_OLD: u8 = 13;
     pub const TRANSFER_DECLINED: u8 = 14;
-    pub const SYNC_PART: u8 = 15;
     pub const SUMMARY: u8 = 16;
     pub const DIVERGED: u8 = 17;
     pub const ALARMS: u8 = 18;
@@ -162,7 +158,6 @@ impl PeerMessage {
         let none = Bytes::new();
         match self {
             PeerMessage::Order(envelope) => (head(kind::ORDER), envelope.encode(version).into()),
-            PeerMessage::SyncPart(part) => (extend(head(kind::SYNC_PART), part), none),
             PeerMessage::Propose(headers) => {
                 let mut bytes = extend(head(kind::PROPOSE), &(headers.len() as u64));
                 for header in headers {
@@ -217,9 +212,6 @@ impl PeerMessage {
                 let envelope = if rest.len() >= SHARED_LEN { command::share(&rest, decode) } else { decode() };
                 PeerMessage::Order(envelope.map_err(|error| PeerMessageError(error.to_string()))?)
             }
-            kind::SYNC_PART if version >= WireVersion::SYNC_PARTS => {
-                PeerMessage::SyncPart(command::share(&rest, || whole(&rest))?)
-            }
             kind::PROPOSE => PeerMessage::Propose(headers(&rest)?),
             kind::PAYLOAD => {
                 let (id, bytes) = split(&rest)?;
@@ -237,7 +229,7 @@ impl PeerMessage {
                 }
                 PeerMessage::Status(status, time_ms)
             }
-            kind::ALARMS if version >= WireVersion::ALARMS => PeerMessage::Alarms(whole(&rest)?),
+            kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),
             kind::TRANSFER_BEGIN => PeerMessage::Transfer(Transfer::Begin { manifest: rest }),
             kind::TRANSFER_PART => {
@@ -246,7 +238,7 @@ impl PeerMessage {
             }
             kind::TRANSFER_END => PeerMessage::Transfer(Transfer::End { instance: whole(&rest)? }),
             kind::TRANSFER_DECLINED => PeerMessage::Transfer(Transfer::Declined { instance: whole(&rest)? }),
-            kind::HANDOFF => PeerMessage::Handoff(handoff(&rest, version)?),
+            kind::HANDOFF => PeerMessage::Handoff(handoff(&rest)?),
             kind::SUMMARY => PeerMessage::Summary(whole(&rest)?),
             kind::DIVERGED => PeerMessage::Diverged(whole(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
@@ -271,11 +263,8 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError
     }
 }
 
-fn handoff(bytes: &Bytes, version: WireVersion) -> Result<Handoff, PeerMessageError> {
+fn handoff(bytes: &Bytes) -> Result<Handoff, PeerMessageError> {
     let (mut handoff, rest) = split::<Handoff>(bytes)?;
-    if matches!(handoff, Handoff::Changes { .. } | Handoff::Hurry { .. }) && version < WireVersion::CHANGES {
-        return Err(PeerMessageError(format!("version {version} has no such step of a hand-off")));
-    }
     match handoff.versions_mut() {
         Some(versions) => *versions = rest.slice_ref(whole(&rest)?),
         None => whole::<()>(&rest)?,

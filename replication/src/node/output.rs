@@ -1,6 +1,6 @@
 //! What a node wants done by its runtime, in this order.
 
-use super::{ChangeReply, SyncParts};
+use super::ChangeReply;
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
 use crate::replica::{BatchReply, CheckpointReply};
@@ -112,15 +112,6 @@ pub enum Output {
         head: Vec<u8>,
         /// Its other bytes.
         body: Bytes,
-    },
-    /// The same with each of several messages, on the control connection. One is to be on its way before the next is asked for.
-    SendParts {
-        /// To whom.
-        peer: ReplicaId,
-        /// In which session.
-        session: SessionNumber,
-        /// The first and the other bytes of each.
-        parts: Box<SyncParts>,
     },
     /// Send a heartbeat in the session that is open, if any is: it is encoded as its version has it.
     Heartbeat {

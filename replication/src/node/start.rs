@@ -273,7 +273,6 @@ impl Node {
             sessions: BTreeMap::new(),
             piggybacks: BTreeMap::new(),
             flow: Default::default(),
-            gathered_syncs: BTreeMap::new(),
             now: 0,
             proposed_in: Ballot::NONE,
             down: None,

@@ -5,7 +5,6 @@ use super::{Channel, Node};
 use crate::alarm::AlarmSet;
 use crate::paxos::{Configuration, Leadership, ReplicaId};
 use crate::status::{ClusterStatus, Condition, ReplicaStatus, Role};
-use crate::wire::WireVersion;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -224,8 +223,7 @@ impl Node {
 
     /// Sends this replica's active alarms to the peers that do not have them yet.
     pub(crate) fn report_alarms(&mut self, alarms: AlarmSet) {
-        let sessions = self.sessions.iter().filter(|(_, session)| session.version >= WireVersion::ALARMS);
-        let peers = sessions.map(|(peer, _)| *peer).filter(|peer| self.peer_alarms.must_send(*peer, alarms));
+        let peers = self.sessions.keys().copied().filter(|peer| self.peer_alarms.must_send(*peer, alarms));
         for peer in peers.collect::<Vec<_>>() {
             self.send(peer, Channel::Control, &PeerMessage::Alarms(alarms));
         }

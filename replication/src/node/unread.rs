@@ -53,7 +53,7 @@ impl Node {
     pub(super) fn read_log_for(&mut self, message: &PeerMessage) -> Result<(), Fault> {
         match message {
             // It is held back with its session.
-            PeerMessage::Order(_) | PeerMessage::SyncPart(_) => Ok(()),
+            PeerMessage::Order(_) => Ok(()),
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => Ok(()),
             PeerMessage::Summary(_) | PeerMessage::Diverged(_) => Ok(()),
             PeerMessage::Alarms(_) => Ok(()),

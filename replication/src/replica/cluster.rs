@@ -46,8 +46,6 @@ const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stal
 const DONATION_BACKLOG: usize = 1 << 20;
 /// Bytes of a log write that takes the disk much longer than it takes to wake a thread.
 const LONG_WRITE: usize = 128 << 10;
-/// Bytes of a part of a sync: they stay in a processor's cache, and the allocator asks the system for no new pages.
-const SYNC_PART_LEN: u64 = 64 << 10;
 /// Cycles between two looks at how all stand.
 const STATUS_STEP: Duration = Duration::from_millis(50);
 /// Time for what clients have asked to be answered when the replica stops.
@@ -77,7 +75,6 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         early_bytes: DEFAULT_EARLY_BYTES,
         flow_window: DEFAULT_FLOW_WINDOW,
         long_write: LONG_WRITE,
-        sync_part_len: SYNC_PART_LEN,
         handoff: HandoffOptions::default(),
     }
 }
@@ -355,7 +352,6 @@ impl Runner {
                 Output::Send { peer, session, channel, head, body } => {
                     self.send_one(peer, session, channel, &head, &body);
                 }
-                Output::SendParts { peer, session, parts } => self.send_parts(peer, session, *parts),
                 Output::Heartbeat { peer, heartbeat } => {
                     if let Some((session, version)) = self.sessions.get(&peer) {
                         let bytes = heartbeat.encode(*version);

@@ -1,13 +1,12 @@
 //! The sessions with others, as the thread of a replica looks after them.
 
 use super::cluster::Runner;
-use crate::node::{Channel as NodeChannel, SyncParts};
+use crate::node::Channel as NodeChannel;
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::transport::{Channel, Sent};
 use bytes::Bytes;
 
 impl Runner {
-    /// Whether the transport has taken it.
     pub(super) fn send_one(
         &mut self,
         peer: ReplicaId,
@@ -15,18 +14,17 @@ impl Runner {
         channel: NodeChannel,
         head: &[u8],
         body: &Bytes,
-    ) -> bool {
+    ) {
         let wire = match channel {
             NodeChannel::Control => Channel::Control,
             NodeChannel::Payload => Channel::Payload,
         };
         // On a slow line a payload is asked for while it comes. Each copy would make the next one later, and be asked for longer.
         if wire == Channel::Payload && self.transport.is_sending(peer, wire, body) {
-            return true;
+            return;
         }
         match (self.transport.send(peer, session, wire, head, body), channel) {
-            (Sent::Buffered, _) => return true,
-            (Sent::NoSession, _) => {}
+            (Sent::Buffered | Sent::NoSession, _) => {}
             // A payload that is missing is asked for.
             (Sent::Full, NodeChannel::Payload) => {}
             (Sent::Full, NodeChannel::Control) => {
@@ -35,16 +33,6 @@ impl Runner {
             (Sent::TooLong, _) => {
                 tracing::error!(%peer, len = head.len() + body.len(), "a message is too long to be sent")
             }
-        }
-        false
-    }
-
-    pub(super) fn send_parts(&mut self, peer: ReplicaId, session: SessionNumber, parts: SyncParts) {
-        for (head, body) in parts {
-            if !self.send_one(peer, session, NodeChannel::Control, &head, &body) {
-                return;
-            }
-            self.transport.flush_again(peer, Channel::Control);
         }
     }
 

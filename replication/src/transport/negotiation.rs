@@ -298,9 +298,8 @@ pub(super) mod tests {
     fn nothing_that_was_said_can_be_altered() {
         let secret = secret("the secret of all");
         let (_, hello) = dialer(1);
-        // The replica that is dialed, the purpose, a bit of the nonce, the newest version, which becomes the one before.
-        let lower = WireVersion::NEWEST.get() ^ WireVersion::OLDEST.get();
-        for (place, bits) in [(hello.len() - 33, 2), (hello.len() - 35, 2), (hello.len() - 1, 2), (8, lower)] {
+        // The replica that is dialed, the purpose, a bit of the nonce, the newest version, which becomes a later one.
+        for (place, bits) in [(hello.len() - 33, 2), (hello.len() - 35, 2), (hello.len() - 1, 2), (8, 4)] {
             let (mut dialer, mut altered) = dialer(1);
             altered[place] ^= bits;
             let mut acceptor = Acceptor::Waiting;
@@ -384,11 +383,11 @@ pub(super) mod tests {
         let hello = [&hello[..8], &[9, 0, 8, 0], &hello[12..]].concat();
         let failure = Acceptor::Waiting.receive(&hello, own, None, || [2; 32]).unwrap_err();
         assert_eq!(failure, Failure::Versions { own, other });
-        let text = "it speaks versions 8 to 9 of the protocol between replicas, and this replica versions 1 to 2: \
+        let text = "it speaks versions 8 to 9 of the protocol between replicas, and this replica version 3: \
                     bring the older one to a release that speaks version 8, as no release may be left out in an upgrade";
         assert_eq!(failure.to_string(), text);
         let Some(Answer::Refusal(text)) = failure.refusal(replica(1)) else { panic!("it is told") };
-        let told = "replica 1 speaks versions 1 to 2 of the protocol between replicas, and the one that asks versions 8 to 9: \
+        let told = "replica 1 speaks version 3 of the protocol between replicas, and the one that asks versions 8 to 9: \
                     bring the older one to a release that speaks version 8, as no release may be left out in an upgrade";
         assert_eq!(text, told);
         assert_eq!(Failure::Garbage.refusal(replica(1)), None, "who is no replica is told nothing");

@@ -103,11 +103,6 @@ impl Session {
         Sent::Buffered
     }
 
-    /// See [`Stream::expect_room`].
-    pub(super) fn expect_room(&mut self, channel: Channel) {
-        self.stream_mut(channel).expect_room();
-    }
-
     /// Writes what waits, the most urgent first.
     pub(super) fn flush(&mut self) -> Result<(), SessionError> {
         for stream in &mut self.streams {

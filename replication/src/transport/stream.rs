@@ -227,11 +227,6 @@ impl Stream {
         Ok(None)
     }
 
-    /// The next flush tries, whatever the last one found.
-    pub(super) fn expect_room(&mut self) {
-        self.is_writable = true;
-    }
-
     /// Writes at most so many bytes of what waits.
     pub(super) fn flush(&mut self, max_len: usize) -> Result<(), StreamError> {
         let mut left = max_len;

@@ -269,11 +269,6 @@ impl World {
                 };
                 self.send(at, peer, session, channel, bytes);
             }
-            Output::SendParts { peer, session, parts } => {
-                for (head, body) in parts {
-                    self.perform_one(at, Output::Send { peer, session, channel: NodeChannel::Control, head, body })?;
-                }
-            }
             Output::Heartbeat { peer, heartbeat } => {
                 let session = self.machines[at].process.as_ref().and_then(|it| it.sessions.get(&peer).copied());
                 if let Some(session) = session {

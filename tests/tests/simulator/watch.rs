@@ -14,7 +14,6 @@ use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, Revision};
-use skink_replication::node::SyncPart;
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::wire::WireVersion;
@@ -85,7 +84,7 @@ impl World {
         if let PeerMessage::Payload { id, bytes } = &message {
             self.payloads.entry(*id).or_insert_with(|| bytes.clone());
         }
-        let (PeerMessage::Order(envelope) | PeerMessage::SyncPart(SyncPart { envelope, .. })) = message else {
+        let PeerMessage::Order(envelope) = message else {
             return Ok(());
         };
         self.unrest += u64::from(matches!(envelope.message, Message::Prepare { .. }));

@@ -5,7 +5,6 @@
 
 use super::message::{Handoff, Versions, VersionsWriter};
 use super::parts::{Answer, Asked, PartReader};
-use super::spread::Spread;
 use super::{Channel, MAX_ANSWERS, Node};
 use crate::paxos::ReplicaId;
 use skink_engine::engine::PinnedCut;
@@ -50,7 +49,6 @@ struct Given {
     /// Only what was written up to here is given: the cut itself is that of another donor, if it is older than this one.
     floor: Instance,
     parts: VecDeque<Awaited>,
-    spread: Spread,
     heard: u64,
     /// Tick in which something was last asked for, and not only that the cut be held.
     taken: u64,
@@ -58,7 +56,7 @@ struct Given {
 
 impl Given {
     fn new(cut: PinnedCut, floor: Instance, now: u64) -> Given {
-        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), spread: Spread::new(now), heard: now, taken: now }
+        Given { cut: Arc::new(cut), floor, parts: VecDeque::new(), heard: now, taken: now }
     }
 }
 
@@ -122,26 +120,11 @@ impl Donor {
     }
 
     /// The next part that a peer waits for, with so many bytes.
-    fn begin_part(&mut self, peer: ReplicaId, bytes: usize, takes_changes: bool) -> Option<Asked> {
+    fn begin_part(&mut self, peer: ReplicaId, bytes: usize) -> Option<Asked> {
         let Given { cut, floor, parts, .. } = self.given.get_mut(&peer)?;
         let Awaited { base, segment, from, is_begun, .. } = parts.iter_mut().find(|part| !part.is_begun)?;
         (*is_begun, self.last) = (true, Some(peer));
-        Some(Asked {
-            peer,
-            cut: Arc::clone(cut),
-            base: *base,
-            floor: *floor,
-            segment: *segment,
-            from: *from,
-            bytes,
-            takes_changes,
-        })
-    }
-
-    pub(super) fn hurry(&mut self, peer: ReplicaId, instance: Instance, now: u64) {
-        if let Some(given) = self.given.get_mut(&peer).filter(|given| given.cut.instance() == instance) {
-            given.spread.hurry(now);
-        }
+        Some(Asked { peer, cut: Arc::clone(cut), base: *base, floor: *floor, segment: *segment, from: *from, bytes })
     }
 
     pub(super) fn done(&mut self, peer: ReplicaId, instance: Instance) {
@@ -291,23 +274,13 @@ impl Node {
         }
         for peer in self.handoffs.donor.in_turn() {
             let bytes = self.courtesy.part_len(self.options.handoff.part);
-            let takes_changes = self.knows_changes(peer);
-            let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes, takes_changes));
+            let next = self.may_begin_part().then(|| self.handoffs.donor.begin_part(peer, bytes));
             let Some(asked) = next.flatten() else { continue };
             if !self.handoffs.donor.reader.as_mut().is_some_and(|reader| reader.begin(&asked)) {
                 self.give_part(&asked, asked.read())?;
             }
         }
         Ok(())
-    }
-
-    /// Whether a part has time. A peer that can't hurry it is taken to be in a hurry.
-    fn is_early(&self, asked: &Asked) -> bool {
-        let given = self.handoffs.donor.given.get(&asked.peer).filter(|_| asked.takes_changes);
-        given.is_some_and(|given| {
-            let (place, segments) = ((asked.segment, asked.from), self.engine.segment_count());
-            given.spread.is_early(place, segments, self.options.handoff.spread, self.now)
-        })
     }
 
     fn give_part(&mut self, asked: &Asked, answer: Result<Answer, Fault>) -> Result<(), Fault> {
@@ -324,7 +297,7 @@ impl Node {
             let look = (self.options.handoff.part / KEYS_OF_A_PART).max(size_of::<u64>());
             let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.len()).sum();
             let bytes = part.versions.len() + removed + looks * look;
-            if self.is_early(asked) { self.courtesy.give_early(bytes) } else { self.courtesy.give(bytes) }
+            self.courtesy.give(bytes);
         }
         // The peer may have gone, or got another cut, while it was read.
         let given = self.handoffs.donor.given.get_mut(&peer);

@@ -98,7 +98,7 @@ pub enum Handoff {
         /// The last one in this cut.
         instance: Instance,
     },
-    /// In place of [`Handoff::Range`], from version 2 on: what is not named is as it was.
+    /// In place of [`Handoff::Range`]: what is not named is as it was.
     Changes {
         /// Of which cut.
         instance: Instance,
@@ -106,11 +106,6 @@ pub enum Handoff {
         part: Part,
         /// What is gone, and how much is left.
         removals: Removals,
-    },
-    /// From version 2 on: for the next ticks, the hand-off is not to be drawn out.
-    Hurry {
-        /// Of which cut.
-        instance: Instance,
     },
 }
 

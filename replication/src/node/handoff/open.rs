@@ -60,8 +60,6 @@ pub(super) struct Open {
     /// By segment: as of which instance all of it was here when this cut took the place of an earlier one. Only what was written
     /// since then comes.
     pub(super) bases: Vec<Instance>,
-    /// Whether this cut took the place of an earlier one.
-    pub(super) is_continued: bool,
     /// Others that give segments, and the cuts that they have for it.
     pub(super) helpers: BTreeMap<ReplicaId, Instance>,
     /// Segments that only the donor can give.
@@ -102,7 +100,6 @@ impl Open {
             floor,
             segments: vec![0; segments],
             bases: vec![base; segments],
-            is_continued: false,
             helpers: BTreeMap::new(),
             only_donor: BTreeSet::new(),
             on_the_way: BTreeMap::new(),
@@ -123,7 +120,6 @@ impl Open {
 
     /// What is here of an earlier cut need not come again.
     pub(super) fn go_on_from(&mut self, before: &Open) {
-        self.is_continued = true;
         let count = before.segments.len() as u16;
         let partial: BTreeSet<usize> = before.left_out.iter().map(|hash| hash.segment(count).index()).collect();
         for (segment, base) in self.bases.iter_mut().enumerate() {

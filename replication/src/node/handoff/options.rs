@@ -13,8 +13,6 @@ pub struct HandoffOptions {
     pub part: usize,
     /// Bytes of parts that are given in one tick, about, or twice as many of old payloads and checkpoints: the donor's own clients go first.
     pub per_tick: usize,
-    /// Ticks that a hand-off may be drawn out to, for the sake of clients that wait longer for it.
-    pub spread: u64,
     /// Time that a tick has for putting in place what nobody waits for: the rest is for the own clients of the replica that
     /// gets it. It becomes more with time, and is three times as much where no client asks for anything.
     pub taking: Duration,
@@ -29,7 +27,6 @@ impl Default for HandoffOptions {
             busy_keys: 64 << 10,
             part: 128 << 10,
             per_tick: 2 << 20,
-            spread: 300,
             taking: Duration::from_millis(5),
             cut_after: 100,
         }

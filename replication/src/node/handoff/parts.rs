@@ -38,8 +38,6 @@ pub(super) struct Asked {
     pub(super) from: u32,
     /// Bytes of versions, about.
     pub(super) bytes: usize,
-    /// Whether the peer understands a part that names only changes.
-    pub(super) takes_changes: bool,
 }
 
 /// A part that was read.
@@ -63,7 +61,7 @@ impl Asked {
             return Ok(Answer { part, ..Answer::default() });
         }
         // Where a key was removed without a trace, the other one finds that out by all keys that there are.
-        let among = if self.takes_changes && untraced <= base { Among::ChangedSince(base) } else { Among::All };
+        let among = if untraced <= base { Among::ChangedSince(base) } else { Among::All };
         let mean = cut.mean_version_len(id).max(1);
         let limit = (bytes as u64 / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
         let mut versions = VersionsWriter::with_capacity(bytes + mean as usize);

@@ -4,9 +4,9 @@ use super::{PeerMessage, StateDigest, Transfer};
 use crate::alarm::Alarm;
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
-use crate::node::handoff::message::{Handoff, sample_of_changes, samples as handoffs};
-use crate::node::sync_parts::{SyncPart, tests::sync};
-use crate::paxos::{Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber};
+use crate::node::handoff::message::{sample_of_changes, samples as handoffs};
+use crate::node::{Fingerprints, LogSummary};
+use crate::paxos::{Ballot, Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber};
 use crate::status::{Condition, ReplicaStatus, Role};
 use crate::wire::WireVersion;
 use bytes::Bytes;
@@ -62,6 +62,12 @@ fn samples() -> Vec<PeerMessage> {
     samples.extend(handoffs().into_iter().map(PeerMessage::Handoff));
     samples.push(PeerMessage::AskOld { id, instance: at });
     samples.push(PeerMessage::Transfer(Transfer::Declined { instance: at }));
+    samples.push(PeerMessage::Handoff(sample_of_changes()));
+    let decided = Fingerprints { last: at, newest_first: vec![u32::MAX, 7] };
+    let promise = Ballot::new(300, ReplicaId::FIRST);
+    samples.push(PeerMessage::Summary(LogSummary { configuration: 2, promise, decided }));
+    samples.push(PeerMessage::Diverged(at));
+    samples.push(PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect()));
     samples
 }
 
@@ -72,71 +78,42 @@ fn bytes_of(message: &PeerMessage, version: WireVersion) -> Vec<u8> {
 }
 
 #[test]
-fn every_message_comes_back_in_a_session_of_its_version() {
-    for version in [1, 2].map(WireVersion::new) {
-        for message in samples() {
-            assert_eq!(PeerMessage::decode(&bytes_of(&message, version).into(), version), Ok(message));
-        }
+fn every_message_round_trips() {
+    let version = WireVersion::NEWEST;
+    for message in samples() {
+        assert_eq!(PeerMessage::decode(&bytes_of(&message, version).into(), version), Ok(message));
     }
 }
 
 #[test]
-fn every_message_is_written_and_read_as_version_1_has_it() {
-    let version = WireVersion::new(1);
+fn every_message_is_written_as_in_the_golden_file() {
+    let version = WireVersion::NEWEST;
     let encoded: Vec<_> = samples().iter().map(|message| (golden::name(message), bytes_of(message, version))).collect();
     // No kind is left out.
     for kind in 0..=u8::MAX {
-        let decoded = PeerMessage::decode(&Bytes::from(vec![1, kind]), version);
+        let decoded = PeerMessage::decode(&Bytes::from(vec![version.get(), kind]), version);
         let is_known = !decoded.is_err_and(|error| error.to_string().contains("unknown kind"));
         assert_eq!(is_known, encoded.iter().any(|(_, bytes)| bytes[1] == kind), "kind {kind}");
     }
     golden::check("peer-messages.txt", &encoded);
 }
 
-/// What came with version 2.
-fn later_samples() -> [PeerMessage; 3] {
-    let part = PeerMessage::SyncPart(SyncPart { before: 300, is_last: true, envelope: sync(1, &[2, 0]) });
-    let hurry = Handoff::Hurry { instance: Instance::new(70_000).unwrap() };
-    [part, PeerMessage::Handoff(sample_of_changes()), PeerMessage::Handoff(hurry)]
-}
-
-#[test]
-fn what_came_with_version_2_is_written_and_read_as_that_has_it_and_is_unknown_before() {
-    let [first, second] = [1, 2].map(WireVersion::new);
-    golden::check("peer-messages-2.txt", &later_samples().map(|it| (golden::name(&it), bytes_of(&it, second))));
-    for message in later_samples() {
-        let bytes = Bytes::from(bytes_of(&message, second));
-        assert!((0..bytes.len()).all(|len| PeerMessage::decode(&bytes.slice(..len), second).is_err()));
-        assert!(PeerMessage::decode(&bytes_of(&message, first).into(), first).is_err());
-        assert_eq!(PeerMessage::decode(&bytes, second), Ok(message));
-    }
-}
-
-#[test]
-fn alarms_have_fixed_bits_and_are_unknown_before_version_2() {
-    let [first, second] = [1, 2].map(WireVersion::new);
-    let message = PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect());
-    assert_eq!(bytes_of(&message, second), [2, 18, 0b1_0001]);
-    assert!(PeerMessage::decode(&bytes_of(&message, first).into(), first).is_err());
-    assert_eq!(PeerMessage::decode(&bytes_of(&message, second).into(), second), Ok(message));
-}
-
 #[test]
 fn every_step_of_a_handoff_is_among_them() {
-    let (version, samples) = (WireVersion::new(2), [&samples()[..], &later_samples()].concat());
+    let (version, samples) = (WireVersion::NEWEST, samples());
     // Beyond, a number takes two bytes.
     for step in 0..128 {
-        let decoded = PeerMessage::decode(&Bytes::from(vec![2, 12, step]), version);
+        let decoded = PeerMessage::decode(&Bytes::from(vec![version.get(), 12, step]), version);
         // A variant that there isn't is no end too early.
         let is_known = !decoded.is_err_and(|error| !error.to_string().contains("Hit the end of buffer"));
-        let is_sample = samples.iter().any(|it| bytes_of(it, version).starts_with(&[2, 12, step]));
+        let is_sample = samples.iter().any(|it| bytes_of(it, version).starts_with(&[version.get(), 12, step]));
         assert_eq!(is_known, is_sample, "step {step}");
     }
 }
 
 #[test]
 fn what_is_cut_off_or_of_another_version_is_an_error() {
-    let (version, other) = (WireVersion::new(1), WireVersion::new(2));
+    let (version, other) = (WireVersion::NEWEST, WireVersion::new(4));
     for message in samples() {
         let bytes = bytes_of(&message, version);
         let carries_bytes = matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_));
@@ -146,7 +123,7 @@ fn what_is_cut_off_or_of_another_version_is_an_error() {
             assert!(decoded.is_err() || carries_bytes, "{message:?} cut to {len}");
         }
         let error = PeerMessage::decode(&bytes.clone().into(), other).unwrap_err();
-        assert!(error.to_string().contains("it is of version 1, and version 2 is spoken"), "{error}");
+        assert!(error.to_string().contains("it is of version 3, and version 4 is spoken"), "{error}");
         let mut longer = bytes;
         longer.push(0);
         assert!(PeerMessage::decode(&longer.into(), version).is_err() || carries_bytes, "{message:?} with a byte more");

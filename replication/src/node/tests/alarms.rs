@@ -2,7 +2,6 @@
 
 use super::cluster::{Cluster, id};
 use crate::alarm::{Alarm, AlarmSet};
-use crate::wire::WireVersion;
 
 const HOUR: u64 = 3_600_000;
 
@@ -20,7 +19,6 @@ fn lost_quorum_is_noticed_without_a_request() {
 #[test]
 fn alarms_reach_peers_in_each_session_and_only_corruption_outlasts_it() {
     let mut cluster = Cluster::new(3);
-    cluster.speaks = Some(WireVersion::NEWEST);
     let wait_for = |cluster: &mut Cluster, own: &[Alarm], seen: &[Alarm]| {
         let expected: Vec<_> = seen.iter().map(|alarm| (id(3), *alarm)).collect();
         cluster.until("the report", |cluster| {

@@ -69,8 +69,6 @@ pub(super) struct Cluster {
     slow: Option<Vec<(ReplicaId, Cut)>>,
     /// Replicas that cut, and how many go first.
     pub(super) turns: Vec<(u8, u32)>,
-    /// The version of all new sessions, where they are not to take turns.
-    pub(super) speaks: Option<WireVersion>,
     /// Whether a data directory was rolled back, so that logs may differ.
     pub(super) has_rollback: bool,
     /// Which messages get lost.
@@ -94,7 +92,6 @@ fn options() -> NodeOptions {
         early_bytes: 1 << 10,
         flow_window: crate::node::DEFAULT_FLOW_WINDOW,
         long_write: 4 << 10,
-        sync_part_len: 1 << 10,
         handoff: HandoffOptions {
             lag: 100,
             part: 1 << 10,
@@ -103,11 +100,6 @@ fn options() -> NodeOptions {
             ..HandoffOptions::default()
         },
     }
-}
-
-/// Sessions speak one version or another, as in a cluster that is brought to a new release.
-fn spoken_in(session: SessionNumber) -> WireVersion {
-    WireVersion::new(if session.get().is_multiple_of(2) { 2 } else { 1 })
 }
 
 impl Cluster {
@@ -140,7 +132,6 @@ impl Cluster {
             recovery,
             slow: None,
             turns: Vec::new(),
-            speaks: None,
             has_rollback: false,
             loses: None,
         };
@@ -224,10 +215,8 @@ impl Cluster {
     }
 
     fn connect(&mut self, a: ReplicaId, b: ReplicaId) {
-        let mut next = (self.last_session + 1..).map(SessionNumber::new);
-        let session = next.find(|next| self.speaks.is_none_or(|version| version == spoken_in(*next))).unwrap();
-        self.last_session = session.get();
-        let version = spoken_in(session);
+        self.last_session += 1;
+        let (session, version) = (SessionNumber::new(self.last_session), WireVersion::NEWEST);
         self.sessions.insert((a, b), session);
         for (from, to) in [(a, b), (b, a)] {
             let incarnation = self.machines[&to].membership.incarnation;
@@ -342,9 +331,9 @@ impl Cluster {
 
     fn send(&mut self, own: ReplicaId, peer: ReplicaId, session: SessionNumber, (head, body): (Vec<u8>, Bytes)) {
         let pair = (own.min(peer), own.max(peer));
-        assert_eq!(head[0], spoken_in(session).get(), "as the session's version has it");
+        assert_eq!(head[0], WireVersion::NEWEST.get(), "as the session's version has it");
         let body = Bytes::from([&head[..], &body[..]].concat());
-        let message = || PeerMessage::decode(&body, spoken_in(session)).unwrap();
+        let message = || PeerMessage::decode(&body, WireVersion::NEWEST).unwrap();
         if self.sessions.get(&pair) == Some(&session) && !self.loses.is_some_and(|it| it(&message())) {
             self.wires.entry((own, peer)).or_default().push_back((session, body));
         }
@@ -356,12 +345,9 @@ impl Cluster {
         for output in outputs {
             match output {
                 Output::Send { peer, session, head, body, .. } => self.send(own, peer, session, (head, body)),
-                Output::SendParts { peer, session, parts } => {
-                    parts.for_each(|part| self.send(own, peer, session, part))
-                }
                 Output::Heartbeat { peer, heartbeat } => {
-                    if let Some(session) = self.sessions.get(&(own.min(peer), own.max(peer))) {
-                        let version = spoken_in(*session);
+                    if self.sessions.contains_key(&(own.min(peer), own.max(peer))) {
+                        let version = WireVersion::NEWEST;
                         self.node(peer.get()).heartbeat_received(own, &heartbeat.encode(version), version);
                     }
                 }
@@ -425,7 +411,7 @@ impl Cluster {
     pub(super) fn say(&mut self, from: u8, to: u8, body: impl FnOnce(u8) -> Vec<u8>) {
         let (from, to) = (id(from), id(to));
         let session = self.sessions[&(from.min(to), from.max(to))];
-        let body = body(spoken_in(session).get());
+        let body = body(WireVersion::NEWEST.get());
         self.wires.entry((from, to)).or_default().push_back((session, body.into()));
     }
 

@@ -201,6 +201,13 @@ fn keys_that_a_donor_only_looks_at_count_towards_what_it_gives_in_a_tick() {
     cluster.run(30);
     cluster.kill(3);
     write(&mut cluster, &vec!["busy".to_string(); 200]);
+    // After a restart a donor no longer knows which keys were deleted earlier, so it has to list all of them.
+    for number in [1, 2] {
+        cluster.check_equal(&[1, 2]);
+        cluster.kill(number);
+        cluster.start(number);
+    }
+    cluster.check_equal(&[1, 2]);
     cluster.run(30);
     for number in [1, 2] {
         // Keys that no image has are walked all at once.
@@ -208,7 +215,6 @@ fn keys_that_a_donor_only_looks_at_count_towards_what_it_gives_in_a_tick() {
         let options = &mut cluster.node(number).options.handoff;
         (options.part, options.per_tick) = (128 << 10, 128 << 10);
     }
-    cluster.speaks = Some(crate::wire::WireVersion::new(1));
     cluster.heal();
     cluster.until("a part is here", |cluster| cluster.node(3).handoff().is_some_and(|it| it.keys > 0));
     cluster.run(4);

@@ -4,10 +4,8 @@ use super::cluster::{Cluster, Told, id};
 use super::handoff::{busy, report, write};
 use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
 use crate::node::Passes;
-use crate::node::message::PeerMessage;
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent};
 use crate::recovery::RecoveryMode;
-use crate::wire::WireVersion;
 use skink_engine::command::Command;
 
 fn away(missed: usize) -> Cluster {
@@ -52,24 +50,6 @@ fn the_first_answer_comes_before_the_headers_are_written_and_survives_a_power_cu
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
     cluster.is_there(3, &["new".into()]);
-}
-
-#[test]
-fn of_a_sync_without_its_last_part_nothing_is_accepted_or_left_for_the_next_session() {
-    let mut cluster = away(500);
-    cluster.speaks = Some(WireVersion::NEWEST);
-    cluster.loses = Some(|message| matches!(message, PeerMessage::SyncPart(part) if part.is_last));
-    cluster.heal();
-    let before = cluster.node(3).protocol.accepted();
-    cluster.until("parts have come", |cluster| !cluster.node(3).gathered_syncs.is_empty());
-    cluster.run(3);
-    assert_eq!(cluster.node(3).protocol.accepted(), before);
-    cluster.cut_off(3);
-    cluster.run(1);
-    assert!(cluster.node(3).gathered_syncs.is_empty());
-    cluster.loses = None;
-    cluster.heal();
-    cluster.check_equal(&[1, 2, 3]);
 }
 
 #[test]

@@ -115,10 +115,10 @@ fn a_version_that_is_not_spoken_is_told() {
         raw.is_closed
     });
     assert!(raw.has_received(
-        "replica 1 speaks versions 1 to 2 of the protocol between replicas, and the one that asks versions 8 to 9: bring the"
+        "replica 1 speaks version 3 of the protocol between replicas, and the one that asks versions 8 to 9: bring the"
     ));
     assert!(one.has_trouble(&[
-        "it speaks versions 8 to 9 of the protocol between replicas, and this replica versions 1 to 2: bring the"
+        "it speaks versions 8 to 9 of the protocol between replicas, and this replica version 3: bring the"
     ]));
 }
 

@@ -2,7 +2,6 @@
 
 use super::cluster::{options, pair_with, replica, tapped, until};
 use crate::transport::{Channel, ChannelLimits, Sent, TransportEvent, TransportOptions};
-use std::time::Duration;
 
 const LIMITS: ChannelLimits = ChannelLimits { max_body_len: 40_000, max_buffered_len: 100_000 };
 
@@ -35,25 +34,6 @@ fn what_waits_is_bounded_and_what_is_taken_arrives() {
     }
     assert_eq!(two.transport.backlog(replica(1), Channel::Payload), 0);
     two.send(1, Channel::Payload, b"there is room again");
-}
-
-#[test]
-fn a_connection_that_was_full_takes_more_without_a_poll() {
-    let silence = Duration::from_secs(3600);
-    let [first, second] = [1, 2].map(|number| TransportOptions { silence, ..options(number) });
-    let (mut one, mut two) = pair_with(first, second);
-    let mut sent = 0;
-    while two.transport.backlog(replica(1), Channel::Control) == 0 {
-        two.send(1, Channel::Control, &[7; 30_000]);
-        two.transport.flush();
-        sent += 1;
-    }
-    until(&mut [&mut one], |members| {
-        two.transport.flush_again(replica(1), Channel::Control);
-        sent -= members[0].bodies(2, Channel::Control).len();
-        members[0].events.clear();
-        sent == 0
-    });
 }
 
 #[test]

@@ -54,6 +54,9 @@ fn writes_are_refused_where_the_log_has_no_room_though_the_disk_says_that_it_has
     let names = (0..).map(|number| disk.path(&format!("in the way {number}")));
     let in_the_way: Vec<_> = names.take_while(|path| File::create(path).is_ok()).collect();
     let refused = (0..10_000).map(&mut set).find(|reply| reply != b"+OK\r\n").expect("the log needs another file");
+    // The write that found the log full stays queued; later ones are refused outright.
+    assert!(refused.starts_with(b"-UNCERTAIN the disk is full"), "{}", refused.escape_ascii());
+    let refused = set(0);
     assert!(refused.starts_with(b"-DISKFULL "), "{}", refused.escape_ascii());
     in_the_way.iter().for_each(|path| std::fs::remove_file(path).unwrap());
     // Room is noticed with the next tick.

@@ -24,6 +24,10 @@ sim SEED:
     SKINK_SIM_SEED={{SEED}} cargo test -p skink-replication --test ordering every_rule_on
     SKINK_SIM_SEED={{SEED}} cargo test -p skink-tests --test simulator whole_replicas -- --nocapture
 
+# Records the simulator's trace hashes in FILE, or compares with them if it exists. A refactoring must not change them.
+sim-hashes FILE:
+    SKINK_SIM_HASHES={{absolute_path(FILE)}} cargo test --workspace --test simulator whole_replicas -- --nocapture
+
 # Fresh seeds of both, each for half of so long.
 sim-for MINUTES:
     SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test -p skink-replication --test ordering every_rule_on -- --nocapture

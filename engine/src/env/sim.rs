@@ -69,6 +69,8 @@ struct World {
     name_changes: Vec<NameChange>,
     faults: Faults,
     cache: Cache,
+    /// Covers every write and sync so far.
+    activity: crc32fast::Hasher,
 }
 
 /// A simulated file system.
@@ -111,8 +113,14 @@ impl SimDisk {
             name_changes: Vec::new(),
             faults: Faults::default(),
             cache: Cache::default(),
+            activity: crc32fast::Hasher::new(),
         };
         SimDisk { world: Arc::new(Mutex::new(world)) }
+    }
+
+    /// A checksum of all writes and syncs so far, in their order. Writes through a map are not in it.
+    pub fn activity_hash(&self) -> u32 {
+        self.world.lock().activity.clone().finalize()
     }
 
     /// Sets the faults to come.

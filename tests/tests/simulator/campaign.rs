@@ -34,6 +34,8 @@ pub struct Done {
     /// Reads that went through the order, as a key had expired by the clock alone.
     pub doubts: u64,
     pub recoveries: Recoveries,
+    /// See [`crate::trace_hash`].
+    pub trace_hash: u64,
 }
 
 /// How processes came back.
@@ -99,6 +101,7 @@ fn run_plan(plan: Plan) -> Result<Done, String> {
             lies: world.lies,
             stops: world.stops,
             doubts: world.clients.doubts,
+            trace_hash: world.trace_hash(),
             recoveries: world.machines.iter().fold(Recoveries::default(), |sum, it| sum.plus(it.recoveries)),
         };
         let is_something = done.instances >= done.batches && done.batches > 0;

@@ -231,6 +231,7 @@ impl World {
             Err(WriteError::Refused(_)) => Fate::Refused,
         };
         let fate = batch.fate;
+        self.hash.add((number, fate as u8));
         let proxy = batch.proxy;
         if let Some(process) = &mut self.machines[at].process {
             let proxy = process.proxy(proxy);

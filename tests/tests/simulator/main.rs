@@ -4,6 +4,7 @@
 //! `SKINK_SIM_SEED=N` runs one seed, `SKINK_SIM_WITHOUT=Name,Name` without these rules of the order or with this mistake,
 //! `SKINK_SIM_SECONDS=N` fresh seeds for so long, with `SKINK_SIM_STORMS=1` wilder ones; `SKINK_SIM_RULES=N` makes the tables of `docs/simulator.md`, with at most N
 //! seeds a line, and with `SKINK_SIM_RULE=Name` one line. `SKINK_SIM_TRACE=PATH` writes what happened in the last run to a file.
+//! `SKINK_SIM_HASHES=PATH` records the [trace hashes](trace_hash) of the fixed seeds, or compares with them if the file exists.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod assorted;
@@ -32,6 +33,7 @@ mod reference;
 mod runtime;
 mod sessions;
 mod stops;
+mod trace_hash;
 mod watch;
 mod world;
 
@@ -103,12 +105,18 @@ fn whole_replicas_keep_their_promises() {
         Some(seconds) => (first..).take_while(|_| started.elapsed() < seconds).map(run).collect(),
         // They take longer than all other tests here: two at a time.
         None => std::thread::scope(|scope| {
-            let fixed = (1..=FIXED_SEEDS).chain(SELDOM).chain(FOUND).chain(FIRST_STORM..FIRST_STORM + 6);
+            let fixed = (1..=number("SKINK_SIM_COUNT").unwrap_or(FIXED_SEEDS))
+                .chain(SELDOM)
+                .chain(FOUND)
+                .chain(FIRST_STORM..FIRST_STORM + 6);
             let half = |skipped| fixed.clone().skip(skipped).step_by(2).map(&run);
             let halves = [half(0), half(1)].map(|half| scope.spawn(|| half.collect::<Vec<_>>()));
             halves.into_iter().flat_map(|half| half.join().unwrap()).collect()
         }),
     };
+    if let Some(baseline) = std::env::var_os("SKINK_SIM_HASHES") {
+        trace_hash::record_or_compare(baseline.as_ref(), all.iter().map(|(seed, done)| (*seed, done.trace_hash)));
+    }
     for (seed, done) in all {
         runs += 1;
         operations += done.operations;
@@ -145,12 +153,13 @@ fn the_same_seed_gives_the_same_trace() {
         let mut world = World::new(Plan::of_seed(3, Rules::default(), None));
         world.trace = Some(String::new());
         world.run().unwrap();
-        world.trace.unwrap()
+        (world.trace_hash(), world.trace.unwrap())
     };
-    let (first, second) = (trace(), trace());
+    let ((first_hash, first), (second_hash, second)) = (trace(), trace());
     assert!(first.len() > 100_000, "a run is long");
     let differ = first.lines().zip(second.lines()).find(|(one, other)| one != other);
     assert!(first == second, "byte for byte: {differ:?}");
+    assert_eq!(first_hash, second_hash);
 }
 
 /// Mistakes and rules whose lack shows within so many seeds. `docs/simulator.md` has all of them, and after how many each.

@@ -36,6 +36,7 @@ impl World {
 
     /// Reads may be executed, or not.
     pub fn reads_told(&mut self, question: u64, passes: Passes, result: Result<View, Refusal>) -> Result<(), String> {
+        self.hash.add((question, result.is_ok()));
         self.note(|| format!("{passes:?} of reads {question} are {result:?}"));
         let Some((at, life, operations)) = self.clients.questions.get_mut(&question) else { return Ok(()) };
         let (at, life) = (*at, *life);

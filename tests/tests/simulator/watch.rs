@@ -81,6 +81,9 @@ impl World {
             let text: String = format!("{message:?}").chars().take(400).collect();
             format!("{at} -> {to}: {text}")
         });
+        // This is the only message that carries prose.
+        let has_text = matches!(message, PeerMessage::ChangeRefused { .. });
+        self.hash.add((at, to, (!has_text).then_some(bytes)));
         if let PeerMessage::Payload { id, bytes } = &message {
             self.payloads.entry(*id).or_insert_with(|| bytes.clone());
         }
@@ -116,7 +119,8 @@ impl World {
         if process.node.is_full() || !has_moved || !process.node.is_in_order() {
             return Ok(Ok(()));
         }
-        let digests = process.engine.segment_cuts().iter().map(|cut| cut.totals.digest).collect();
+        let digests: Vec<u64> = process.engine.segment_cuts().iter().map(|cut| cut.totals.digest).collect();
+        self.hash.add((at, &digests));
         self.checkers.states.check(at, executed, digests)?;
         if self.random.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }
     }

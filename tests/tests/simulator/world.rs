@@ -10,6 +10,7 @@ use crate::network::{Channel, Network};
 use crate::plan::{MS, Plan};
 use crate::random::Random;
 use crate::reference::Reference;
+use crate::trace_hash::TraceHash;
 use bytes::Bytes;
 use skink_replication::batch::{BatchOutcome, Refusal};
 use skink_replication::header::BatchId;
@@ -91,6 +92,7 @@ pub struct World {
     /// Replicas that were asked to stop, and did.
     pub stops: u64,
     pub trace: Option<String>,
+    pub hash: TraceHash,
 }
 
 impl World {
@@ -121,6 +123,7 @@ impl World {
             lies: 0,
             stops: 0,
             trace: None,
+            hash: TraceHash::default(),
         };
         for at in 0..plan.members {
             world.plan_in(at as u64, Next::Start(at));
@@ -151,6 +154,12 @@ impl World {
         }
     }
 
+    /// The hash of the run so far, disks included.
+    pub fn trace_hash(&mut self) -> u64 {
+        self.machines.iter().for_each(|machine| self.hash.add(machine.disk.activity_hash()));
+        self.hash.finish()
+    }
+
     /// What nodes have told since this was asked last.
     pub fn take_told(&mut self) -> Vec<Told> {
         self.told.try_iter().collect()
@@ -168,6 +177,7 @@ impl World {
             self.clock.set_ms(at / MS);
             if let Some(next) = self.nexts.remove(&count) {
                 self.note(|| format!("{next:?}"));
+                self.hash.add((at, count));
                 self.step(next)?;
             }
         }

@@ -44,6 +44,8 @@ impl DiskFile for SimFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.with(|world| {
+            world.activity.update([self.id, offset].map(u64::to_le_bytes).as_flattened());
+            world.activity.update(bytes);
             world.grow(self.id, offset + bytes.len() as u64)?;
             let outcome = if self.durable { world.write_durably() } else { world.change() };
             // A write during which the power goes is torn: the live image has it, the durable one not.
@@ -67,6 +69,7 @@ impl DiskFile for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.with(|world| {
+            world.activity.update(&self.id.to_le_bytes());
             world.sync()?;
             let content = world.file(self.id)?;
             // In place: tests sync often, and new memory is slow to come by.

@@ -65,7 +65,7 @@ impl Alarm {
     pub fn summary(self) -> &'static str {
         match self {
             Alarm::Corruption => "stored data is corrupt",
-            Alarm::Divergence => "the state differs from another replica's, and no majority agrees with either",
+            Alarm::Divergence => "the state or log differs from another replica's",
             Alarm::LowDisk => "disk space is too low to accept writes",
             Alarm::NoQuorum => "quorum is lost: a majority of the replicas, or its leader, is unreachable",
             Alarm::ClockAhead => "the ordered time is far ahead of the clock, so writes that set an expiry are refused",
@@ -82,7 +82,8 @@ impl Alarm {
                 "check the disk, then start this replica with an empty data directory, or restore a single server from a backup"
             }
             Alarm::Divergence => {
-                "stop the replicas, run `skink verify` on each data directory, and start the wrong one with an empty directory"
+                "start all replicas, so that a majority can stop the one that differs; if none stops, run `skink verify` on \
+                 each data directory, and start the wrong replica with an empty one"
             }
             Alarm::LowDisk => "free disk space or delete keys; no restart is needed",
             Alarm::NoQuorum => "start the missing replicas, or repair the network",

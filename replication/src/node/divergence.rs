@@ -215,6 +215,11 @@ impl DivergenceDetector {
         self.conflicts.get(&peer).map(|conflict| conflict.session)
     }
 
+    /// Whether the log of any connected peer contradicts this one.
+    pub(super) fn has_conflict(&self) -> bool {
+        !self.conflicts.is_empty()
+    }
+
     /// Suspended sessions that should now be restarted. One of the two logs may have been repaired by a third replica.
     pub(super) fn due_for_retry(&self, now: u64) -> Vec<(ReplicaId, SessionNumber)> {
         let due = self.conflicts.iter().filter(|(_, conflict)| now == conflict.since_tick + RETRY_TICKS);

@@ -242,7 +242,7 @@ impl Node {
 
     /// Whether the latest state comparison found a difference that no majority settles.
     pub(crate) fn is_state_disputed(&self) -> bool {
-        self.digests.is_disputed()
+        self.digests.is_disputed() || self.divergence.has_conflict()
     }
 
     /// The fault, a lack of disk space, that execution is waiting on.

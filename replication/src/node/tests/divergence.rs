@@ -90,6 +90,7 @@ fn two_replicas_that_differ_form_no_quorum() {
     // Longer than the request timeout, and than the pause before the logs are compared again.
     cluster.run(1200);
     assert!(writes.iter().all(|write| matches!(*write.lock(), Some(Err(_)))));
+    assert!(cluster.node(roles.witness).is_state_disputed() && cluster.node(roles.absent).is_state_disputed());
     assert!(!cluster.node(roles.witness).is_ready() && !cluster.node(roles.absent).is_ready());
 
     cluster.faults.insert(id(roles.witness), None);

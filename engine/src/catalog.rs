@@ -1,7 +1,8 @@
-//! The catalog: small durable facts by name. Nothing on the hot path touches it.
+//! The catalog: small, durable metadata entries ("facts"), stored by name. It is never used on the hot path.
 //!
-//! It is one small file, `catalog/facts`, that is replaced as a whole with every fact (`docs/formats.md`): a power cut
-//! leaves the old one or the new one. `docs/decisions/0011-a-file-for-the-catalog.md` says why it is no database.
+//! The catalog is a single file, `catalog/facts` (see `docs/formats.md`), which every update replaces atomically, so a
+//! power loss leaves either the old or the new version. It is too small and changes too rarely to need an embedded
+//! database.
 
 use crate::env::Environment;
 use crate::error::Fault;
@@ -13,14 +14,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKCAT";
-/// Longest file that is read, in bytes.
+/// The maximum file size accepted when reading, in bytes.
 const MAX_LEN: u64 = 1 << 20;
-/// Name of the counter of process starts.
+/// The name of the entry that counts process starts.
 const INCARNATION: &str = "incarnation";
 
 type Facts = BTreeMap<String, Vec<u8>>;
 
-/// Small durable facts of a data directory.
+/// The durable metadata of a data directory.
 pub struct Catalog {
     environment: Environment,
     path: PathBuf,
@@ -28,43 +29,43 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Opens the one in this folder, empty where there is none.
+    /// Opens the catalog in `folder`, creating the folder if necessary. A missing file yields an empty catalog.
     ///
     /// # Errors
-    /// Faults of the disk, and damage.
+    /// Fails on corruption or an IO error.
     pub fn open(environment: &Environment, folder: &Path) -> Result<Catalog, Fault> {
         let disk = &environment.disk;
         if let Err(error) = disk.metadata(folder) {
             if error.kind() != io::ErrorKind::NotFound {
-                return Err(Fault::io("looking at", folder)(error));
+                return Err(Fault::io("inspecting", folder)(error));
             }
             let created = disk.create_folder(folder).map_err(Fault::io("creating", folder));
-            // A folder whose name is lost takes along what is durable in it.
+            // Sync the parent: losing the folder's entry would also lose the synced files in it.
             let parent = folder.parent().unwrap_or(Path::new("/"));
             created.and_then(|()| disk.sync_folder(parent).map_err(Fault::sync(parent)))?;
         }
         Catalog::read_only(environment, folder)
     }
 
-    /// Reads the one in this folder without creating the folder. The result is for [`Catalog::get`].
+    /// Reads the catalog without creating its folder. Use the result only for [`Catalog::get`].
     ///
     /// # Errors
-    /// IO errors, and corruption.
+    /// Fails on corruption or an IO error.
     pub fn read_only(environment: &Environment, folder: &Path) -> Result<Catalog, Fault> {
         let path = path_in(folder);
         let facts = read(environment, &path)?;
         Ok(Catalog { environment: environment.clone(), path, facts: Mutex::new(facts) })
     }
 
-    /// A fact, if it was ever put.
+    /// Returns the entry called `name`, if it exists.
     pub fn get(&self, name: &str) -> Option<Vec<u8>> {
         self.facts.lock().get(name).cloned()
     }
 
-    /// Puts a fact, durably when it returns.
+    /// Stores an entry durably.
     ///
     /// # Errors
-    /// Faults of the disk; the catalog is then as it was.
+    /// Fails on an IO error, leaving the catalog unchanged.
     pub fn put(&self, name: &str, value: &[u8]) -> Result<(), Fault> {
         self.put_all([(name, value)])
     }
@@ -78,43 +79,44 @@ impl Catalog {
         Ok(())
     }
 
-    /// Counts this start of the process; durable when it returns. Batch ids carry it (O3).
+    /// Durably increments and returns the incarnation, which is part of every batch id (O3).
     ///
-    /// It is above `used`, the last one in the state's window of ids, too: a restored directory has the window and a
-    /// new catalog, and batches of an older incarnation would be skipped.
+    /// The result also exceeds `used`, the highest incarnation in the deduplication window. A restored directory has
+    /// the old window but a new catalog, and batches with a lower incarnation would be skipped.
     ///
     /// # Errors
-    /// Faults of the disk, and damage.
+    /// Fails on corruption or an IO error.
     pub fn next_incarnation(&self, used: u64) -> Result<u64, Fault> {
         let next = self.incarnation_after(used)?;
         self.count(next, None)?;
         Ok(next)
     }
 
-    /// Counts the start whose number [`Catalog::incarnation_after`] has told, and puts another fact in the same write; durable when it
-    /// returns.
+    /// Durably records an incarnation returned by [`Catalog::incarnation_after`], and optionally another entry in the
+    /// same write.
     ///
     /// # Errors
-    /// Faults of the disk; the catalog is then as it was.
+    /// Fails on an IO error, leaving the catalog unchanged.
     pub fn count(&self, incarnation: u64, fact: Option<(&str, &[u8])>) -> Result<(), Fault> {
         self.put_all([(INCARNATION, &incarnation.to_le_bytes()[..])].into_iter().chain(fact))
     }
 
-    /// The number that the next start has, which is not counted: for those who tell nobody of a batch that is not in their log.
+    /// Returns the next incarnation without recording it. Using it unrecorded is safe only if the caller never exposes
+    /// a batch that is not in its own WAL.
     ///
     /// # Errors
-    /// Damage.
+    /// Fails if the stored incarnation is corrupt.
     pub fn incarnation_after(&self, used: u64) -> Result<u64, Fault> {
         Ok(self.last_incarnation()?.unwrap_or(0).max(used).saturating_add(1))
     }
 
-    /// The number of the last start that was counted.
+    /// Returns the last recorded incarnation.
     ///
     /// # Errors
-    /// Damage.
+    /// Fails if the stored incarnation is corrupt.
     pub fn last_incarnation(&self) -> Result<Option<u64>, Fault> {
         let number = |bytes: Vec<u8>| bytes.try_into().map(u64::from_le_bytes);
-        let damaged = |_| Fault::corrupt(&self.path, 0, "the incarnation in it does not have 8 bytes");
+        let damaged = |_| Fault::corrupt(&self.path, 0, "the stored incarnation does not have 8 bytes");
         self.get(INCARNATION).map(number).transpose().map_err(damaged)
     }
 }
@@ -131,7 +133,7 @@ fn read(environment: &Environment, path: &Path) -> Result<Facts, Fault> {
     }
 }
 
-/// Decodes the file.
+/// Decodes the catalog file.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Facts, String> {
     page::decode(MAGIC, bytes)
 }
@@ -155,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn incarnations_go_up_over_restarts() {
+    fn incarnation_increases_across_restarts() {
         let disk = SimDisk::new(1, 1 << 20);
         for expected in 1..4 {
             assert_eq!(open(&disk).next_incarnation(0).unwrap(), expected);
         }
         let catalog = open(&disk);
-        assert_eq!(catalog.next_incarnation(9).unwrap(), 10, "above what a restored state has seen");
+        assert_eq!(catalog.next_incarnation(9).unwrap(), 10, "must exceed the restored state's incarnation");
         assert_eq!(catalog.next_incarnation(9).unwrap(), 11);
         assert_eq!(catalog.get("nothing"), None);
         catalog.put("incarnation", b"short").unwrap();
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_takes_no_count_back() {
+    fn incarnation_survives_power_loss() {
         for seed in 0..20 {
             let disk = SimDisk::new(seed, 1 << 20);
             assert_eq!(open(&disk).next_incarnation(0).unwrap(), 1);
@@ -179,14 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_missing_end_is_found() {
+    fn detects_bit_flips_and_truncation() {
         let disk = SimDisk::new(1, 1 << 20);
         open(&disk).next_incarnation(6).unwrap();
         let path = Path::new(FOLDER).join("facts");
         let file = disk.open(&path, Open::ReadWrite).unwrap();
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_exact_at(&mut bytes, 0).unwrap();
-        // As docs/formats.md has it: a fact is its name and its bytes, each with its length before.
+        // As specified in docs/formats.md, an entry is a length-prefixed name and a length-prefixed value.
         assert_eq!(bytes, b"SKINKCAT\x01\x00\x00\x00\x16\x00\x00\x00\x01\x0bincarnation\x08\x07\x00\x00\x00\x00\x00\x00\x00{\xee\xbcO");
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);

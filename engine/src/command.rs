@@ -1,9 +1,10 @@
-//! Commands: the operations on the state, as data.
+//! Commands: the operations on the state, represented as data.
 //!
-//! A command says what is asked; [`evaluate`](crate::evaluate::evaluate) says what it means. Both are
-//! pure, so that every replica that executes the same commands in the same order ends in the same
-//! state (invariant E2). The encoding inside a payload is postcard's of these types: variants and
-//! fields are part of the format (`docs/formats.md`), append new variants only at the end.
+//! A command describes a request, and [`evaluate`](crate::evaluate::evaluate) defines its semantics. Both are pure, so
+//! replicas that execute the same commands in the same order reach the same state (invariant E2).
+//!
+//! Payloads hold the postcard encoding of these types, so variants and fields are part of the format
+//! (`docs/formats.md`). Add new variants only at the end.
 
 mod nesting;
 mod pattern;
@@ -21,22 +22,22 @@ use crate::position::Revision;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Longest key, in bytes.
+/// The maximum key length, in bytes.
 pub const MAX_KEY_LEN: usize = 4096;
-/// Default of the longest value, in bytes.
+/// The default maximum value length, in bytes.
 pub const DEFAULT_MAX_VALUE_LEN: usize = 16 << 20;
-/// Most keys that one command may name, transactions included.
+/// The most keys that one command or transaction may reference.
 pub const MAX_KEYS_PER_COMMAND: usize = 65_536;
-/// Bytes of values after which a command fails in place of being answered ([`CommandError::ReplyTooLong`]), unless one
-/// value may be longer.
+/// The most value bytes in one reply, or the maximum value length if that is larger. Exceeding it fails the command
+/// with [`CommandError::ReplyTooLong`].
 pub const MAX_REPLY_LEN: usize = 64 << 20;
-/// Bytes of values that the commands of a transaction may make out of present ones, or of nothing, in all
-/// ([`CommandError::TooMuchRewritten`]), unless one value may be longer. Every replica holds them in memory, also when it executes its log again.
+/// The most value bytes that a transaction may write without carrying them, or the maximum value length if that is
+/// larger ([`CommandError::TooMuchRewritten`]). Every replica holds these bytes in memory, including during replay.
 pub const MAX_REWRITTEN_LEN: usize = 256 << 20;
-/// Most entries that one range read returns; a longer one is continued.
+/// The most entries that one range read returns. Longer reads are paginated.
 pub const MAX_RANGE_LIMIT: u32 = 65_536;
 
-/// What must be so for a write to happen, checked against the key's present version.
+/// A condition for a write, checked against the key's current version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     /// The key exists and has this value.
@@ -45,7 +46,7 @@ pub enum Condition {
     RevisionIs(Revision),
 }
 
-/// Whether a put wants the key to be there before.
+/// Whether a put requires the key to exist or to be absent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PutMode {
     /// Only if the key does not exist.
@@ -56,20 +57,20 @@ pub enum PutMode {
     Upsert,
 }
 
-/// The expiry that a write gives a key. Times are the header's, in milliseconds (invariant E2).
+/// The expiry that a write sets. Times are in milliseconds and are compared with the batch header's time (E2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
     /// The key does not expire.
     Never,
-    /// The key keeps the expiry that it has.
+    /// The key keeps its current expiry.
     Keep,
-    /// Milliseconds after the command's time; zero or less means at once.
+    /// Milliseconds after the command's time. Zero or less expires the key immediately.
     InMs(i64),
-    /// Milliseconds since 1970-01-01 UTC; a time that has passed means at once.
+    /// Milliseconds since the Unix epoch. A time in the past expires the key immediately.
     AtMs(i64),
 }
 
-/// When [`Command::SetExpiry`] applies, as Redis' `EXPIRE` has it.
+/// When [`Command::SetExpiry`] applies. Mirrors the options of Redis' `EXPIRE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExpiryRule {
     /// Always.
@@ -78,18 +79,18 @@ pub enum ExpiryRule {
     IfNone,
     /// Only if the key has one (`XX`).
     IfSome,
-    /// Only if the new one is later; never counts as infinitely late (`GT`).
+    /// Only if the new expiry is later (`GT`). No expiry counts as infinitely late.
     IfLater,
-    /// Only if the new one is earlier (`LT`).
+    /// Only if the new expiry is earlier (`LT`).
     IfEarlier,
 }
 
-/// How a write whose mode or condition is not met is answered.
+/// The reply to a write whose mode or condition is not met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unmet {
-    /// With [`Reply::Missing`] (Redis' `SET … NX`).
+    /// Reply with [`Reply::Missing`] (Redis' `SET … NX`).
     Missing,
-    /// With an error (`CREATE`, `UPDATE`), which also rolls back an all-or-nothing transaction.
+    /// Reply with an error (`CREATE`, `UPDATE`), which also rolls back an all-or-nothing transaction.
     Fail,
 }
 
@@ -104,18 +105,18 @@ pub struct Put {
     pub value: Bytes,
     /// Whether the key must exist.
     pub mode: PutMode,
-    /// What else must hold.
+    /// An additional condition on the key's current version.
     pub condition: Option<Condition>,
-    /// The expiry that the key gets.
+    /// The expiry to set.
     pub expiry: Expiry,
-    /// Answer with the previous value ([`Reply::Value`] or [`Reply::Missing`]) in place of [`Reply::Written`].
+    /// Whether to reply with the previous value ([`Reply::Value`] or [`Reply::Missing`]) instead of [`Reply::Written`].
     pub return_previous: bool,
-    /// The answer where mode or condition is not met.
+    /// The reply if the mode or condition is not met.
     pub unmet: Unmet,
 }
 
 impl Put {
-    /// A put without conditions or expiry, in the given mode; unmet modes fail.
+    /// Creates a put with no condition and no expiry, which fails with an error if `mode` is not met.
     pub fn new(mode: PutMode, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
         Put {
             key: key.into(),
@@ -128,9 +129,9 @@ impl Put {
         }
     }
 
-    /// Whether neither what it does nor its reply depends on what there is.
+    /// Returns whether this is a blind write: neither its effect nor its reply depends on the current state.
     pub fn is_blind(&self) -> bool {
-        // One that expires at once removes what there is, if there is something.
+        // A put that expires immediately deletes the key only if it exists, so it is not blind.
         let is_kept = match self.expiry {
             Expiry::Never => true,
             Expiry::InMs(ms) => ms > 0,
@@ -140,24 +141,25 @@ impl Put {
     }
 }
 
-/// What a transaction demands of a key before anything of it happens (`WATCH`).
+/// A requirement on a key that is checked before a transaction starts (`WATCH`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Precondition {
     /// The key.
     pub key: Bytes,
-    /// The revision that last wrote it; `None` where it must not exist.
+    /// The revision that must have last written the key, or `None` if the key must not exist.
     pub revision: Option<Revision>,
 }
 
-/// Several commands that take effect as one.
+/// Several commands that execute atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
-    /// If one of these does not hold, nothing happens and the reply is [`Reply::Aborted`].
+    /// If any of these fails, the transaction has no effect and the reply is [`Reply::Aborted`].
     pub preconditions: Vec<Precondition>,
-    /// The commands, in order. One that is a transaction fails ([`CommandError::NestedTransaction`]).
+    /// The commands, in order. A nested transaction fails with [`CommandError::NestedTransaction`].
     #[serde(deserialize_with = "nesting::flat")]
     pub commands: Vec<Command>,
-    /// Whether the first failing command undoes all of it ([`Reply::RolledBack`]); else the others stand, as in Redis.
+    /// Whether a failing command rolls back the transaction ([`Reply::RolledBack`]). Otherwise the other commands still
+    /// take effect, as in Redis.
     pub all_or_nothing: bool,
 }
 
@@ -166,22 +168,22 @@ pub struct Transaction {
 pub enum Command {
     /// Sets a value.
     Put(Put),
-    /// Sets several values; with `only_if_none_exists`, all or none. Answers [`Reply::Integer`] 1 or 0.
+    /// Sets several values. Replies with [`Reply::Integer`] 1, or 0 if `only_if_none_exists` prevented the write.
     PutMany {
-        /// Keys and values; a key that comes twice gets the later value.
+        /// Keys and values. For a repeated key, the last value wins.
         #[serde(deserialize_with = "shared::entries")]
         entries: Vec<(Bytes, Bytes)>,
-        /// Do nothing if one of the keys exists.
+        /// Whether to do nothing if any of the keys exists.
         only_if_none_exists: bool,
     },
-    /// Deletes a key if the condition holds. Answers [`Reply::Integer`] 1 or 0, or an error for an unmet condition.
+    /// Deletes a key. Replies with [`Reply::Integer`] 1 or 0, or with an error if the condition is not met.
     Delete {
         /// The key.
         key: Bytes,
-        /// What must hold.
+        /// A condition on the key's current version.
         condition: Option<Condition>,
     },
-    /// Deletes keys and answers with how many there were.
+    /// Deletes keys and replies with the number deleted.
     DeleteMany {
         /// The keys.
         keys: Vec<Bytes>,
@@ -191,27 +193,27 @@ pub enum Command {
         /// The key.
         key: Bytes,
     },
-    /// Reads keys at one point: [`Reply::Values`].
+    /// Reads several keys atomically: [`Reply::Values`].
     ReadMany {
         /// The keys.
         keys: Vec<Bytes>,
     },
-    /// Counts how many of the keys exist (a key named twice counts twice).
+    /// Counts how many of the keys exist. A repeated key counts each time.
     Exists {
         /// The keys.
         keys: Vec<Bytes>,
     },
-    /// The value's length in bytes, 0 if the key does not exist.
+    /// Reads a value's length in bytes, which is 0 if the key does not exist.
     Length {
         /// The key.
         key: Bytes,
     },
-    /// The time that the key has left: [`Reply::TimeToLive`].
+    /// Reads a key's remaining lifetime: [`Reply::TimeToLive`].
     TimeToLive {
         /// The key.
         key: Bytes,
     },
-    /// Part of a value; negative positions count from its end, both ends are included (`GETRANGE`).
+    /// Reads part of a value (`GETRANGE`). Both positions are inclusive, and negative ones count from the end.
     ReadPart {
         /// The key.
         key: Bytes,
@@ -220,60 +222,60 @@ pub enum Command {
         /// Last byte.
         end: i64,
     },
-    /// Overwrites part of a value, with zeros before it where the value is shorter. Answers with the new length.
+    /// Overwrites part of a value, padding with zeros up to `offset` if necessary. Replies with the new length.
     WritePart {
         /// The key.
         key: Bytes,
-        /// Where in the value.
+        /// The byte offset in the value.
         offset: u64,
-        /// What.
+        /// The bytes to write.
         #[serde(deserialize_with = "shared::bytes")]
         bytes: Bytes,
     },
-    /// Appends to a value. Answers with the new length.
+    /// Appends to a value. Replies with the new length.
     Append {
         /// The key.
         key: Bytes,
-        /// What.
+        /// The bytes to append.
         #[serde(deserialize_with = "shared::bytes")]
         bytes: Bytes,
     },
-    /// Adds to a value that is a decimal 64-bit integer (0 where missing). Answers with the sum.
+    /// Adds to a value that is a decimal 64-bit integer; a missing key counts as 0. Replies with the sum.
     Increment {
         /// The key.
         key: Bytes,
-        /// What to add.
+        /// The amount to add.
         by: i64,
     },
-    /// Changes a key's expiry. Answers [`Reply::Integer`] 1 if it did, 0 if not.
+    /// Changes a key's expiry. Replies with [`Reply::Integer`] 1 if the expiry was set, otherwise 0.
     SetExpiry {
         /// The key.
         key: Bytes,
-        /// The new expiry; [`Expiry::Never`] removes it and answers 1 only if there was one.
+        /// The new expiry. [`Expiry::Never`] removes the expiry, and replies with 1 only if there was one.
         expiry: Expiry,
-        /// When it applies.
+        /// The condition for applying the new expiry.
         rule: ExpiryRule,
     },
     /// Reads a range in key order: [`Reply::Entries`].
     ReadRange(RangeQuery),
-    /// Counts the keys of a range that the query's pattern takes; its limit is not used.
+    /// Counts the keys in a range that match the query's pattern. The query's limit is ignored.
     CountRange(RangeQuery),
-    /// Walks all keys in an order of its own, from a cursor (0 first): [`Reply::Scanned`].
+    /// Iterates over all keys in an unspecified order: [`Reply::Scanned`].
     Scan {
-        /// Where to go on.
+        /// The cursor returned by the previous step, or 0 to start.
         cursor: u64,
-        /// About how many keys to look at.
+        /// The approximate number of keys to examine.
         limit: u32,
-        /// Which keys to return.
+        /// If set, only matching keys are returned.
         pattern: Option<Pattern>,
     },
-    /// The number of keys.
+    /// Counts all keys.
     Count,
     /// Deletes everything.
     Flush,
-    /// Several commands as one.
+    /// Executes several commands atomically.
     Transaction(Transaction),
-    /// Deletes those of the keys that have expired at the command's time; answers with how many.
+    /// Deletes those of the keys that have expired at the command's time. Replies with the number deleted.
     Sweep {
         /// The keys.
         keys: Vec<Bytes>,
@@ -283,23 +285,23 @@ pub enum Command {
 /// How a command touches a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Access {
-    /// It only reads it.
+    /// The command only reads the key.
     Read,
-    /// It may write it.
+    /// The command may write the key.
     Write,
 }
 
 /// Which keys a command may touch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Footprint {
-    /// The ones that were visited.
+    /// Only the keys passed to the visitor of [`Command::footprint`].
     Keys,
-    /// Any key: it conflicts with every command that writes, or with every command if it writes itself.
+    /// Any key. The command conflicts with every write, or with every command if it is itself a write.
     Everything,
 }
 
 impl Command {
-    /// Whether the command has no effect on the state.
+    /// Returns whether the command cannot change the state.
     pub fn is_read_only(&self) -> bool {
         match self {
             Command::Read { .. }
@@ -326,7 +328,7 @@ impl Command {
         }
     }
 
-    /// Whether the command can only make the state smaller: such commands are let through when the disk is nearly full.
+    /// Returns whether the command can only shrink the state. Such commands are accepted on a nearly full disk.
     pub fn only_deletes(&self) -> bool {
         match self {
             Command::Delete { .. } | Command::DeleteMany { .. } | Command::Flush | Command::Sweep { .. } => true,
@@ -337,7 +339,7 @@ impl Command {
         }
     }
 
-    /// Whether the command gives a key a new expiry. Keeping or removing one does not count.
+    /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.
     pub fn sets_expiry(&self) -> bool {
         match self {
             Command::Put(Put { expiry, .. }) | Command::SetExpiry { expiry, .. } => {
@@ -348,8 +350,8 @@ impl Command {
         }
     }
 
-    /// Whether neither what it does nor its reply depends on the state: it may be executed where the present versions of its
-    /// keys are not known, and leaves new ones of all of them, or of none.
+    /// Returns whether this is a blind write: neither its effect nor its reply depends on the state. It can execute
+    /// without knowing the current versions of its keys, and overwrites either all of them or none.
     pub fn is_blind(&self) -> bool {
         match self {
             Command::Put(put) => put.is_blind(),
@@ -361,7 +363,7 @@ impl Command {
         }
     }
 
-    /// Whether no transaction is inside another one: only such commands can be encoded and decoded again.
+    /// Returns whether the command is free of nested transactions. Only such commands can be decoded again.
     pub fn is_flat(&self) -> bool {
         match self {
             Command::Transaction(transaction) => {
@@ -371,7 +373,7 @@ impl Command {
         }
     }
 
-    /// Calls `visit` with every key that the command names and how it touches it.
+    /// Calls `visit` with every key that the command references and the kind of access.
     pub fn footprint<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes, Access)) -> Footprint {
         match self {
             Command::Put(put) => visit(&put.key, Access::Write),

@@ -1,17 +1,17 @@
-//! The data directory: what is in it, who has it, and whether it can be used.
+//! The data directory: its layout, locking and validation.
 //!
 //! ```text
-//! FORMAT        what this directory is; made first ("being made", "being restored"), made final last
+//! FORMAT        identifies the directory; written first ("being made", "being restored") and finalized last
 //! HOLDS         which checkpoints are held for an external copy, and until when
-//! LABEL         what the layer above keeps here
+//! LABEL         opaque data of the replication layer
 //! LOCK          held by the process that has the directory open
-//! catalog/      small durable facts
+//! catalog/      small durable metadata
 //! segments/     segment files
-//! images/       images that the running process made
+//! images/       index images built by the running process
 //! checkpoints/  one folder each, named by instance
-//! log/          the write-ahead log
-//! BACKUP        where segments are that are not here yet, while a backup is restored on demand
-//! incoming/     a donor's checkpoint while it is received; counts for nothing
+//! log/          the write-ahead log (WAL)
+//! BACKUP        the backup's path, during an on-demand restore
+//! incoming/     a donor's checkpoint while it is being received; not part of the state
 //! ```
 
 use crate::env::{Disk, Environment};
@@ -46,38 +46,38 @@ const OTHERS: [&str; 15] = [
     "lost+found",
     SEGMENTS_OLD,
 ];
-/// What can be there before `FORMAT`. Under any other name a start might remove what is somebody else's.
+/// The names allowed before `FORMAT` exists. Any other entry could be a foreign file that startup would remove.
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
 const OUTLINE: &str = "outline";
 const HOLDS: &str = "HOLDS";
 const LENDER: &str = "BACKUP";
 const SEGMENTS_OLD: &str = "segments.old";
 
-/// How far a data directory was made.
+/// How far the creation of a data directory has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Begun as an empty one: nothing was ever in it, the next start makes it anew.
+    /// Being created empty. It has never held data, so the next startup recreates it.
     BeingMade,
-    /// To the end: it can be opened.
+    /// Ready to be opened.
     Complete,
-    /// Begun from a backup: a part of the state may be in it, so it is never opened.
+    /// Being restored from a backup. It may hold partial state, so it is never opened.
     BeingRestored,
 }
 
-/// What a data directory is.
+/// The contents of the `FORMAT` file, which describes a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Format {
-    /// How far it was made.
+    /// How far creation has progressed.
     pub stage: Stage,
-    /// Random number of this directory; its log files carry it.
+    /// A random id of this directory, also stored in its WAL files.
     pub directory: u64,
-    /// What the state is made of.
+    /// The fixed parameters of the state.
     pub shape: Shape,
-    /// Length of a log file, in bytes.
+    /// Length of a WAL file, in bytes.
     pub log_file_len: u64,
 }
 
-/// A data directory that this process holds.
+/// A handle to a data directory, usually holding its lock.
 #[derive(Clone)]
 pub struct Directory {
     root: PathBuf,
@@ -88,23 +88,23 @@ fn refused(text: String) -> Fault {
     Fault::Refused(text)
 }
 
-/// A name in a data directory that Skink gives to nothing.
+/// Returns the first name that Skink does not use in a data directory.
 fn foreign(names: &[String]) -> Option<&String> {
     names.iter().find(|name| !FOLDERS.contains(&name.as_str()) && !OTHERS.contains(&name.as_str()))
 }
 
 fn refuse_foreign(path: &Path) -> Fault {
     refused(format!(
-        "{} is not Skink's; move it out of the data directory, nothing else may live there",
+        "{} does not belong to Skink; move it out of the data directory, which must contain only Skink's files",
         path.display()
     ))
 }
 
 impl Directory {
-    /// Takes hold of a directory; it is created where there is none.
+    /// Locks a data directory, creating the folder if necessary. Also returns its format, unless the directory is new.
     ///
     /// # Errors
-    /// Another process has it; it can't be written; it is not empty and not Skink's.
+    /// Fails if another process holds the lock, if the folder is not writable, or if it contains foreign files.
     pub fn take(environment: &Environment, root: &Path) -> Result<(Directory, Option<Format>), Fault> {
         let disk = &environment.disk;
         let denied = |error: io::Error| match error.kind() {
@@ -114,19 +114,19 @@ impl Directory {
             )),
             io::ErrorKind::ReadOnlyFilesystem => refused(format!("{} is on a read-only file system", root.display())),
             io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
-                refused(format!("{} is not a folder; name another data directory", root.display()))
+                refused(format!("{} is not a folder; choose another data directory", root.display()))
             }
             _ => Fault::io("opening the data directory", root)(error),
         };
-        // What a link leads to, not the link.
+        // Appending "." follows a symbolic link.
         match disk.metadata(&root.join(".")) {
             Ok(metadata) if !metadata.is_folder => {
-                return Err(refused(format!("{} is not a folder; name another data directory", root.display())));
+                return Err(refused(format!("{} is not a folder; choose another data directory", root.display())));
             }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound && Directory::holds(disk.as_ref(), root) => {
                 return Err(refused(format!(
-                    "{} would be inside of another data directory, where nothing else may live: name a folder elsewhere",
+                    "{} is inside another data directory; choose a folder outside it",
                     root.display()
                 )));
             }
@@ -141,7 +141,7 @@ impl Directory {
             Some(name) if is_made => return Err(refuse_foreign(&root.join(name))),
             Some(name) => {
                 return Err(refused(format!(
-                    "{} is not empty and no Skink data directory (it holds {name:?}); name an empty or new folder",
+                    "{} is not empty and not a Skink data directory (it holds {name:?}); choose an empty or new folder",
                     root.display()
                 )));
             }
@@ -149,8 +149,8 @@ impl Directory {
         }
         if !is_made && had_parts {
             return Err(refused(format!(
-                "{}/FORMAT is missing, but parts of a Skink data directory are there: it was deleted in part; \
-                 restore it from a backup, or remove the folder to start anew",
+                "{}/FORMAT is missing, but other Skink files exist: the data directory was partly deleted; \
+                 restore it from a backup, or remove the folder to start over",
                 root.display()
             )));
         }
@@ -185,7 +185,7 @@ impl Directory {
     /// Opens a directory for reading only. No server can start on it while the result lives.
     ///
     /// # Errors
-    /// A server is running on it; IO errors.
+    /// Fails if a server is running on the directory, or on an IO error.
     pub fn take_read_only(environment: &Environment, root: &Path) -> Result<Directory, Fault> {
         let path = Directory::at(root).lock_file();
         let lock = environment.disk.lock_shared(&path).map_err(|error| match error.kind() {
@@ -197,40 +197,41 @@ impl Directory {
         Ok(Directory { root: root.to_path_buf(), _lock: Some(lock.into()) })
     }
 
-    /// Whether a path that does not exist yet is inside of a data directory: one that finds there what it does not know
-    /// refuses to start.
+    /// Returns whether a path that does not exist yet is inside a data directory. Creating it there would keep that
+    /// directory's server from starting.
     pub fn holds(disk: &dyn Disk, path: &Path) -> bool {
         let is_there = |folder: &&Path| folder.as_os_str().is_empty() || disk.metadata(folder).is_ok();
         let above = path.ancestors().skip(1).find(is_there).unwrap_or(Path::new("/"));
         let parent = if above.as_os_str().is_empty() { Path::new(".") } else { above };
-        // Up by `..`, as the path may go through links. The deepest folder is that of a checkpoint.
+        // Go up with `..`, because the path may contain symbolic links. Checkpoint folders, two levels down, are the
+        // deepest.
         ["", "..", "../.."].iter().any(|up| disk.metadata(&parent.join(up).join("FORMAT")).is_ok())
     }
 
-    /// A directory to look at without taking hold of it, a backup for example.
+    /// Returns a handle without locking the directory, for example to inspect a backup.
     pub fn at(root: &Path) -> Directory {
         Directory { root: root.to_path_buf(), _lock: None }
     }
 
-    /// Whether it has a `FORMAT` file.
+    /// Returns whether the directory has a `FORMAT` file.
     ///
     /// # Errors
-    /// IO errors, which say nothing about whether the file exists.
+    /// Fails on an IO error, in which case the file may or may not exist.
     pub fn has_format(&self, environment: &Environment) -> Result<bool, Fault> {
         match environment.disk.metadata(&self.format()) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
-            result => result.map(|_| true).map_err(Fault::io("looking at", &self.format())),
+            result => result.map(|_| true).map_err(Fault::io("inspecting", &self.format())),
         }
     }
 
-    /// Reads what the directory is.
+    /// Reads the `FORMAT` file.
     ///
     /// # Errors
-    /// Damage, another version, faults of the disk.
+    /// Fails if the file is missing, corrupt or of another version, or on an IO error.
     pub fn read_format(&self, environment: &Environment) -> Result<Format, Fault> {
         let path = self.format();
         let bytes = environment.disk.read(&path, 4096).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => refused(format!("{} is no Skink data directory", self.root.display())),
+            io::ErrorKind::NotFound => refused(format!("{} is not a Skink data directory", self.root.display())),
             _ => Fault::io("reading", &path)(error),
         })?;
         if bytes.starts_with(LINKED_IN_USE) {
@@ -246,10 +247,10 @@ impl Directory {
         })
     }
 
-    /// Why a directory can't be used whose restore did not come to its end.
+    /// Returns the error for a directory whose restore did not finish.
     pub fn half_restored(&self) -> Fault {
         refused(format!(
-            "{} is half restored: skink restore ended before it was done; run it again, or remove the folder",
+            "{} is half restored: skink restore did not finish; run it again, or remove the folder",
             self.root.display()
         ))
     }
@@ -271,19 +272,19 @@ impl Directory {
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))
     }
 
-    /// Writes what the directory is, durably.
+    /// Writes the `FORMAT` file durably.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn write_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
         files::write_atomically(environment.disk.as_ref(), &self.format(), &page::encode(MAGIC, format))
     }
 
-    /// Makes durable what an open relies on: that FORMAT is final, and which checkpoints there are. The process before
-    /// may have ended between giving a name and syncing it.
+    /// Syncs the directory entries that startup relies on: the final `FORMAT` file and the checkpoint folders. The
+    /// previous process may have died between a rename and its sync.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn sync_names(&self, environment: &Environment) -> Result<(), Fault> {
         for folder in [self.root.clone(), self.checkpoints()] {
             environment.disk.sync_folder(&folder).map_err(Fault::sync(&folder))?;
@@ -291,16 +292,17 @@ impl Directory {
         Ok(())
     }
 
-    /// Makes the directory's own name durable, and those of the folders above it, which may be new, too.
+    /// Syncs the directory's ancestors, since the directory and any of them may be newly created.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn sync_names_above(&self, environment: &Environment) -> Result<(), Fault> {
         use io::ErrorKind::{InvalidInput, PermissionDenied};
         for above in self.root.ancestors().skip(1) {
             let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
             match environment.disk.sync_folder(above) {
-                // Not ours, or of a file system on which nothing can be made, as that above an automatic mount: so not made by us.
+                // This ancestor belongs to another user or cannot be written (an automount parent, for example), so
+                // Skink created nothing in it.
                 Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput) => break,
                 result => result.map_err(Fault::sync(above))?,
             }
@@ -308,10 +310,10 @@ impl Directory {
         Ok(())
     }
 
-    /// Makes the folders, empty. What an attempt before left behind is removed.
+    /// Creates the empty subfolders, removing anything left by an earlier attempt.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn make_folders(&self, environment: &Environment) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
         for name in FOLDERS {
@@ -329,10 +331,10 @@ impl Directory {
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))
     }
 
-    /// Checks that every folder is there, and nothing beside them.
+    /// Checks that all required subfolders exist and that there are no foreign entries.
     ///
     /// # Errors
-    /// One is missing, or something is not Skink's.
+    /// Fails if a subfolder is missing or an entry does not belong to Skink.
     pub fn check_folders(&self, environment: &Environment) -> Result<(), Fault> {
         let names = environment.disk.list(&self.root).map_err(Fault::io("listing", &self.root))?;
         if let Some(name) = foreign(&names) {
@@ -343,9 +345,9 @@ impl Directory {
             match environment.disk.metadata(&folder) {
                 Ok(metadata) if metadata.is_folder => {}
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(Fault::io("looking at", &folder)(error));
+                    return Err(Fault::io("inspecting", &folder)(error));
                 }
-                // Made on demand.
+                // These are created on demand.
                 _ if name == "images" || name == "catalog" => {}
                 Ok(_) => {
                     return Err(refused(format!(
@@ -360,7 +362,7 @@ impl Directory {
                     };
                     let shown = folder.display();
                     return Err(refused(format!(
-                        "{shown} is missing: the data directory was deleted in part; {advice}"
+                        "{shown} is missing: the data directory was partly deleted; {advice}"
                     )));
                 }
             }
@@ -368,18 +370,18 @@ impl Directory {
         Ok(())
     }
 
-    /// Puts the images of the process before aside, and makes an empty folder for this one's.
+    /// Moves the previous process's index images aside and creates an empty `images/` folder.
     ///
-    /// They may cover records that a crash took away, so they are never used again.
+    /// The old images may cover records that were lost in a crash, so they are never reused.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn renew_images(&self, environment: &Environment) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
         let (folder, old) = (self.images(), self.root.join("images.old"));
         let names = disk.list(&folder).unwrap_or_default();
         if disk.metadata(&old).is_ok() {
-            // The process before did not get to remove those, and this one has no time for it now.
+            // The previous process did not get to remove `images.old`, and removing it now would delay startup.
             for name in names {
                 disk.rename(&folder.join(&name), &old.join(&name))
                     .map_err(Fault::io("renaming", &folder.join(name)))?;
@@ -390,25 +392,25 @@ impl Directory {
         disk.create_folder(&folder).map_err(Fault::io("creating", &folder))
     }
 
-    /// Puts aside what the process before received of a donor's checkpoint.
+    /// Moves aside the previous process's partially received checkpoint.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn put_incoming_aside(&self, environment: &Environment) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
         let (folder, old) = (self.incoming(), self.incoming_aside());
         match disk.metadata(&folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            result => result.map_err(Fault::io("looking at", &folder))?,
+            result => result.map_err(Fault::io("inspecting", &folder))?,
         };
         files::remove_folder(disk, &old)?;
         disk.rename(&folder, &old).map_err(Fault::io("renaming", &folder))
     }
 
-    /// Removes what an open put aside: images, segment files, and what was received in vain.
+    /// Removes what startup moved aside: index images, segment files and a partially received checkpoint.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub(crate) fn remove_put_aside(&self, environment: &Environment) -> Result<(), Fault> {
         for name in ["images.old", "incoming.old", SEGMENTS_OLD] {
             files::remove_folder(environment.disk.as_ref(), &self.root.join(name))?;
@@ -416,72 +418,72 @@ impl Directory {
         Ok(())
     }
 
-    /// Where a start puts what was received of a donor's checkpoint.
+    /// Returns the folder to which startup moves a partially received checkpoint.
     pub(crate) fn incoming_aside(&self) -> PathBuf {
         self.root.join("incoming.old")
     }
 
-    /// The directory itself.
+    /// Returns the path of the data directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The file that says what the directory is.
+    /// Returns the path of the `FORMAT` file.
     pub fn format(&self) -> PathBuf {
         self.root.join("FORMAT")
     }
 
-    /// The file that a server locks.
+    /// Returns the path of the lock file.
     pub(crate) fn lock_file(&self) -> PathBuf {
         self.root.join("LOCK")
     }
 
-    /// Folder of the catalog.
+    /// Returns the catalog's folder.
     pub fn catalog(&self) -> PathBuf {
         self.root.join("catalog")
     }
 
-    /// Folder of the segment files.
+    /// Returns the folder of the segment files.
     pub fn segments(&self) -> PathBuf {
         self.root.join("segments")
     }
 
-    /// Folder of segment files that nobody needs.
+    /// Returns the folder of obsolete segment files that startup moved aside.
     pub fn segments_aside(&self) -> PathBuf {
         self.root.join(SEGMENTS_OLD)
     }
 
-    /// Folder of the running process' images.
+    /// Returns the folder of the running process's index images.
     pub fn images(&self) -> PathBuf {
         self.root.join("images")
     }
 
-    /// Folder of the checkpoints.
+    /// Returns the folder of the checkpoints.
     pub fn checkpoints(&self) -> PathBuf {
         self.root.join("checkpoints")
     }
 
-    /// Folder in which a donor's checkpoint is received.
+    /// Returns the staging folder for a donor's checkpoint.
     pub fn incoming(&self) -> PathBuf {
         self.root.join("incoming")
     }
 
-    /// File that lists the held checkpoints.
+    /// Returns the path of the file that lists the held checkpoints.
     pub(crate) fn holds_file(&self) -> PathBuf {
         self.root.join(HOLDS)
     }
 
-    /// File that names the backup which lends segments.
+    /// Returns the path of the file that records the backup of an on-demand restore.
     pub(crate) fn lender(&self) -> PathBuf {
         self.root.join(LENDER)
     }
 
-    /// Folder in which the log's writes are noted.
+    /// Returns the folder of the WAL's sidecar index.
     pub fn outline(&self) -> PathBuf {
         self.root.join(OUTLINE)
     }
 
-    /// Folder of the log.
+    /// Returns the folder of the WAL.
     pub fn log(&self) -> PathBuf {
         self.root.join("log")
     }

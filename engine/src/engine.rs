@@ -4,10 +4,10 @@
 //! open -> execute(command) ... cut -> checkpoint (in the background) -> maintain (compaction, images, garbage)
 //! ```
 //!
-//! It has no threads: whoever uses it calls [`Engine::execute`] from as many as it likes, [`Engine::cut`] when no
-//! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::go_on`] from one in the background. Replicas that
-//! are far behind take another one's checkpoint: [`Engine::newest_checkpoint`] there, [`Engine::begin_incoming`] and
-//! [`Engine::install`] here.
+//! The engine starts no threads. The caller runs [`Engine::execute`] on any number of threads, [`Engine::cut`] when no
+//! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::go_on`] on a single
+//! background thread. A replica that is far behind fetches a donor's checkpoint: the donor calls
+//! [`Engine::newest_checkpoint`], and the receiver calls [`Engine::begin_incoming`] and [`Engine::install`].
 
 mod backlog;
 mod backup;
@@ -82,98 +82,99 @@ pub struct Engine {
     format: Format,
     place: Place,
     segments: Vec<Segment>,
-    /// Held by a cut, and by whatever changes which file a segment is in.
+    /// Held while taking a cut and while switching a segment to another file.
     layout: Arc<Mutex<()>>,
     pins: Pins,
-    /// The next generation of any segment's file: one counter keeps names unique.
+    /// The next segment file generation. All segments share one counter, which keeps file names unique.
     next_generation: AtomicU32,
     log_files: Arc<LogFiles>,
-    /// Held while a checkpoint is made or installed, before `background`.
+    /// Held while a checkpoint is written or installed. Lock it before `background`.
     checkpointing: Mutex<()>,
     background: Mutex<Background>,
-    /// Held while the file of a segment's image is written anew, before the segment's lock.
+    /// Held while an index image is rewritten. Lock it before the segment.
     imaging: Mutex<()>,
     /// The last checkpoint's instance.
     last_checkpoint: AtomicU64,
-    /// Segment files that a checkpoint or the present state no longer names.
+    /// Replaced segment files, to be removed by a later checkpoint.
     garbage: Mutex<Garbage>,
-    /// Files that a flush has replaced, and that no checkpoint needs.
+    /// Files replaced by a flush command that no checkpoint needs.
     flushed: Mutex<Vec<PathBuf>>,
-    /// No cut that is or becomes a checkpoint names a generation from this one on. It changes under `layout`.
+    /// No checkpoint or pending cut references this generation or a later one. Changed under `layout`.
     first_unnamed: AtomicU32,
     leftovers: Mutex<leftovers::Leftovers>,
-    /// Cuts until they are checkpoints, or never will be: files that they name stay. Changed under `layout`.
+    /// Cuts that are neither checkpointed nor abandoned yet. The files they reference are kept. Changed under `layout`.
     pending_cuts: Mutex<Vec<PendingCut>>,
     /// Whether a donor's checkpoint is being received.
     is_receiving: Arc<AtomicBool>,
-    /// Whether one was offered since there last were no leftovers.
+    /// Whether a donor has offered a checkpoint since obsolete files were last fully removed.
     expects_checkpoint: AtomicBool,
-    /// Bytes that must be free for the last one, which had no room; 0 once all was done for that.
+    /// Free bytes needed by the last offered checkpoint, if it did not fit. 0 once no more space can be reclaimed for
+    /// it.
     room_wanted: AtomicU64,
     /// See [`Engine::set_catching_up`].
     is_catching_up: AtomicBool,
-    /// The last instance of which something was executed ahead of order: see [`Engine::note_ahead`].
+    /// The highest instance with a command that was executed out of order. See [`Engine::note_ahead`].
     ahead: AtomicU64,
     unwritten: Mutex<write_behind::Unwritten>,
     disk_cache: Arc<disk_cache::DiskCache>,
-    /// Whether nobody waits for the log any more.
+    /// Whether checkpoints bypass the writeback throttle because no client waits for the WAL any more.
     hurries: AtomicBool,
-    /// Whether a state is being handed over: see [`Engine::set_adopting`].
+    /// Whether this engine is receiving a hand-off. See [`Engine::set_adopting`].
     is_adopting: AtomicBool,
-    /// Keys that were removed up to this instance may have left no trace in any segment.
+    /// The tombstone horizon: keys deleted at or before this instance may have no tombstone in any segment.
     untraced: AtomicU64,
 }
 
-/// What is known of a cut that is no checkpoint yet.
+/// A cut that is waiting for its checkpoint.
 struct PendingCut {
     instance: Instance,
     segments: Vec<SegmentCut>,
-    /// Segments that were compacted since, and whose old image it can use.
+    /// Segments that were compacted after the cut and whose old index image is still valid for it.
     left_images: BTreeSet<usize>,
 }
 
-/// What checkpoints know of one another. One at a time is made.
+/// State shared by checkpoints and maintenance. Only one checkpoint is written at a time.
 struct Background {
-    /// The kept checkpoints, oldest first.
+    /// The retained checkpoints, oldest first.
     checkpoints: Vec<KeptCheckpoint>,
     holds: holds::Holds,
-    /// Folders of those that the start could not read, until it is known to do without them.
+    /// Checkpoints that were unreadable at startup. They stay until startup is certain to succeed without them.
     unreadable: Vec<PathBuf>,
-    /// Folders of those that are kept no more, while they are read, or until there is time to remove them.
+    /// Folders of retired checkpoints that still have readers or are waiting to be removed.
     given_up: Vec<Arc<CheckpointFolder>>,
-    /// The files that are left in one of those, which is being removed step by step.
+    /// The remaining files of the retired checkpoint that is being removed incrementally.
     to_remove: Vec<PathBuf>,
-    /// The highest number in their names.
+    /// The highest sequence number in the name of a retired checkpoint.
     given_up_count: u64,
-    /// Where the search for maintenance work goes on.
+    /// The segment at which the search for maintenance work resumes.
     next_segment: usize,
-    /// Segments in which that has met damage, where they stood, and when.
+    /// Segments in which maintenance found corruption, with the segment's cut and the time at that point.
     damaged: Vec<(usize, SegmentCut, std::time::Duration)>,
-    /// Damage that was met, and of which no caller was told.
+    /// Corruption that has not been reported to a caller yet.
     untold: Option<Fault>,
 }
 
-/// Files that were replaced, in the order in which they were: a cut needs none that was replaced before it was taken,
-/// but those that are replaced while it waits for its checkpoint.
+/// Replaced files, in order of replacement. A cut needs none of the files replaced before it was taken, but may need
+/// those replaced while it waits for its checkpoint.
 #[derive(Default)]
 struct Garbage {
     files: VecDeque<(PathBuf, u64)>,
-    /// How many were taken out.
+    /// The number of files removed from the queue so far.
     taken: u64,
 }
 
 impl Garbage {
-    /// Adds a file of so many bytes.
+    /// Queues a file of length `bytes`.
     fn push(&mut self, path: PathBuf, bytes: u64) {
         self.files.push_back((path, bytes));
     }
 
-    /// How many there have ever been.
+    /// Returns the number of files ever queued.
     fn pushed(&self) -> u64 {
         self.taken + self.files.len() as u64
     }
 
-    /// Takes those out that were among the first `pushed`.
+    /// Dequeues the files that were among the first `pushed` ever queued.
     fn take(&mut self, pushed: u64) -> Vec<PathBuf> {
         let count = pushed.saturating_sub(self.taken).min(self.files.len() as u64);
         self.taken += count;
@@ -182,48 +183,48 @@ impl Garbage {
 }
 
 impl Engine {
-    /// What the data directory is.
+    /// Returns the data directory's format.
     pub fn format(&self) -> &Format {
         &self.format
     }
 
-    /// The data directory.
+    /// Returns the data directory.
     pub fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    /// The environment that the engine works in.
+    /// Returns the engine's environment.
     pub fn environment(&self) -> &Environment {
         &self.environment
     }
 
-    /// The files of the log that belongs to the state.
+    /// Returns the WAL files of the data directory.
     pub fn log_files(&self) -> &Arc<LogFiles> {
         &self.log_files
     }
 
-    /// A key's hash.
+    /// Hashes a key with the cluster's seed.
     #[inline]
     pub fn hash(&self, key: &[u8]) -> KeyHash {
         KeyHash::of(key, self.place.seed)
     }
 
-    /// Number of segments.
+    /// Returns the number of segments.
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// Segments that were installed since the start.
+    /// Returns the number of segments installed since startup.
     pub fn installed_count(&self) -> usize {
         self.segments.iter().filter(|segment| segment.is_installed()).count()
     }
 
-    /// Number of keys, those included that have expired and were not swept yet.
+    /// Returns the number of keys, including expired keys that have not been swept.
     pub fn key_count(&self) -> u64 {
         self.segments.iter().map(|segment| segment.cut().totals.live_records).sum()
     }
 
-    /// Those of them that are in installed segments.
+    /// Like [`Engine::key_count`], but counts installed segments only.
     pub fn installed_key_count(&self) -> u64 {
         self.segments
             .iter()
@@ -232,32 +233,33 @@ impl Engine {
             .sum()
     }
 
-    /// Number of keys that have an expiry.
+    /// Returns the number of keys that have an expiry.
     pub fn expiring_count(&self) -> u64 {
         self.segments.iter().map(|segment| segment.cut().totals.expiring_records).sum()
     }
 
-    /// Bytes of the records of live keys.
+    /// Returns the total size of the live records, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.cut().totals.live_bytes).sum()
     }
 
-    /// Where each segment stands.
+    /// Returns the current generation, length and totals of each segment.
     pub fn segment_cuts(&self) -> Vec<SegmentCut> {
         self.segments.iter().map(Segment::cut).collect()
     }
 
-    /// The same, for a cut: what lies below never changes from now on (S1). Under `layout`, while no command is in flight.
+    /// Like [`Engine::segment_cuts`], but also makes the bytes below each length immutable (S1). The caller must hold
+    /// `layout`, and no command may be in flight.
     fn freeze(&self) -> Vec<SegmentCut> {
         self.segments.iter().map(Segment::freeze).collect()
     }
 
-    /// Instance of the last durable checkpoint.
+    /// Returns the instance of the last durable checkpoint.
     pub fn last_checkpoint(&self) -> Instance {
         Instance::new(self.last_checkpoint.load(Ordering::Acquire)).unwrap_or_default()
     }
 
-    /// Instances and folders of the checkpoints that are kept or held, oldest first.
+    /// Returns the instances and folders of the retained and held checkpoints, oldest first.
     pub fn kept_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
         let background = self.background.lock();
         let kept = background.checkpoints.iter().map(|checkpoint| (checkpoint.instance, &checkpoint.folder));
@@ -268,18 +270,19 @@ impl Engine {
         self.segments[index].lock(&self.place)
     }
 
-    /// A checkpoint may name any generation that there is. Under `layout`.
+    /// Records that a checkpoint may reference any existing generation. The caller must hold `layout`.
     fn name_generations(&self) {
         self.first_unnamed.store(self.next_generation.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// One that no segment has had. The last number is never given: a start counts on from the highest one that it finds.
+    /// Allocates an unused generation. Never returns `u32::MAX`, because startup continues after the highest one on
+    /// disk.
     fn new_generation(&self) -> Result<Generation, Fault> {
         let taken = self.next_generation.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| next.checked_add(1));
         taken.map(Generation).map_err(|_| {
             Fault::Refused(format!(
-                "{} has used up the numbers of its files, by billions of flushes and compactions; a replica among others \
-                 starts anew with an empty directory",
+                "{} has run out of file generation numbers after billions of flushes and compactions; in a cluster, \
+                 restart this replica with an empty data directory",
                 self.directory.root().display()
             ))
         })

@@ -1,8 +1,8 @@
 //! The environment: disk, clock and randomness behind traits.
 //!
-//! Everything that the engine does to files goes through [`Disk`], [`DiskFile`] and the maps of
-//! [`map`], also writes through memory, growth and flushes, so that the simulated disk sees them all
-//! and a simulated power cut loses exactly what was not made durable.
+//! All of the engine's file operations go through [`Disk`], [`DiskFile`] and the mappings in [`map`], including writes
+//! through memory, file growth and flushes. The simulated disk therefore sees all of them, and a simulated power cut
+//! can lose exactly the data that was not made durable.
 
 mod buffer;
 mod limits;
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {
-    /// An existing file, to read.
+    /// An existing file, read-only.
     Read,
     /// An existing file, to read and write.
     ReadWrite,
@@ -40,14 +40,14 @@ pub enum Open {
 /// Unit of durable writes, in bytes.
 pub const BLOCK: usize = 4096;
 
-/// What is known of a path.
+/// File or directory metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metadata {
     /// Length in bytes.
     pub len: u64,
-    /// Bytes that the file takes on the disk.
+    /// Disk space used, in bytes.
     pub allocated: u64,
-    /// How many names the file has.
+    /// Number of hard links.
     pub links: u64,
     /// Modification time in whole seconds since 1970, if the file system keeps one.
     pub modified_s: Option<i64>,
@@ -59,46 +59,47 @@ pub struct Metadata {
 pub trait Disk: Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>>;
-    /// What is at a path; `NotFound` where nothing is.
+    /// Returns the metadata of a path, or `NotFound`.
     fn metadata(&self, path: &Path) -> io::Result<Metadata>;
-    /// Names in a folder, sorted.
+    /// Returns the sorted names in a folder.
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
-    /// Creates a folder and the ones above it where they are missing.
+    /// Creates a folder and any missing ancestors.
     fn create_folder(&self, path: &Path) -> io::Result<()>;
-    /// Gives a file or folder another name, in place of what had it.
+    /// Renames a file or folder, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Gives a file a second name.
+    /// Creates a hard link.
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file's name.
+    /// Unlinks a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty folder.
     fn remove_folder(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a folder durable.
+    /// Makes a folder's entries durable.
     fn sync_folder(&self, path: &Path) -> io::Result<()>;
-    /// Takes a lock that one process at a time can have, for as long as the answer lives; `WouldBlock` where another has it.
+    /// Takes an exclusive inter-process lock, held until the returned guard is dropped. Fails with `WouldBlock` if
+    /// another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// Keeps other processes from taking that lock, without creating or writing anything; `WouldBlock` if one of them holds it.
     fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.lock(path)
     }
-    /// What tells one run of the machine from another, if that is known: what was written and not synced is there as long
-    /// as it is the same.
+    /// Returns the boot id, if known. Unsynced writes are preserved as long as it stays the same.
     fn boot(&self) -> Option<u64> {
         None
     }
-    /// The limits of the process on file sizes and mappings.
+    /// Returns the process's limits on file sizes and mappings.
     fn limits(&self) -> Limits {
         Limits::NONE
     }
-    /// Bytes that are free for this process where the path is.
+    /// Returns the bytes available to this process on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Calls `job` with each number below `count`, at the same time where that can be: the disk then empties its cache once for the syncs of all.
+    /// Calls `job` for each number below `count`, concurrently if possible, so that their syncs can share one disk
+    /// cache flush.
     fn at_once(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         (0..count).for_each(job);
     }
 
-    /// A whole file; refused above `max_len` bytes.
+    /// Reads a whole file. Fails if it is longer than `max_len` bytes.
     fn read(&self, path: &Path, max_len: u64) -> io::Result<Vec<u8>> {
         let file = self.open(path, Open::Read)?;
         let len = file.len()?;
@@ -114,63 +115,63 @@ pub trait Disk: Send + Sync + 'static {
 /// An open file.
 #[allow(clippy::len_without_is_empty, reason = "a file's length is an operation that can fail")]
 pub trait DiskFile: Send + Sync {
-    /// Length in bytes.
+    /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Fills the buffer from an offset on; `UnexpectedEof` past the end.
+    /// Fills the buffer from `offset`. Fails with `UnexpectedEof` past the end.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes at an offset.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Makes all that was written durable, through the file or its maps, and the length.
+    /// Makes the file's length and all writes durable, including writes through mappings.
     fn sync_data(&self) -> io::Result<()>;
-    /// Writes a part back, through the file or its maps: it shortens a later `sync_data`, and promises nothing.
+    /// Writes back a range's dirty pages. This shortens a later `sync_data` but guarantees no durability.
     fn write_back(&self, offset: u64, len: u64) -> io::Result<()>;
-    /// Makes room up to this length, as zeros; a full disk is an error here and nowhere later (S4).
+    /// Allocates zeroed space up to `len`. A full disk is reported here rather than on a later write (S4).
     fn allocate(&self, len: u64) -> io::Result<()>;
-    /// Free bytes of the disk that it is on.
+    /// Returns the free bytes on the file's disk.
     fn free_bytes(&self) -> io::Result<u64>;
-    /// Cuts the file to this length. `ResourceBusy` where it would get shorter and this process has it mapped, under whatever
-    /// name: reading what was cut off would end the process. A greater length adds a hole, which takes no disk space.
+    /// Sets the file's length. Shrinking fails with `ResourceBusy` if this process has the file mapped under any name,
+    /// because reading the truncated part would kill the process. Growing adds a hole, which takes no disk space.
     fn truncate(&self, len: u64) -> io::Result<()>;
     /// Frees the disk space of a range, which then reads as zeros; the length stays. `ResourceBusy` if this process has the
     /// file mapped, `Unsupported` if the file system has no holes.
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()>;
-    /// Maps the file to append to, with `tail` as the end of what is in it, for a file that may grow to `capacity` bytes.
+    /// Maps the file for appending. `tail` is the end of its data, and it may grow to `capacity` bytes.
     fn map_append(self: Arc<Self>, capacity: u64, tail: u64) -> io::Result<Appender>;
-    /// Maps the whole file so that changes stay in memory.
+    /// Maps the whole file copy-on-write.
     fn map_private(&self) -> io::Result<PrivateBytes>;
-    /// The system's file, whose pages can stand for those of another one ([`Appender::lay`]).
+    /// Returns the underlying OS file, if any, for use in a mapping ([`Appender::lay`]).
     fn real(&self) -> Option<&std::fs::File> {
         None
     }
 }
 
-/// The time.
+/// A source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since 1970-01-01 UTC.
+    /// Returns the milliseconds since 1970-01-01 UTC.
     fn now_ms(&self) -> u64;
-    /// Time since some moment in the past. It never goes back, whatever the clock is set to: for measuring.
+    /// Returns monotonic time since an arbitrary point, for measuring durations.
     fn elapsed(&self) -> Duration;
 }
 
-/// All of it.
+/// The disk, clock and random source that the engine uses.
 #[derive(Clone)]
 pub struct Environment {
     /// The disk.
     pub disk: Arc<dyn Disk>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Where random numbers (identities, seeds) come from.
+    /// Source of random numbers for identities and seeds.
     pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Environment {
-    /// The real one.
+    /// Returns the operating system's environment.
     pub fn real() -> Environment {
         Environment { disk: Arc::new(RealDisk), clock: Arc::new(SystemClock), random: Arc::new(rand::random::<u64>) }
     }
 }
 
-/// Whether the error says that the disk, or the user's part of it, is full.
+/// Returns whether the error indicates a full disk, an exhausted quota or a file size limit.
 pub fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }

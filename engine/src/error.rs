@@ -1,7 +1,7 @@
 //! Faults of the engine, grouped by what the caller must do about them.
 //!
-//! A fault concerns this replica alone. What every replica computes alike, an unmet condition for
-//! example, is no fault but a reply ([`CommandError`](crate::command::CommandError)).
+//! A fault is local to this replica. A deterministic error that every replica computes, such as an unmet condition, is
+//! a reply instead ([`CommandError`](crate::command::CommandError)).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,48 +9,49 @@ use thiserror::Error;
 
 const SYNCING: &str = "syncing";
 
-/// A fault.
+/// A storage error that is local to this replica.
 #[derive(Debug, Error)]
 pub enum Fault {
-    /// The disk is full. Nothing of the operation has happened: try again when there is room.
-    #[error("the disk is full: {action} {}: {source}; {}, writes go on by themselves then", .path.display(), room_advice(source))]
+    /// The disk is full and the operation had no effect. Retry once space is available.
+    #[error("the disk is full: {action} {}: {source}; {}, and writes will resume automatically", .path.display(), room_advice(source))]
     Full {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// To which file.
+        /// The affected file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The disk failed. Stop: what the file holds now is not known.
+    /// An IO operation failed and the file's contents are unknown. The caller must stop.
     #[error("{action} {}: {source}{}", .path.display(), advice(source))]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// To which file.
+        /// The affected file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A file does not hold what was written to it. Don't answer from it.
+    /// A file is corrupt. The caller must not serve data from it.
     #[error("{} is damaged at offset {offset}: {what}", .path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// Where in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         what: String,
     },
-    /// The data directory can't be used as it is; the text says what to do.
+    /// The request or the data directory was rejected. The message says what to do.
     #[error("{0}")]
     Refused(String),
-    /// What is in memory leads nowhere, and what is on the disk does: stop, and start again from the data directory.
+    /// The in-memory state cannot make progress, but the state on disk can. The caller must restart from the data
+    /// directory.
     #[error("{0}")]
     StartAgain(String),
 }
 
-/// What to do about an error of the system, where that is known.
+/// Returns advice to append to an operating system error, or an empty string.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::FileTooLarge => "; raise the file size limit (ulimit -f, or LimitFSIZE in a systemd unit)",
@@ -62,19 +63,17 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// How somebody makes room, by what the system said.
+/// Returns advice on how to resolve an out-of-space error.
 pub fn room_advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::FileTooLarge => {
-            "let the process have longer files (ulimit -f, or LimitFSIZE in a unit of systemd)"
-        }
+        io::ErrorKind::FileTooLarge => "raise the file size limit (ulimit -f, or LimitFSIZE in a systemd unit)",
         io::ErrorKind::OutOfMemory => "delete keys (a new data directory with more --segments holds more)",
         _ => "free some space",
     }
 }
 
 impl Fault {
-    /// For `map_err`: what was being done to which file.
+    /// Returns a `map_err` adapter for a failed `action` on `path`. Out-of-space errors become [`Fault::Full`].
     pub fn io<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
         move |source| {
             let path = path.to_path_buf();
@@ -86,35 +85,37 @@ impl Fault {
         }
     }
 
-    /// For `map_err` of a sync of this file or folder. It is final, also where the system says that the disk is full: what
-    /// was to be durable may be lost, and the next sync would not say so.
+    /// Returns a `map_err` adapter for a failed sync of `path`. The fault is fatal even on a full disk: the data may be
+    /// lost, and a later sync would not report that.
     pub fn sync(path: &Path) -> impl FnOnce(io::Error) -> Fault + '_ {
         move |source| Fault::Io { action: SYNCING, path: path.to_path_buf(), source }
     }
 
-    /// A damaged file.
+    /// Creates a [`Fault::Corrupt`].
     pub fn corrupt(path: &Path, offset: u64, what: impl Into<String>) -> Fault {
         Fault::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
-    /// A file that is whole, and of a version after the one that is read: to go on without it would be to go back.
+    /// Refuses an intact file of a newer format version. Treating it as corrupt and skipping it would roll back the
+    /// state.
     pub(crate) fn newer(path: &Path, what: &str) -> Fault {
         Fault::Refused(format!("{} was written by a newer version of skink: {what}", path.display()))
     }
 
-    /// The message without the advice that follows its first semicolon, for callers that know better what to do.
+    /// Returns the message without the advice that follows its first semicolon, for callers that give their own.
     pub fn without_advice(&self) -> String {
         let mut text = self.to_string();
         text.truncate(text.find("; ").unwrap_or(text.len()));
         text
     }
 
-    /// Whether the operation was denied permission, and so changed nothing. A sync never counts: what it covers may be lost.
+    /// Returns whether the operation was denied permission and so changed nothing. Always `false` for a sync, whose
+    /// data may be lost.
     pub fn is_permission_denied(&self) -> bool {
         matches!(self, Fault::Io { action, source, .. } if *action != SYNCING && source.kind() == io::ErrorKind::PermissionDenied)
     }
 
-    /// Whether the same operation may succeed later without anybody repairing something.
+    /// Returns whether the same operation may succeed later without a repair.
     pub fn is_transient(&self) -> bool {
         matches!(self, Fault::Full { .. })
     }
@@ -127,7 +128,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn a_file_that_is_not_ours_is_told_with_what_to_do() {
+    fn permission_error_includes_advice() {
         let denied = Fault::io("opening", Path::new("/data/log/x"))(Error::from(ErrorKind::PermissionDenied));
         let text = denied.to_string();
         assert!(text.starts_with("opening /data/log/x: permission denied; "), "{text}");
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_passes_and_a_failed_sync_does_not() {
+    fn full_disk_is_transient_except_in_sync() {
         for kind in [ErrorKind::StorageFull, ErrorKind::QuotaExceeded] {
             assert!(Fault::io("writing", Path::new("/x"))(Error::from(kind)).is_transient());
             assert!(!Fault::sync(Path::new("/x"))(Error::from(kind)).is_transient());

@@ -1,13 +1,12 @@
-//! What commands mean: from a view of the state to a reply and effects, without side effects.
+//! Command semantics: a pure function from a command and a view of the state to a reply and effects.
 //!
 //! ```text
-//! command, view, time  ->  evaluate  ->  reply + effects  ->  whoever holds the state applies the effects
+//! command, view, time  ->  evaluate  ->  reply + effects  ->  the caller applies the effects
 //! ```
 //!
-//! Nothing here reads a clock, draws randomness or depends on an iteration order (invariant E2). Whoever
-//! calls it makes sure that the view does not change between evaluation and application. Effects are
-//! few: a fault of the storage can be dealt with before any of them is applied, so that a command is
-//! applied wholly or not at all.
+//! Nothing here reads a clock, uses randomness or depends on hash map order (invariant E2). The caller must keep the
+//! view unchanged between evaluating a command and applying its effects. Because all effects are known up front, the
+//! caller can handle storage faults before applying any, which makes each command atomic.
 
 mod beside;
 mod blind;
@@ -31,24 +30,24 @@ use bytes::Bytes;
 use read::part_of;
 use smallvec::{SmallVec, smallvec};
 
-/// A key's present version, borrowed from the state.
+/// A key's current version, borrowed from the state.
 #[derive(Debug, Clone, Copy)]
 pub struct Stored<'a> {
     /// The value.
     pub value: &'a [u8],
-    /// Who wrote it.
+    /// The revision of the command that wrote it.
     pub revision: Revision,
-    /// When it expires, in milliseconds since 1970; 0 for never.
+    /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
     pub expires_at_ms: u64,
 }
 
 impl Stored<'_> {
-    /// Whether reads at this time see it.
+    /// Returns whether the version is unexpired at `now_ms`.
     pub fn is_visible_at(&self, now_ms: u64) -> bool {
         self.expires_at_ms == 0 || self.expires_at_ms > now_ms
     }
 
-    /// A copy that owns its value.
+    /// Returns an owned copy.
     pub fn to_versioned(self) -> Versioned {
         Versioned {
             value: Bytes::copy_from_slice(self.value),
@@ -58,63 +57,64 @@ impl Stored<'_> {
     }
 }
 
-/// What a visitor of a range wants next.
+/// Tells a range iteration whether to continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Walk {
-    /// The next entry.
+    /// Continue with the next entry.
     On,
-    /// No more.
+    /// End the iteration.
     Stop,
 }
 
-/// The state as a command sees it. Expired keys are still in it; `evaluate` hides them.
+/// Read access to the state. A view includes expired keys; `evaluate` hides them.
 pub trait View {
-    /// A fault of the storage; never an answer to a client.
+    /// A storage fault, as opposed to a command error.
     type Error;
 
-    /// The version of a key, expired or not.
+    /// Returns a key's version, even if it has expired.
     fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Self::Error>;
 
     /// Visits the keys of a range in order.
     fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Self::Error>;
 
-    /// Visits keys in the state's own stable order from a cursor on, about `limit` of them; returns the next cursor, 0 at the end.
+    /// Visits about `limit` keys from `cursor`, in a stable, implementation-defined order. Returns the next cursor, or
+    /// 0 at the end.
     ///
-    /// A key that is there all the while is visited by a series of calls that starts at 0 and ends with 0.
+    /// A full scan, from cursor 0 back to 0, visits every key that exists throughout the scan.
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Self::Error>;
 
-    /// The number of keys, those that have expired included until they are swept.
+    /// Returns the number of keys, including expired keys that have not been swept.
     fn count(&self) -> Result<u64, Self::Error>;
 }
 
 /// A change to the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// The key has this value from now on.
+    /// Sets a key's value.
     Put {
         /// The key.
         key: Bytes,
-        /// Its value.
+        /// The new value.
         value: Bytes,
-        /// When it expires; 0 for never.
+        /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
         expires_at_ms: u64,
     },
-    /// The key, which exists, is gone.
+    /// Deletes an existing key.
     Delete {
         /// The key.
         key: Bytes,
     },
-    /// All keys are gone. Always the first effect.
+    /// Deletes all keys. If present, this is always the first effect.
     Flush,
 }
 
-/// A command's effects; one for most commands.
+/// A command's effects. Most commands have at most one.
 pub type Effects = SmallVec<[Effect; 1]>;
 
-/// What evaluating a command gave.
+/// The result of evaluating a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The answer.
+    /// The reply to the client.
     pub reply: Reply,
     /// The changes, at most one per key.
     pub effects: Effects,
@@ -130,19 +130,19 @@ impl Outcome {
     }
 }
 
-/// What evaluation depends on besides command and state; equal at all replicas.
+/// The inputs to evaluation other than the command and the state. They are identical on all replicas.
 #[derive(Debug, Clone, Copy)]
 pub struct Context {
-    /// The command's position.
+    /// The command's position in the total order.
     pub revision: Revision,
-    /// The header's time, in milliseconds since 1970.
+    /// The batch header's time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The longest value allowed, in bytes.
     pub max_value_len: usize,
 }
 
 impl Context {
-    /// Bytes of values that one reply may carry: one value always fits.
+    /// Returns the most value bytes that one reply may contain. A single value always fits.
     pub fn max_reply_len(&self) -> usize {
         MAX_REPLY_LEN.max(self.max_value_len)
     }
@@ -151,7 +151,7 @@ impl Context {
 /// Evaluates a command against a view.
 ///
 /// # Errors
-/// Only faults of the view; a command that can't be done is answered with [`Reply::Failed`].
+/// Fails only on a fault of the view. A command error is returned as [`Reply::Failed`].
 pub fn evaluate<V: View>(command: &Command, view: &V, context: Context) -> Result<Outcome, V::Error> {
     if let Some(error) = oversized(command, context) {
         return Ok(Outcome::fail(error));
@@ -164,12 +164,12 @@ pub fn evaluate<V: View>(command: &Command, view: &V, context: Context) -> Resul
 
 /// Evaluates a command that is not a transaction, on its own or inside one.
 ///
-/// Apart from [`evaluate`], or a transaction's view would be a view over a view over a view, a type without an end.
+/// This is separate from [`evaluate`] so that the transaction's overlay view type is not instantiated recursively.
 fn evaluate_single<V: View>(command: &Command, view: &V, context: Context) -> Result<Outcome, V::Error> {
     Evaluation { view, context }.command(command)
 }
 
-/// The limits on keys and values, which hold for every command before anything of it is looked at.
+/// Checks the limits on keys and values. They apply to every command before it is evaluated.
 fn oversized(command: &Command, context: Context) -> Option<CommandError> {
     let (mut longest_key, mut keys) = (0, 0);
     command.footprint(&mut |key, _| {
@@ -185,7 +185,8 @@ fn oversized(command: &Command, context: Context) -> Option<CommandError> {
     oversized_value(command, context.max_value_len)
 }
 
-/// The error of a command that carries a value of more than `max` bytes; a transaction's commands are looked at one by one.
+/// Returns an error if the command carries a value longer than `max` bytes. Does not descend into a transaction, whose
+/// commands are checked individually.
 pub fn oversized_value(command: &Command, max: usize) -> Option<CommandError> {
     let too_long =
         |value: &Bytes| (value.len() > max).then_some(CommandError::ValueTooLong { len: value.len() as u64, max });
@@ -202,7 +203,7 @@ struct Evaluation<'v, V> {
 }
 
 impl<'v, V: View> Evaluation<'v, V> {
-    /// The key's version, if it exists and has not expired.
+    /// Returns the key's version, if it exists and has not expired.
     fn visible(&self, key: &[u8]) -> Result<Option<Stored<'v>>, V::Error> {
         Ok(self.view.stored(key)?.filter(|stored| stored.is_visible_at(self.context.now_ms)))
     }

@@ -1,4 +1,4 @@
-//! Small helpers over the disk.
+//! File system helpers: grouped syncs, atomic writes and incremental removal.
 
 use crate::env::{BLOCK, Disk, DiskFile, Open};
 use crate::error::Fault;
@@ -8,14 +8,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes that are given back at a time: freeing gigabytes at once stalls everybody's syncs for tens of milliseconds.
+/// Bytes freed per step. Freeing gigabytes at once stalls all syncs on the file system for tens of milliseconds.
 const REMOVE_STEP: u64 = 4 << 20;
 
-/// Files that are synced at the same time, at most.
+/// The most files synced concurrently.
 const SYNC_GROUP: usize = 16;
 
-/// Files that are to be made durable. Each sync waits for the disk to empty its cache, and so for the log's writes: a millisecond or two under
-/// load, however little there is to write. Those of a group wait together.
+/// A group of files that are synced concurrently. Each sync waits for a disk cache flush, and thus for the WAL's
+/// writes: 1 to 2 ms under load, however little it writes. The files of a group share that wait.
 pub(crate) struct SyncGroup<'d> {
     disk: &'d dyn Disk,
     files: Vec<(PathBuf, Arc<dyn DiskFile>)>,
@@ -26,27 +26,27 @@ impl<'d> SyncGroup<'d> {
         SyncGroup { disk, files: Vec::new() }
     }
 
-    /// Opens a file, which is one of the group from now on.
+    /// Opens a file and adds it to the group.
     pub(crate) fn open(&mut self, path: PathBuf, how: Open) -> Result<Arc<dyn DiskFile>, Fault> {
         let file = self.disk.open(&path, how).map_err(Fault::io("opening", &path))?;
         self.files.push((path, Arc::clone(&file)));
         Ok(file)
     }
 
-    /// Whether it is time to sync.
+    /// Returns whether the group is full and should be synced.
     pub(crate) fn is_full(&self) -> bool {
         self.files.len() >= SYNC_GROUP
     }
 
-    /// Makes them durable; the group is empty then.
+    /// Syncs all files and empties the group.
     pub(crate) fn sync(&mut self) -> Result<(), Fault> {
         let group = std::mem::take(&mut self.files);
         each_at_once(self.disk, &group, |(path, file)| file.sync_data().map_err(Fault::sync(path)))
     }
 }
 
-/// Does something that waits for the disk with each of these, at the same time where that can be. Answers, when all is done, with the fault of the
-/// first one that had any.
+/// Runs a blocking IO job on each item, concurrently if the disk supports that. Waits for all of them and returns the
+/// fault of the first item that failed.
 pub(crate) fn each_at_once<T: Sync>(
     disk: &dyn Disk,
     items: &[T],
@@ -61,21 +61,21 @@ pub(crate) fn each_at_once<T: Sync>(
     faults.into_inner().into_values().next().map_or(Ok(()), Err)
 }
 
-/// Something to do with the disk.
+/// A fallible IO task.
 pub(crate) type Job<'j> = &'j (dyn Fn() -> Result<(), Fault> + Sync);
 
-/// Nothing to do.
+/// A job that does nothing.
 pub(crate) const NO_JOB: Job<'static> = &|| Ok(());
 
-/// [`each_at_once`] of several things, none of which needs another.
+/// Runs independent jobs with [`each_at_once`].
 pub(crate) fn all_at_once(disk: &dyn Disk, jobs: &[Job<'_>]) -> Result<(), Fault> {
     each_at_once(disk, jobs, |job| job())
 }
 
-/// Removes a file; one that is no longer named anywhere else is shortened in steps before, if nobody has it mapped.
+/// Removes a file. If this is its last link and it is not mapped, truncates it in steps first to avoid stalling syncs.
 ///
 /// # Errors
-/// Faults of the disk; a file that is gone already is none.
+/// Fails on an IO error. A missing file is not an error.
 pub fn remove_gently(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
     let attempt = || -> io::Result<()> {
         let metadata = disk.metadata(path)?;
@@ -90,11 +90,11 @@ pub fn remove_gently(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
     }
 }
 
-/// Frees the disk space of a file from an offset on, in steps, and keeps its length, so that a program that is copying the file
-/// does not see it shrink. Returns `false` if the file is mapped or the file system has no holes.
+/// Deallocates a file from `offset` to its end, in steps. The length is kept, so a program that is copying the file
+/// does not see it shrink. Returns `false` if the file is mapped or the file system does not support holes.
 ///
 /// # Errors
-/// Faults of the disk.
+/// Fails on an IO error.
 pub fn free_tail(disk: &dyn Disk, path: &Path, offset: u64) -> Result<bool, Fault> {
     let attempt = || -> io::Result<()> {
         let file = disk.open(path, Open::ReadWrite)?;
@@ -125,15 +125,15 @@ fn shorten(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a small file under another name, makes it durable, and puts it in place, durably.
+/// Replaces a small file atomically and durably, by writing and syncing a temporary file and renaming it.
 ///
 /// # Errors
-/// A full disk: what was in place before stays. Other faults of the disk.
+/// Fails on an IO error. On a full disk, the previous file stays in place.
 pub fn write_atomically(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), Fault> {
     write_atomically_with(disk, path, bytes, |_, _| Ok(()))
 }
 
-/// The same; `adjust` gets the new file and its temporary path before it is synced.
+/// Like [`write_atomically`], but calls `adjust` with the temporary file and its path before syncing it.
 pub(crate) fn write_atomically_with(
     disk: &dyn Disk,
     path: &Path,
@@ -158,10 +158,10 @@ pub(crate) fn write_atomically_with(
     disk.sync_folder(folder).map_err(Fault::sync(folder))
 }
 
-/// Removes a folder and the files in it; one that is gone already is fine.
+/// Removes a folder and the files in it, if it exists.
 ///
 /// # Errors
-/// Faults of the disk.
+/// Fails on an IO error.
 pub fn remove_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
     remove_folder_with(disk, folder, NO_JOB)
 }
@@ -181,7 +181,7 @@ pub(crate) fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
     .map_err(Fault::io("removing", path))
 }
 
-/// [`remove_folder`], with something else to do after each file.
+/// Like [`remove_folder`], but calls `between` after each file.
 pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_>) -> Result<(), Fault> {
     let names = match disk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -201,9 +201,10 @@ mod tests {
     use crate::env::{Disk, Open, RealDisk};
     use std::path::Path;
 
-    /// A range read may go on after its file was replaced, and the last checkpoint that names it is gone.
+    /// A range read may still be running after its file was replaced and the last checkpoint referencing it was
+    /// removed.
     #[test]
-    fn what_is_mapped_stays_readable_when_its_file_is_removed() {
+    fn mapped_file_stays_readable_after_removal() {
         let folder = tempfile::tempdir().unwrap();
         let sim = SimDisk::new(1, 4 * REMOVE_STEP as usize);
         sim.create_folder(folder.path()).unwrap();
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_says_which_of_its_files_can_not_be_synced() {
+    fn sync_group_reports_failing_file() {
         let folder = tempfile::tempdir().unwrap();
         let mut group = SyncGroup::new(&RealDisk);
         group.open(folder.path().join("before"), Open::CreateNew).unwrap();
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn freeing_the_tail_of_an_unmapped_file_keeps_its_length() {
+    fn free_tail_keeps_file_length() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         let file = RealDisk.open(&path, Open::CreateNew).unwrap();

@@ -1,7 +1,7 @@
-//! Entrances for fuzzing: readers of the formats on disk, fed with hostile bytes.
+//! Fuzz targets for the readers of the on-disk formats.
 //!
-//! Checksums are put right first, as no fuzzer would guess them: what is tried is what lies behind. None of these
-//! may panic, or take memory on the word of a length.
+//! The targets fix up checksums first, which a fuzzer could not guess, so that the code behind the checks is exercised.
+//! No reader may panic or allocate memory based on an untrusted length.
 
 use crate::directory::Directory;
 use crate::directory::Format;
@@ -18,7 +18,7 @@ use crate::segment::{Image, Place, Record, Segment, SegmentCut, Totals, check_se
 use std::path::Path;
 use std::sync::Arc;
 
-/// A small file or header page around this body.
+/// Wraps `body` in a valid small file or header page.
 fn page_around(magic: &[u8; 8], body: &[u8]) -> Vec<u8> {
     page_of_version(magic, page::FORMAT_VERSION, body)
 }
@@ -33,7 +33,7 @@ fn page_of_version(magic: &[u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A page: as it is, and with `data` as its body; the catalog's file, and the label's.
+/// Fuzzes the `FORMAT`, catalog and label decoders, with `data` as the raw file and as the body of a valid page.
 pub fn page(data: &[u8]) {
     let _ = crate::catalog::decode(&page_around(b"SKINKCAT", data));
     let _ = page::decode::<Vec<u8>>(b"SKINKLAB", &page_around(b"SKINKLAB", data));
@@ -43,7 +43,7 @@ pub fn page(data: &[u8]) {
     }
 }
 
-/// A manifest with `data` as its body, of each version that is read.
+/// Fuzzes the manifest decoder with `data` as the body, in format versions 1 and 2.
 pub fn manifest(data: &[u8]) {
     for version in 1..=2 {
         if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", version, data)) {
@@ -52,7 +52,7 @@ pub fn manifest(data: &[u8]) {
     }
 }
 
-/// An image's file: as it is, and with a header page around the first half.
+/// Fuzzes the index image reader with `data` as the raw file, and with its first half wrapped in a valid header page.
 pub fn image(data: &[u8]) {
     let _ = Image::open(PrivateBytes::Owned(data.to_vec()));
     let (header, body) = data.split_at(data.len() / 2);
@@ -62,7 +62,7 @@ pub fn image(data: &[u8]) {
     let _ = Image::open(PrivateBytes::Owned(file));
 }
 
-/// A record anywhere, then a whole segment file of such records: read, checked and installed.
+/// Fuzzes the record reader at every aligned offset, then verifies and installs `data` as a segment file.
 pub fn segment(data: &[u8]) {
     let get = |offset: u64, len: usize| {
         let offset = usize::try_from(offset).ok()?;
@@ -85,10 +85,10 @@ pub fn segment(data: &[u8]) {
     let cut = SegmentCut { generation: Generation(1), length, totals: Totals::default() };
     let checked = check_segment_file(&place, SegmentId(0), &cut, &path, &mut |_| Ok(()));
     let installed = Segment::waiting(SegmentId(0), cut).lock(&place).map(|_| ());
-    assert!(installed.is_ok() || checked.is_err(), "what is checked can be installed: {installed:?}");
+    assert!(installed.is_ok() || checked.is_err(), "a verified segment must be installable: {installed:?}");
 }
 
-/// Makes the checksums of what looks like records true.
+/// Fixes the checksums of everything that parses as a record.
 fn put_record_checksums_right(mut bytes: &mut [u8]) {
     while bytes.len() >= 48 {
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize;
@@ -106,7 +106,7 @@ fn put_record_checksums_right(mut bytes: &mut [u8]) {
     }
 }
 
-/// A frame's head.
+/// Fuzzes the WAL frame header decoder.
 pub fn frame_head(data: &[u8]) {
     let mut bytes = [0; HEAD_LEN];
     let len = data.len().min(HEAD_LEN);
@@ -123,8 +123,8 @@ pub fn frame_head(data: &[u8]) {
 const EPOCH: u64 = 7;
 const LOG_FILE_LEN: u64 = 8 * BLOCK as u64;
 
-/// A log file made of what `data` says: frames that are right in what it leaves alone, and any bytes. Where a scan finds an
-/// end, the log goes on there, and is found whole again.
+/// Fuzzes WAL recovery with a file of valid frames, mutated frames and raw bytes generated from `data`. If the scan
+/// succeeds, appends a frame and checks that a second scan finds it.
 pub fn log(data: &[u8]) {
     let (environment, disk) = environment(LOG_FILE_LEN as usize);
     let folder = Path::new("/log");
@@ -143,12 +143,13 @@ pub fn log(data: &[u8]) {
         let Ok(found) = log::scan(&files, start, was_clean) else { continue };
         let Ok(mut writer) = LogWriter::resume(Arc::clone(&files), &found) else { continue };
         let (frames, end) = (found.frames.len(), found.end);
-        // A later write can prove that what was taken for torn is damage: after a clean stop, nothing is searched.
+        // Skip torn tails: a later write can reveal that they were corruption, which a clean-stop scan does not search
+        // for.
         if found.torn > 0 || writer.append(FrameKind::Ordering, &[b"more"]).and_then(|_| writer.flush()).is_err() {
             continue;
         }
         if let Ok(again) = log::scan(&files, start, false) {
-            assert!(again.frames.len() > frames && again.end > end, "what is written is found");
+            assert!(again.frames.len() > frames && again.end > end, "the appended frame must be found");
             let mut reader = BodyReader::new(&files);
             for frame in &again.frames {
                 let _ = reader.read(frame.position);
@@ -158,7 +159,8 @@ pub fn log(data: &[u8]) {
     }
 }
 
-/// An outline's file: as it is, and behind heads that are right. Whatever is wrong with it is left out.
+/// Fuzzes the reader of the WAL's sidecar index, with `data` as the raw file and behind valid headers. The reader must
+/// skip anything invalid.
 pub fn outline(data: &[u8]) {
     let around = log::outline_around(data);
     let (environment, disk) = environment(around.len());
@@ -170,7 +172,7 @@ pub fn outline(data: &[u8]) {
     }
 }
 
-/// The bytes after a log file's header page.
+/// Generates the bytes that follow a WAL file's header page.
 fn log_bytes(data: &[u8]) -> Vec<u8> {
     let room = LOG_FILE_LEN as usize - BLOCK;
     let mut bytes: Vec<u8> = Vec::new();
@@ -221,5 +223,5 @@ fn write(disk: &SimDisk, path: &Path, bytes: &[u8]) {
         file.write_all_at(bytes, 0)
     };
     let result: std::io::Result<()> = attempt();
-    assert!(result.is_ok(), "the simulated disk has room: {result:?}");
+    assert!(result.is_ok(), "writing to the simulated disk failed: {result:?}");
 }

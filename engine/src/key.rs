@@ -1,10 +1,10 @@
-//! Where a key belongs: its hash, its segment, its digest.
+//! Key hashing, which determines a key's segment and digest.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Version of the hash function and of how its bits are used; replicas that differ in it don't talk.
+/// The version of the hash function and of how its bits are used. Replicas with different versions do not connect.
 pub const HASH_VERSION: u16 = 1;
 
 /// A key's 64-bit hash under the cluster's seed: the high bits choose the segment, the low 32 are the digest.
@@ -12,41 +12,41 @@ pub const HASH_VERSION: u16 = 1;
 pub struct KeyHash(u64);
 
 impl KeyHash {
-    /// The hash of a key.
+    /// Hashes a key.
     #[inline]
     pub fn of(key: &[u8], seed: u64) -> KeyHash {
         KeyHash(xxh3_64_with_seed(key, seed))
     }
 
-    /// The hash with these bits.
+    /// Wraps a raw hash value.
     pub fn from_raw(bits: u64) -> KeyHash {
         KeyHash(bits)
     }
 
-    /// All 64 bits.
+    /// Returns all 64 bits.
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// The key digest, which headers carry.
+    /// Returns the key digest, which batch headers carry.
     #[inline]
     pub fn digest(self) -> u32 {
         self.0 as u32
     }
 
-    /// The segment, of `count`.
+    /// Returns the key's segment, out of `count` segments.
     #[inline]
     pub fn segment(self, count: u16) -> SegmentId {
         SegmentId((((self.0 >> 32) * u64::from(count)) >> 32) as u16)
     }
 }
 
-/// Number of a segment.
+/// The number of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SegmentId(pub u16);
 
 impl SegmentId {
-    /// As an index.
+    /// Returns the number as a slice index.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -58,12 +58,12 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// A segment's file is replaced by one of the next generation when it is compacted or emptied.
+/// The version of a segment's file. Compacting or emptying a segment switches it to a file of a later generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Generation(pub u32);
 
 impl Generation {
-    /// The one after it.
+    /// Returns the next generation.
     pub fn next(self) -> Generation {
         assert!(self.0 < u32::MAX, "generations are exhausted");
         Generation(self.0 + 1)
@@ -90,8 +90,8 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_the_one_of_version_1() {
-        // Segment files and headers hold these values: a change needs a new HASH_VERSION.
+    fn hash_version_1_is_stable() {
+        // Segment files and batch headers depend on these values, so changing them requires a new HASH_VERSION.
         assert_eq!(KeyHash::of(b"skink", 42).get(), 13_170_814_088_427_125_140);
     }
 }

@@ -1,7 +1,8 @@
-//! A label: what the layer above keeps in a data directory, also before the directory is made. Opaque here.
+//! The label: opaque data that the replication layer stores in a data directory, even before the directory is
+//! initialized.
 //!
-//! It is the small file `LABEL`, replaced as a whole: a power cut leaves the old one or the new one. A directory that
-//! holds nothing else counts as empty, for all but a restore.
+//! The file `LABEL` is replaced atomically, so a power loss leaves either the old or the new version. A directory that
+//! contains only a label counts as empty, except as the target of a restore.
 
 use crate::env::Environment;
 use crate::error::Fault;
@@ -11,19 +12,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKLAB";
-/// Name of the file.
+/// The label's file name.
 pub(crate) const NAME: &str = "LABEL";
-/// Longest label, in bytes.
+/// The maximum size of the label file, in bytes.
 const MAX_LEN: u64 = 64 << 10;
 
 fn path_in(root: &Path) -> PathBuf {
     root.join(NAME)
 }
 
-/// Reads a directory's label, `None` where there is none.
+/// Reads a directory's label, or returns `None` if it has none.
 ///
 /// # Errors
-/// Damage, and faults of the disk.
+/// Fails on corruption or an IO error.
 pub fn read(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, Fault> {
     let path = path_in(root);
     match environment.disk.read(&path, MAX_LEN) {
@@ -33,10 +34,10 @@ pub fn read(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, F
     }
 }
 
-/// Puts a label on a directory, durably when it returns; the directory is created where there is none.
+/// Writes a directory's label durably, creating the directory if necessary.
 ///
 /// # Errors
-/// Faults of the disk; what was there stays then.
+/// Fails on an IO error, leaving the previous label in place.
 pub fn write(environment: &Environment, root: &Path, label: &[u8]) -> Result<(), Fault> {
     let disk = environment.disk.as_ref();
     if disk.metadata(root).is_err() {
@@ -55,7 +56,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_label_is_there_before_the_directory_is_made_and_damage_is_found() {
+    fn label_survives_creation_and_detects_corruption() {
         let disk = SimDisk::new(1, 1 << 30);
         let environment =
             Environment { disk: Arc::new(disk.clone()), clock: Arc::new(SimClock::default()), random: Arc::new(|| 1) };

@@ -1,8 +1,9 @@
 //! The storage engine of Skink: the state of one replica on one data directory.
 //!
-//! From the inside out: [`command`] says what can be asked and [`evaluate`] what it means; segment files hold
-//! the state, [`log`] what is not in a checkpoint yet; [`engine`] puts them together on a data [`directory`].
-//! Everything reaches the disk through [`env`](mod@env). Nothing here knows of networks, replicas or protocols.
+//! [`command`] defines the operations and [`evaluate`] their semantics. Segment files hold the state, and the
+//! write-ahead [`log`] (WAL) holds the commands since the last checkpoint. [`engine`] combines them in a data
+//! [`directory`]. All disk access goes through [`env`](mod@env). This crate knows nothing about networking or
+//! replication protocols.
 
 pub mod catalog;
 pub mod command;

@@ -1,15 +1,15 @@
-//! The write-ahead log: typed frames, durable in the order in which they were appended.
+//! The write-ahead log (WAL): typed frames that become durable in append order.
 //!
 //! ```text
 //! append, append, ... -> one buffer -> flush: one durable write -> durable position
 //! ```
 //!
-//! Files have a fixed length, are preallocated, read as zeros at first and are used again; a position counts bytes over all of
-//! them. Every flush is one *write* that starts at a block boundary and never touches a block of an earlier
-//! one. It starts only when all before it is durable, so at most the last write of a log can be torn; whatever
-//! is wrong before a later write is damage, and is reported, never cut off.
+//! Files have a fixed length, are preallocated, initially read as zeros, and are recycled. A position is a byte offset
+//! across all files. Every flush is one *write* that starts at a block boundary and never touches a block of an earlier
+//! write. A write starts only when everything before it is durable, so only the last write can be torn. Invalid data
+//! followed by a later write is corruption, which is reported and never truncated away.
 //!
-//! After a failed write the log is poisoned: nothing is known of what the disk holds, so nothing is tried again.
+//! A failed write poisons the WAL: the state of the disk is unknown, so nothing is retried.
 
 mod file;
 mod flusher;

@@ -1,7 +1,7 @@
-//! Manifests: what a checkpoint says of itself.
+//! Manifests, which describe checkpoints.
 //!
-//! A checkpoint is a folder `checkpoints/<instance>/` with a file `MANIFEST` and hard links to the segment files
-//! and images. A segment file counts up to the length in the manifest; what follows in it is not part of the checkpoint.
+//! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
+//! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
 
 use crate::env::Disk;
 use crate::error::Fault;
@@ -15,32 +15,32 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKMAN";
 pub(crate) const NAME: &str = "MANIFEST";
-/// Its name while it is written.
+/// The manifest's temporary name while it is being written.
 pub(crate) const NEW_NAME: &str = "MANIFEST.new";
-/// Bound on a manifest's length: 65,536 segments and as many proxies take less.
+/// The maximum manifest size, in bytes. It is enough for 65,536 segments and as many proxies.
 const MAX_LEN: u64 = 16 << 20;
-/// The version that is written, and the oldest one that is read.
+/// The format version that is written, and the oldest one that can be read.
 const VERSION: u32 = 3;
 const OLDEST_VERSION: u32 = 1;
 
-/// Bound on what the order keeps with a checkpoint, in bytes.
+/// The maximum size of the consensus state stored with a checkpoint, in bytes.
 pub const MAX_ORDERING_LEN: usize = 1 << 20;
 
-/// The last batch that the order delivered from a proxy (O3).
+/// The last batch delivered from a proxy: one entry of the deduplication window (O3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProxyPosition {
     /// The proxy.
     pub proxy: u32,
-    /// Its process' start.
+    /// The incarnation of the proxy's process.
     pub incarnation: u64,
-    /// Its last batch.
+    /// The sequence number of the batch.
     pub sequence: u64,
 }
 
-/// What the state is made of; the same for all checkpoints of a data directory.
+/// The fixed parameters of the state, which all checkpoints of a data directory share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shape {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: u64,
     /// Number of segments.
     pub segments: u16,
@@ -48,36 +48,36 @@ pub struct Shape {
     pub seed: u64,
     /// Version of the key hash.
     pub hash_version: u16,
-    /// Longest value, in bytes: part of what commands mean.
+    /// The maximum value length, in bytes. It affects command results, so all replicas must agree on it.
     pub max_value_len: u32,
 }
 
-/// A consistent point of the whole state.
+/// Describes a checkpoint, a consistent point of the whole state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// What the state is made of.
+    /// The fixed parameters of the state.
     pub shape: Shape,
-    /// The last instance that is in it.
+    /// The last instance included.
     pub instance: Instance,
-    /// The time of that instance's header, made monotonic, in milliseconds since 1970.
+    /// The time of that instance's header, made monotonic, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Where in this replica's log the first write starts that is not in it.
+    /// The position in this replica's WAL of the first write that is not included.
     pub log_position: LogPosition,
-    /// Whether the log ended there when this was written, as the process stopped in order. It may have gone on since: no start relies on it.
+    /// Whether a graceful shutdown wrote this checkpoint, so that the WAL ended at `log_position`. The WAL may have
+    /// grown since, so startup does not rely on this.
     pub is_clean_stop: bool,
-    /// The window of ids.
+    /// The deduplication window.
     pub proxies: Vec<ProxyPosition>,
-    /// The segments, by number.
+    /// The cut of each segment, indexed by segment number.
     pub segments: Vec<SegmentCut>,
-    /// What the order keeps with a checkpoint; opaque here, and at most [`MAX_ORDERING_LEN`] long. A single replica
-    /// keeps nothing.
+    /// Opaque consensus state of at most [`MAX_ORDERING_LEN`] bytes. Empty for a standalone replica.
     pub ordering: Vec<u8>,
     /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may hold other
     /// images under the same names, left by another data directory; they would index the wrong records.
     pub images: BTreeSet<SegmentId>,
 }
 
-/// A manifest as version 1 has it. Version 2 appends `ordering`.
+/// The manifest layout of format version 1. Version 2 appends `ordering`.
 #[derive(Deserialize)]
 struct ManifestVersion1 {
     shape: Shape,
@@ -98,22 +98,22 @@ impl ManifestVersion1 {
 }
 
 impl Manifest {
-    /// The folder of the checkpoint at an instance; names sort as instances do.
+    /// Returns the folder of the checkpoint at `instance`. Folder names sort in instance order.
     pub fn folder(checkpoints: &Path, instance: Instance) -> PathBuf {
         checkpoints.join(format!("{:016}", instance.get()))
     }
 
-    /// The instance in a checkpoint folder's name.
+    /// Parses the instance from a checkpoint folder's name.
     pub fn instance_of_name(name: &str) -> Option<Instance> {
         (name.len() == 16).then(|| name.parse().ok().and_then(Instance::new)).flatten()
     }
 
-    /// Path of the manifest in a checkpoint's folder.
+    /// Returns the path of the manifest in a checkpoint folder.
     pub fn path(folder: &Path) -> PathBuf {
         folder.join(NAME)
     }
 
-    /// Its file's bytes.
+    /// Encodes the manifest file.
     pub fn encode(&self) -> Vec<u8> {
         page::encode_version(MAGIC, VERSION, self)
     }
@@ -121,11 +121,11 @@ impl Manifest {
     /// Reads a checkpoint's manifest.
     ///
     /// # Errors
-    /// It was written by a newer version; damage; faults of the disk.
+    /// Fails if a newer version wrote the manifest, on corruption, or on an IO error.
     pub fn read(disk: &dyn Disk, folder: &Path) -> Result<Manifest, Fault> {
         let path = Manifest::path(folder);
         let bytes = disk.read(&path, MAX_LEN).map_err(|error| match error.kind() {
-            // A checkpoint's folder gets its name with the manifest in it.
+            // A checkpoint folder gets its final name only after the manifest is written, so this is corruption.
             std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
             _ => Fault::io("reading", &path)(error),
         })?;
@@ -135,10 +135,10 @@ impl Manifest {
         })
     }
 
-    /// Decodes a manifest's file.
+    /// Decodes a manifest file.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of the problem if the file is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
         let page = page::open(MAGIC, OLDEST_VERSION..=VERSION, bytes)?;
         let manifest: Manifest = match page.version {
@@ -150,31 +150,31 @@ impl Manifest {
             return Err("its padding is not zero".into());
         }
         if manifest.segments.len() != usize::from(manifest.shape.segments) {
-            return Err("it does not list as many segments as it says".into());
+            return Err("its list of segments does not match its segment count".into());
         }
         if manifest.ordering.len() > MAX_ORDERING_LEN {
-            return Err(format!("the order's part of it has {} bytes, more than can be", manifest.ordering.len()));
+            return Err(format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len()));
         }
         Ok(manifest)
     }
 
-    /// The segments that have a file, with where they stand in it.
+    /// Returns the segments that have a file, each with its cut.
     pub fn files(&self) -> impl Iterator<Item = (SegmentId, SegmentCut)> + '_ {
         let segments = self.segments.iter().enumerate().filter(|(_, cut)| cut.length > 0);
         segments.map(|(number, cut)| (SegmentId(number as u16), *cut))
     }
 
-    /// Keys in it.
+    /// Returns the number of keys in the checkpoint.
     pub fn live_records(&self) -> u64 {
         self.segments.iter().map(|cut| cut.totals.live_records).sum()
     }
 
-    /// The newest incarnation in its window of ids, 0 where there is none.
+    /// Returns the highest incarnation in the deduplication window, or 0 if the window is empty.
     pub fn last_incarnation(&self) -> u64 {
         self.proxies.iter().map(|position| position.incarnation).max().unwrap_or(0)
     }
 
-    /// Sum of the segments' digests: equal on all replicas at the same instance.
+    /// Returns the sum of the segments' digests, which is equal on all replicas at the same instance.
     pub fn digest(&self) -> u64 {
         self.segments.iter().fold(0, |sum, cut| sum.wrapping_add(cut.totals.digest))
     }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_has_as_many_segments_as_it_says_and_bounds_what_the_order_keeps() {
+    fn decode_checks_segment_count_and_ordering_length() {
         for good in [manifest(2, Vec::new()), manifest(2, vec![7; MAX_ORDERING_LEN])] {
             assert_eq!(Manifest::decode(&good.encode()), Ok(good));
         }

@@ -1,12 +1,12 @@
-//! Header pages: the first 4 KiB of every file that Skink makes, and small files as a whole.
+//! The format of header pages (the first 4 KiB of Skink's large files) and of small files.
 //!
 //! | offset | bytes | field |
 //! | --- | --- | --- |
-//! | 0 | 8 | magic: what kind of file it is |
+//! | 0 | 8 | magic, which identifies the kind of file |
 //! | 8 | 4 | format version |
 //! | 12 | 4 | length of the body |
-//! | 16 | | body: postcard of the kind's fields |
-//! | 16 + length | 4 | CRC-32 over all before |
+//! | 16 | | body: the postcard-encoded fields |
+//! | 16 + length | 4 | CRC-32 of all preceding bytes |
 //!
 //! Integers are little-endian. A page is padded with zeros to 4 KiB; a small file ends after the CRC.
 
@@ -18,27 +18,27 @@ use std::ops::RangeInclusive;
 pub const PAGE_LEN: usize = 4096;
 const BODY: usize = 16;
 
-/// The format version of every kind that has none of its own.
+/// The format version of all file kinds that are not versioned separately.
 pub const FORMAT_VERSION: u32 = 1;
 
 /// Encodes a small file.
 ///
 /// # Panics
-/// If the fields can't be encoded, which none of Skink's types can bring about.
+/// Panics if the fields cannot be encoded, which is impossible for Skink's types.
 pub fn encode<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
     encode_version(magic, FORMAT_VERSION, fields)
 }
 
-/// Encodes a small file of a kind that has versions of its own.
+/// Encodes a small file with an explicit format version.
 ///
 /// # Panics
-/// As [`encode`].
+/// See [`encode`].
 pub fn encode_version<T: Serialize>(magic: &[u8; 8], version: u32, fields: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PAGE_LEN);
     bytes.extend_from_slice(magic);
     bytes.extend_from_slice(&version.to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
-    let Ok(mut bytes) = postcard::to_extend(fields, bytes) else { panic!("plain data can be encoded") };
+    let Ok(mut bytes) = postcard::to_extend(fields, bytes) else { panic!("encoding plain data cannot fail") };
     let len = u32::try_from(bytes.len() - BODY).unwrap_or(u32::MAX);
     bytes[12..16].copy_from_slice(&len.to_le_bytes());
     let crc = crc32fast::hash(&bytes);
@@ -49,10 +49,10 @@ pub fn encode_version<T: Serialize>(magic: &[u8; 8], version: u32, fields: &T) -
 /// Encodes a header page, padded to [`PAGE_LEN`].
 ///
 /// # Panics
-/// If the fields take more than a page.
+/// Panics if the fields do not fit in a page.
 pub fn encode_page<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
     let mut bytes = encode(magic, fields);
-    assert!(bytes.len() <= PAGE_LEN, "a header fits a page");
+    assert!(bytes.len() <= PAGE_LEN, "a header must fit in a page");
     bytes.resize(PAGE_LEN, 0);
     bytes
 }
@@ -60,35 +60,35 @@ pub fn encode_page<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
 /// Decodes a small file or a header page.
 ///
 /// # Errors
-/// What is wrong with it, for people.
+/// Returns a human-readable description of the problem.
 pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, String> {
     open(magic, FORMAT_VERSION..=FORMAT_VERSION, bytes)?.fields()
 }
 
-/// A page whose checksum matches, of a version that is read: its fields are still to be decoded.
+/// A page with a valid checksum and a supported version, whose fields are not decoded yet.
 #[derive(Debug)]
 pub struct Page<'b> {
-    /// Its format version.
+    /// The format version.
     pub version: u32,
-    /// What follows the checksum.
+    /// The bytes after the checksum.
     pub padding: &'b [u8],
     body: &'b [u8],
 }
 
 impl Page<'_> {
-    /// Decodes its fields, whose type its version says.
+    /// Decodes the fields. The caller chooses `T` according to the version.
     ///
     /// # Errors
-    /// What is wrong with them, for people.
+    /// Returns a human-readable description of the problem.
     pub fn fields<T: DeserializeOwned>(&self) -> Result<T, String> {
         postcard::from_bytes(self.body).map_err(|error| format!("its header can't be decoded: {error}"))
     }
 }
 
-/// Opens a small file or a header page of one of these versions.
+/// Validates a small file or a header page, accepting the given format versions.
 ///
 /// # Errors
-/// What is wrong with it, for people.
+/// Returns a human-readable description of the problem.
 pub fn open<'b>(magic: &[u8; 8], versions: RangeInclusive<u32>, bytes: &'b [u8]) -> Result<Page<'b>, String> {
     let name = String::from_utf8_lossy(magic);
     let word = |at: usize| bytes.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes);
@@ -103,7 +103,7 @@ pub fn open<'b>(magic: &[u8; 8], versions: RangeInclusive<u32>, bytes: &'b [u8])
     if word(end) != Some(crc32fast::hash(&bytes[..end])) {
         return Err("the checksum of its header does not match".into());
     }
-    // After the checksum, so that a flipped bit is not taken for another version.
+    // Check the version after the checksum, so that a flipped bit is not mistaken for another version.
     if !versions.contains(&version) {
         let (oldest, newest) = versions.into_inner();
         let read =
@@ -115,7 +115,7 @@ pub fn open<'b>(magic: &[u8; 8], versions: RangeInclusive<u32>, bytes: &'b [u8])
     Ok(Page { version, padding: &bytes[end + 4..], body })
 }
 
-/// Whether a small file or a header page is whole, and of a version after this one.
+/// Returns whether a small file or a header page is intact and has a format version above `version`.
 pub fn is_newer(magic: &[u8; 8], version: u32, bytes: &[u8]) -> bool {
     open(magic, 0..=u32::MAX, bytes).is_ok_and(|page| page.version > version)
 }
@@ -125,7 +125,7 @@ mod tests {
     use super::{PAGE_LEN, decode, encode, encode_page, encode_version, is_newer, open};
 
     #[test]
-    fn pages_keep_their_fields_and_show_damage() {
+    fn page_round_trips_and_detects_corruption() {
         let page = encode_page(b"SKINKTST", &(7_u64, "name".to_string()));
         assert_eq!(page.len(), PAGE_LEN);
         assert_eq!(decode(b"SKINKTST", &page), Ok((7_u64, "name".to_string())));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn error_names_unsupported_version() {
         let mut page = encode(b"SKINKTST", &1_u8);
         page[8] = 2;
         let end = page.len() - 4;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_can_have_versions_of_its_own() {
+    fn file_kinds_can_have_own_versions() {
         let page = encode_version(b"SKINKTST", 2, &7_u8);
         let opened = open(b"SKINKTST", 1..=2, &page).unwrap();
         assert_eq!((opened.version, opened.fields()), (2, Ok(7_u8)));
@@ -160,6 +160,6 @@ mod tests {
         let refusal = open(b"SKINKTST", 3..=4, &page).unwrap_err();
         assert!(refusal.contains("version 2, this program reads versions 3 to 4:"), "{refusal}");
         assert!(is_newer(b"SKINKTST", 1, &page) && !is_newer(b"SKINKTST", 2, &page));
-        assert!(!is_newer(b"SKINKTST", 1, &page[..page.len() - 1]), "what is damaged says nothing of its version");
+        assert!(!is_newer(b"SKINKTST", 1, &page[..page.len() - 1]), "a corrupt page's version is not trusted");
     }
 }

@@ -1,38 +1,38 @@
-//! Positions: in the total order, and in the log. Each is a type of its own with checked arithmetic.
+//! Newtypes with checked arithmetic for positions in the total order and in the WAL.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The position of a batch's header in the total order; the first is 1, there are no gaps. 0 stands before all.
+/// The position of a batch header in the total order. Instances start at 1 and have no gaps; 0 precedes them all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Instance(u64);
 
 impl Instance {
     /// Before the first instance.
     pub const ZERO: Instance = Instance(0);
-    /// The last instance that a revision can name.
+    /// The highest instance that fits in a revision.
     pub const MAX: Instance = Instance((1 << (63 - Revision::INDEX_BITS)) - 1);
 
-    /// The instance with this number, `None` past [`Instance::MAX`].
+    /// Returns the instance with this number, or `None` if it exceeds [`Instance::MAX`].
     pub fn new(number: u64) -> Option<Instance> {
         (number <= Instance::MAX.0).then_some(Instance(number))
     }
 
-    /// Its number.
+    /// Returns the instance's number.
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// The one after it.
+    /// Returns the next instance.
     ///
     /// # Panics
-    /// At [`Instance::MAX`], after 2^47 batches.
+    /// Panics at [`Instance::MAX`], after 2^47 batches.
     pub fn next(self) -> Instance {
         assert!(self < Instance::MAX, "instances are exhausted");
         Instance(self.0 + 1)
     }
 
-    /// The revision of the command with this index in the instance's batch.
+    /// Returns the revision of the command at `index` in this instance's batch.
     pub fn revision(self, index: u16) -> Revision {
         Revision((self.0 << Revision::INDEX_BITS) | u64::from(index))
     }
@@ -46,33 +46,33 @@ impl fmt::Display for Instance {
 
 /// The position of one command in the total order: instance (47 bits) and index in the batch (16 bits).
 ///
-/// It fits an `i64`, so that any client can hold it.
+/// A revision fits in an `i64`, so that any client can represent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Revision(u64);
 
 impl Revision {
     const INDEX_BITS: u32 = 16;
-    /// Most commands in a batch.
+    /// The most commands in a batch.
     pub const MAX_BATCH_COMMANDS: usize = 1 << Self::INDEX_BITS;
     /// Before the first command.
     pub const ZERO: Revision = Revision(0);
 
-    /// The revision that this number is.
+    /// Wraps a raw revision number.
     pub fn from_raw(number: u64) -> Revision {
         Revision(number)
     }
 
-    /// Its number.
+    /// Returns the raw revision number.
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// The instance of its batch.
+    /// Returns the instance of the command's batch.
     pub fn instance(self) -> Instance {
         Instance(self.0 >> Self::INDEX_BITS)
     }
 
-    /// Its index in the batch.
+    /// Returns the command's index in its batch.
     pub fn index(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
@@ -84,28 +84,28 @@ impl fmt::Display for Revision {
     }
 }
 
-/// A byte position in the write-ahead log, counted over all its files from the first one ever.
+/// A byte position in the WAL, counted across all its files from the first one ever written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LogPosition(u64);
 
 impl LogPosition {
-    /// Before everything.
+    /// The start of the WAL.
     pub const ZERO: LogPosition = LogPosition(0);
 
-    /// The position at this byte.
+    /// Wraps a byte offset.
     pub fn new(byte: u64) -> LogPosition {
         LogPosition(byte)
     }
 
-    /// The byte.
+    /// Returns the byte offset.
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// So many bytes on.
+    /// Returns the position `bytes` bytes later.
     ///
     /// # Panics
-    /// After 2^64 bytes.
+    /// Panics if the position overflows 64 bits.
     pub fn plus(self, bytes: u64) -> LogPosition {
         match self.0.checked_add(bytes) {
             Some(byte) => LogPosition(byte),
@@ -113,7 +113,7 @@ impl LogPosition {
         }
     }
 
-    /// Bytes from `earlier` to this position, 0 if it is not earlier.
+    /// Returns the number of bytes from `earlier` to this position, or 0 if `earlier` is not earlier.
     pub fn since(self, earlier: LogPosition) -> u64 {
         self.0.saturating_sub(earlier.0)
     }

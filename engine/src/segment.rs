@@ -1,13 +1,14 @@
-//! Segments: one part of the state each, by hash of the key.
+//! Segments: hash partitions of the state.
 //!
-//! A segment is one file of [records](record), of which what a cut names never changes, and an index over it. What
-//! belongs to one generation of the file stands in [`installed::Installed`]; a [`Segment`] adds the lock, the
-//! counters that a cut reads without the lock, and the way from *waiting* (its file lies there, nothing was read) to
+//! A segment is one file of [records](record) and an index over it. Data that belongs to a cut never changes.
+//! [`installed::Installed`] holds the state of one generation of the file. [`Segment`] adds the lock, the counters that
+//! a cut reads without the lock, and the transition from *waiting* (the file exists but has not been read) to
+//! *installed*.
 //! *installed*.
 //!
 //! ```text
 //! waiting --install: map, check, index the tail--> installed --compact, flush--> the next generation
-//!    ^------------ a donor's checkpoint takes the place of the state ------'
+//!    ^------------ a donor's checkpoint replaces the state ----------------'
 //! ```
 
 mod ages;
@@ -27,7 +28,7 @@ pub(crate) use walk::Reading;
 #[cfg(test)]
 mod tests;
 
-/// What a version adds to its segment's digest.
+/// Returns a version's contribution to its segment's digest.
 #[cfg(test)]
 pub(crate) fn content_digest(key: &[u8], content: &Content<'_>, key_hash: u64) -> u64 {
     record::Head::new(key, content, 0).content_digest(key_hash)
@@ -53,26 +54,26 @@ use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bytes that compaction copies, at most, for each time that a range read has passed a tombstone: some 10 MB a second beside a client that
-/// does nothing else. And how often that may happen in any case.
+/// Maximum bytes that compaction copies per tombstone skipped by a range read: about 10 MB/s for a client that does
+/// nothing else. `FEW_TOMBSTONES` skips are always tolerated.
 const BYTES_FOR_A_TOMBSTONE: u64 = 4;
 const FEW_TOMBSTONES: u64 = 16 << 10;
 
-/// What a segment holds, as its records say (S3).
+/// Totals over a segment's live records (S3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
-    /// Keys, tombstones left out.
+    /// Number of keys, excluding tombstones.
     pub live_records: u64,
-    /// Bytes of their records with padding.
+    /// Size of their records in bytes, including padding.
     pub live_bytes: u64,
-    /// Keys that have an expiry.
+    /// Number of keys with an expiry time.
     pub expiring_records: u64,
-    /// Sum over live records of what identifies their content, in any order; equal on all replicas.
+    /// Order-independent sum of the live records' content hashes; equal on all replicas.
     pub digest: u64,
 }
 
 impl Totals {
-    /// What one version adds.
+    /// Returns the contribution of one version.
     #[inline]
     fn of(head: &record::Head, hash: KeyHash) -> Totals {
         match head.kind {
@@ -86,7 +87,6 @@ impl Totals {
         }
     }
 
-    /// Both together.
     fn plus(self, other: Totals) -> Totals {
         Totals {
             live_records: self.live_records + other.live_records,
@@ -96,7 +96,7 @@ impl Totals {
         }
     }
 
-    /// One version goes, another one comes.
+    /// Subtracts the old version and adds the new one.
     #[inline]
     fn replace(&mut self, old: &Totals, new: &Totals) {
         self.live_records = self.live_records - old.live_records + new.live_records;
@@ -106,18 +106,18 @@ impl Totals {
     }
 }
 
-/// One segment's part of a cut: a generation of its file, a length of it, and what is in that length.
+/// One segment's part of a cut: a file generation, a length, and the totals at that length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SegmentCut {
-    /// The file.
+    /// Generation of the file.
     pub generation: Generation,
-    /// Its length; 0 where there is no file as nothing was ever written.
+    /// File length in bytes; 0 if nothing was ever written and no file exists.
     pub length: u64,
-    /// What is in it.
+    /// Totals of the records within `length`.
     pub totals: Totals,
 }
 
-/// What the lock protects.
+/// State protected by the segment lock.
 struct State {
     phase: Phase,
     /// Earlier generations that a pinned cut still reads.
@@ -142,27 +142,27 @@ enum Phase {
 /// One segment.
 pub(crate) struct Segment {
     id: SegmentId,
-    // What a cut reads when no command is in flight, without the lock.
+    // A cut reads these counters without the lock, while no command is in flight.
     generation: AtomicU32,
     length: AtomicU64,
     live_records: AtomicU64,
     live_bytes: AtomicU64,
     expiring_records: AtomicU64,
     digest: AtomicU64,
-    /// Bytes of the present generation below never change: a cut names them (S1).
+    /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
-    /// How often range reads have passed a tombstone of the present generation.
+    /// Number of times range reads have skipped a tombstone of the current generation.
     tombstones_passed: AtomicU64,
     is_installed: AtomicBool,
     installation_us: AtomicU64,
-    /// The last one who would not wait long for the lock did not get it.
+    /// Whether the last `lock_soon` call timed out.
     is_held_up: AtomicBool,
     state: Mutex<State>,
 }
 
 impl Segment {
-    /// A segment that waits to be installed at this cut.
+    /// Creates a segment that is waiting to be installed at `cut`.
     pub fn waiting(id: SegmentId, cut: SegmentCut) -> Segment {
         let segment = Segment {
             id,
@@ -193,12 +193,12 @@ impl Segment {
         self.digest.store(cut.totals.digest, Ordering::Release);
     }
 
-    /// Its number.
+    /// Returns the segment's id.
     pub fn id(&self) -> SegmentId {
         self.id
     }
 
-    /// Where it stands. Exact as a whole when no command is in flight.
+    /// Returns the current position. Its fields are mutually consistent only while no command is in flight.
     pub fn cut(&self) -> SegmentCut {
         SegmentCut {
             generation: Generation(self.generation.load(Ordering::Acquire)),
@@ -212,57 +212,58 @@ impl Segment {
         }
     }
 
-    /// Where it stands, to be named by a cut: what lies below never changes from now on (S1). No command may be in
-    /// flight, and no other generation be put in place.
+    /// Returns the current position for a cut and makes the data below it immutable (S1). The caller must ensure that
+    /// no command is in flight and that the generation is not being replaced.
     pub fn freeze(&self) -> SegmentCut {
         let cut = self.cut();
         self.frozen.store(cut.length, Ordering::Release);
         cut
     }
 
-    /// Bytes at the end of its file that were not given to the disk yet.
+    /// Returns the number of bytes at the end of the file not yet submitted for writeback.
     pub fn unwritten(&self) -> u64 {
         self.unwritten.load(Ordering::Relaxed)
     }
 
-    /// A range read passes a tombstone of one of its generations.
+    /// Counts a tombstone of `generation` that a range read skipped.
     pub fn pass_tombstone(&self, generation: Generation) {
         if generation.0 == self.generation.load(Ordering::Relaxed) {
             self.tombstones_passed.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Whether range reads have lost more time to its tombstones than it takes to compact it. Where keys come and go as in a queue, each
-    /// read of the first one passes all that are gone, however few bytes those are.
+    /// Returns whether range reads have spent more time skipping tombstones than compaction would take. In a queue
+    /// workload, every read of the first key skips all deleted keys, however few bytes they occupy.
     pub fn hinders_ranges(&self) -> bool {
         let worth = self.live_bytes.load(Ordering::Relaxed) / BYTES_FOR_A_TOMBSTONE;
         self.tombstones_passed.load(Ordering::Relaxed) > worth.max(FEW_TOMBSTONES)
     }
 
-    /// Whether commands can be executed on it at once.
+    /// Returns whether the segment is ready for commands.
     pub fn is_installed(&self) -> bool {
-        // Without the lock, which whoever installs it holds all the time.
+        // Avoids the lock, which is held for the whole install.
         self.is_installed.load(Ordering::Acquire)
     }
 
-    /// How long it took to install it, if it is installed.
+    /// Returns how long the install took, if the segment is installed.
     pub fn installation(&self) -> Option<Duration> {
         self.is_installed().then(|| Duration::from_micros(self.installation_us.load(Ordering::Relaxed)))
     }
 
-    /// Locks it, installing it first where it waits.
+    /// Locks the segment, installing it first if necessary.
     ///
     /// # Errors
-    /// Those of installing it: the segment stays waiting.
+    /// The install failed; the segment remains waiting.
     #[inline]
     pub fn lock(&self, place: &Place) -> Result<Guard<'_>, Fault> {
         self.install(self.state.lock(), place)
     }
 
-    /// The same, unless somebody has it for long, as one who waits for a disk that does not answer. Only the first who asks waits for that.
+    /// Like [`Segment::lock`], but returns `None` after a timeout, for example if the holder is blocked on a stalled
+    /// disk. After one timeout, later calls do not wait until one of them gets the lock.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Segment::lock`].
     pub fn lock_soon(&self, place: &Place) -> Result<Option<Guard<'_>>, Fault> {
         let patience =
             if self.is_held_up.load(Ordering::Relaxed) { Duration::ZERO } else { Duration::from_millis(250) };
@@ -284,14 +285,15 @@ impl Segment {
         Ok(Guard { segment: self, state, is_changed: false })
     }
 
-    /// Locks it only if it is installed: what waits has nothing to compact, to refresh or to verify in memory.
+    /// Locks the segment only if it is installed. A waiting segment has nothing in memory to compact, refresh or
+    /// verify.
     pub fn lock_installed(&self) -> Option<Guard<'_>> {
         let state = self.state.lock();
-        // Not `then_some`: a guard of a waiting segment must not even be made.
+        // Not `then_some`: a guard must never be constructed for a waiting segment.
         matches!(state.phase, Phase::Installed(_)).then(|| Guard { segment: self, state, is_changed: false })
     }
 
-    /// Where the index has a key, if nobody has the lock.
+    /// Returns the index memory to prefetch for a key, if the lock is free.
     pub fn slot_of(&self, hash: KeyHash) -> Option<Needed> {
         match &self.state.try_lock()?.phase {
             Phase::Installed(installed) => installed.slot_of(hash),
@@ -299,7 +301,7 @@ impl Segment {
         }
     }
 
-    /// Where the record is that a key seems to have, and where its next one goes if it is written, if nobody has the lock.
+    /// Reports the record memory to prefetch for a key, if the lock is free. See [`Installed::records_of`].
     pub fn records_of(&self, hash: KeyHash, access: Access, needed: &mut impl FnMut(Needed)) {
         if let Some(state) = self.state.try_lock()
             && let Phase::Installed(installed) = &state.phase
@@ -308,22 +310,22 @@ impl Segment {
         }
     }
 
-    /// Locks it as it is, to put another state in its place.
+    /// Locks the segment without installing it, so that its state can be replaced.
     pub fn hold(&self) -> Held<'_> {
         Held { segment: self, state: self.state.lock() }
     }
 
-    /// Earlier generations that are kept.
+    /// Returns the number of retired generations.
     #[cfg(test)]
     pub fn retired(&self) -> usize {
         self.state.lock().retired.len()
     }
 
-    /// Lets go of earlier generations but those that pinned cuts need, as is asked under the lock.
+    /// Drops the retired generations that no pinned cut needs. `is_needed` is called under the lock.
     pub fn drop_retired(&self, is_needed: impl Fn(Generation) -> bool) {
         let mut state = self.state.lock();
         let retired: Vec<Installed> = state.retired.extract_if(.., |old| !is_needed(old.generation())).collect();
-        // Unmapped when no lock is held.
+        // Unmap after releasing the lock.
         drop(state);
         drop(retired);
     }
@@ -336,25 +338,25 @@ pub(crate) struct Held<'s> {
 }
 
 impl Held<'_> {
-    /// The segment's number.
+    /// Returns the segment's id.
     pub fn id(&self) -> SegmentId {
         self.segment.id
     }
 
-    /// Where it stands.
+    /// Returns the segment's current position.
     pub fn cut(&self) -> SegmentCut {
         self.segment.cut()
     }
 
-    /// Lets it wait at another cut. Keeps the old generation readable where a cut is pinned, else gives it back, to be
-    /// dropped when no lock is held.
+    /// Resets the segment to waiting at `cut`. With `keep_old`, the old generation stays readable for pinned cuts;
+    /// otherwise it is returned, and the caller should drop it with no lock held.
     pub fn wait_at(&mut self, cut: SegmentCut, keep_old: bool) -> Option<Box<Installed>> {
         let old = std::mem::replace(&mut self.state.phase, Phase::Waiting(cut));
         self.segment.is_installed.store(false, Ordering::Release);
         self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         self.segment.unwritten.store(0, Ordering::Relaxed);
         self.segment.publish(&cut);
-        // A checkpoint names all of it.
+        // The whole file belongs to a checkpoint.
         self.segment.frozen.store(cut.length, Ordering::Release);
         match old {
             Phase::Installed(old) if keep_old => {
@@ -367,26 +369,26 @@ impl Held<'_> {
     }
 }
 
-/// A locked, installed segment. Its counters are published when it is let go.
+/// A locked, installed segment. Dropping the guard publishes the segment's counters.
 pub(crate) struct Guard<'s> {
     segment: &'s Segment,
     state: MutexGuard<'s, State>,
-    /// Whether somebody could have changed what the counters say.
+    /// Whether the counters may have changed.
     is_changed: bool,
 }
 
 impl Guard<'_> {
-    /// The segment's number.
+    /// Returns the segment's id.
     pub fn id(&self) -> SegmentId {
         self.segment.id
     }
 
-    /// The segment.
+    /// Returns the locked segment.
     pub fn segment(&self) -> &Segment {
         self.segment
     }
 
-    /// The present generation.
+    /// Returns the current generation.
     #[inline]
     pub fn installed(&self) -> &Installed {
         match &self.state.phase {
@@ -395,7 +397,7 @@ impl Guard<'_> {
         }
     }
 
-    /// The present generation, to change.
+    /// Returns the current generation for modification.
     #[inline]
     pub fn installed_mut(&mut self) -> &mut Installed {
         self.is_changed = true;
@@ -405,28 +407,28 @@ impl Guard<'_> {
         }
     }
 
-    /// Writes a version, for which room was [reserved](Installed::reserve).
+    /// Writes a version into space that was [reserved](Installed::reserve) earlier.
     ///
     /// # Errors
-    /// Only damage of the version that it replaces.
+    /// The replaced version is corrupt.
     #[inline]
     pub fn append(&mut self, hash: KeyHash, key: &[u8], content: &Content<'_>) -> Result<(), Fault> {
         let frozen = self.frozen();
         self.installed_mut().append(hash, key, content, frozen)
     }
 
-    /// Whether so much was appended since the last cut that a new file is worth it: see [`Installed::is_rewritten`].
+    /// Returns whether enough was appended since the last cut to justify a new file. See [`Installed::is_rewritten`].
     pub fn is_rewritten(&self) -> bool {
         self.installed().is_rewritten(self.frozen())
     }
 
-    /// Length of the file at the last cut, pinned ones included: no cut names more of it.
+    /// Returns the file length at the latest cut, including pinned cuts. No cut extends beyond it.
     #[inline]
     pub fn frozen(&self) -> u64 {
         self.segment.frozen.load(Ordering::Acquire)
     }
 
-    /// The generation with this number, if it is the present one or pinned.
+    /// Returns the given generation if it is current or pinned.
     pub fn generation_mut(&mut self, generation: Generation) -> Option<&mut Installed> {
         if self.installed().generation() == generation {
             return Some(self.installed_mut());
@@ -434,12 +436,12 @@ impl Guard<'_> {
         self.state.retired.iter_mut().find(|retired| retired.generation() == generation)
     }
 
-    /// Puts another generation, or another index of the present one, in place; keeps the old one readable where a cut is pinned, else gives it back, to be
-    /// dropped when no lock is held.
+    /// Swaps in a new generation, or a new index for the current one. With `keep_old`, the old one stays readable for
+    /// pinned cuts; otherwise it is returned, and the caller should drop it with no lock held.
     pub fn replace(&mut self, new: Installed, keep_old: bool) -> Option<Installed> {
         let old = std::mem::replace(self.installed_mut(), new);
         if self.installed().generation() != old.generation() {
-            // No cut names a new generation yet.
+            // No cut refers to the new generation yet.
             self.segment.frozen.store(0, Ordering::Release);
             self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         }

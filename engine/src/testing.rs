@@ -1,14 +1,14 @@
-//! What tests of the engine and of everything above it share: a model of the commands' meaning,
-//! a state in memory, and strategies that make commands.
+//! Test support for the engine and the crates above it: a reference model of command semantics, an in-memory state, and
+//! proptest strategies for commands.
 //!
 //! ```text
 //! strategies::history  ->  steps  ->  Model             -> reply, entries
-//!                                 \->  what is tested   -> reply, entries   -> equal?
+//!                                 \->  code under test  -> reply, entries   -> equal?
 //! ```
 //!
-//! [`model`] is the specification that one reads: it mutates a map and knows nothing of
-//! [`evaluate`](mod@crate::evaluate). [`state`] applies evaluate's effects to a map. Replies are compared with
-//! [`model::agree`], which holds a scan to its guarantee and everything else to equality.
+//! [`model`] is the readable specification: it mutates a map and is independent of [`evaluate`](mod@crate::evaluate).
+//! [`state`] applies the effects of `evaluate` to a map. [`model::agree`] compares replies: scans must satisfy their
+//! guarantee, and all other replies must be equal.
 
 pub mod model;
 pub mod state;

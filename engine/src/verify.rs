@@ -1,4 +1,4 @@
-//! Verifying: every checksum of a data directory or a backup, without using any index.
+//! Verifies every checksum in a data directory or a backup, without relying on any index.
 
 use crate::catalog::Catalog;
 use crate::directory::{Directory, Format, Stage};
@@ -11,45 +11,47 @@ use crate::position::Instance;
 use crate::segment::{Place, check_image_file, check_segment_file};
 use std::path::Path;
 
-/// What verifying found.
+/// The result of a verification.
 #[derive(Debug, Default)]
 pub struct VerifyReport {
-    /// Checkpoints that were looked at.
+    /// The instances of the checkpoints that were verified.
     pub checkpoints: Vec<Instance>,
-    /// Segment files that were read.
+    /// The number of segment files read.
     pub segment_files: usize,
-    /// Bytes of them.
+    /// The total size of those files, in bytes.
     pub segment_bytes: u64,
-    /// How many of them are still in the backup alone that the directory is restored from.
+    /// How many of those files are still only in the backup of an on-demand restore.
     pub lent_files: usize,
-    /// Keys in the newest checkpoint.
+    /// The number of keys in the newest checkpoint.
     pub live_records: u64,
-    /// Frames in the log behind the oldest checkpoint.
+    /// The number of WAL frames after the oldest checkpoint.
     pub log_frames: usize,
-    /// Bytes of a torn last write, which was never acknowledged; no damage.
+    /// Bytes of a torn final WAL write. It was never acknowledged, so it is not corruption.
     pub torn: u64,
-    /// Bytes of a donor's checkpoint that is being received, or was when a process ended: it counts for nothing, and is
-    /// checked before it does.
+    /// Bytes of a partially received checkpoint. It is not part of the state, and is verified before it is installed.
     pub incoming: u64,
-    /// What is wrong, each with file and offset.
+    /// The problems found, each with its file and offset.
     pub damage: Vec<Fault>,
 }
 
 impl VerifyReport {
-    /// Whether nothing is wrong.
+    /// Returns whether no problem was found.
     pub fn is_clean(&self) -> bool {
         self.damage.is_empty()
     }
 }
 
-/// Times that a directory in use is looked at, while its checkpoints are replaced by others.
+/// The most attempts to verify a directory whose checkpoints keep being replaced.
 const MAX_LOOKS: usize = 5;
 
-/// Verifies a data directory, or a checkpoint's folder (a backup). A directory in use can be verified too: what
-/// is in its checkpoints does not change. Where some were let go of meanwhile, it begins again.
+/// Verifies a data directory, or a checkpoint folder such as a backup.
+///
+/// The directory may be in use, because checkpoints are immutable. If an attempt finds problems while the set of
+/// checkpoints changed, the verification starts over.
 ///
 /// # Errors
-/// The folder is neither, or can't be read; or its checkpoints change too fast. Damage is not an error here but in the report.
+/// Fails if the folder is neither of these, cannot be read, or has its checkpoints replaced too quickly. Corruption is
+/// listed in the report rather than returned as an error.
 pub fn verify(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     let checkpoints = || environment.disk.list(&Directory::at(root).checkpoints()).unwrap_or_default();
     for _ in 0..MAX_LOOKS {
@@ -86,7 +88,7 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     if format.stage == Stage::BeingRestored {
         return Err(directory.half_restored());
     }
-    // What a start would refuse.
+    // Report anything that startup would refuse.
     note(directory.check_folders(environment), &mut report)?;
     note(check_names(environment, &directory), &mut report)?;
     report.incoming = incoming_bytes(environment, &directory);
@@ -119,14 +121,14 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     Ok(report)
 }
 
-/// What lies where a donor's checkpoint is received. It may go while one looks.
+/// Returns the size of a partially received checkpoint. Its files may disappear at any time.
 fn incoming_bytes(environment: &Environment, directory: &Directory) -> u64 {
     let (disk, folder) = (&environment.disk, directory.incoming());
     let names = disk.list(&folder).unwrap_or_default();
     names.iter().filter_map(|name| disk.metadata(&folder.join(name)).ok()).map(|metadata| metadata.len).sum()
 }
 
-/// Keeps damage for the report; other faults end the verification.
+/// Adds corruption and refusals to the report. Any other fault ends the verification.
 fn note<T>(result: Result<T, Fault>, report: &mut VerifyReport) -> Result<Option<T>, Fault> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -164,8 +166,8 @@ fn verify_checkpoint(
     Ok(Some(manifest))
 }
 
-/// A server goes on with the files in `segments`. They are those of the newest checkpoint under another name, unless the directory was copied
-/// file by file.
+/// Verifies the files in `segments/`, which a server would use. They are normally hard links to the newest checkpoint's
+/// files and are skipped, but they are separate copies if the directory was copied file by file.
 fn verify_live(
     environment: &Environment,
     directory: &Directory,
@@ -188,7 +190,7 @@ fn verify_live(
     Ok(())
 }
 
-/// A missing file is damage, too.
+/// Reports a missing file as corruption.
 fn readable(result: Result<(), Fault>, path: &Path) -> Result<(), Fault> {
     match result {
         Err(Fault::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
@@ -207,13 +209,14 @@ fn verify_log(
 ) -> Result<(), Fault> {
     let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
     let files = LogFiles::new(environment, &directory.log(), options, format.directory);
-    // Of a running or crashed process the end is not known, so all of the last file is searched.
+    // The end of a running or crashed server's WAL is unknown, so scan the whole last file.
     let scanned = log::scan(&files, oldest.log_position, false).map_err(|fault| {
-        let is_newest_whole = oldest.instance < newest.instance && log::scan(&files, newest.log_position, false).is_ok();
+        let is_newest_whole =
+            oldest.instance < newest.instance && log::scan(&files, newest.log_position, false).is_ok();
         match fault {
             Fault::Corrupt { .. } | Fault::Refused(_) if is_newest_whole => Fault::Refused(format!(
-                "the older checkpoint, of instance {}, can't be started from, which is needed only if the newest one is damaged: {}; \
-                 no data is lost, and the next checkpoint replaces it",
+                "the older checkpoint, of instance {}, is unusable, but is needed only if the newest one is damaged: \
+                 {}; no data is lost, and the next checkpoint replaces it",
                 oldest.instance,
                 fault.without_advice()
             )),
@@ -222,7 +225,7 @@ fn verify_log(
     });
     let Some(scan) = note(scanned, report)? else { return Ok(()) };
     report.torn = scan.torn;
-    // What a start would look for must be there, too: the end may have been cut off where a frame ends.
+    // Also read the frames that the sidecar index lists: the WAL may have been truncated at a frame boundary.
     let files = files.with_outline(&directory.outline());
     let from = newest.log_position;
     let noted = note(log::scan_with(&files, from, false, &files.outline_from(from)), report)?;

@@ -1,9 +1,11 @@
-//! Files on disk as each version has them, byte for byte: what old programs wrote is read, and what is written is the same.
+//! Golden tests of the on-disk formats: files from older versions are still readable, and new files match byte for
+//! byte.
 //!
-//! The fixtures in `tests/golden` are data directories and a log, without the zeros at the ends of the preallocated
-//! files. After a deliberate change of a format `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written`
-//! writes them anew. Old ones must stay readable, so that is a new folder next to this version's: in `version-3` is the
-//! directory, whose manifest differs from those of versions 1 and 2. The log is the same.
+//! The fixtures in `tests/golden` are data directories and a WAL, without the trailing zeros of preallocated files.
+//! After a deliberate format change, regenerate them with
+//! `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written`.
+//! Old fixtures must stay readable, so a new version gets a new folder. `version-3` holds the directory, whose manifest
+//! differs from versions 1 and 2; the WAL format is unchanged.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const BLOCK: usize = 4096;
-/// The directory that is written, and the older ones that are still read, with what the order keeps in them.
+/// The current fixture directory. The older ones below must stay readable and are listed with their ordering state.
 const DIRECTORY: &str = "version-3/directory";
 const OLD_DIRECTORIES: [(&str, &[u8]); 2] = [("version-1/directory", b""), ("version-2/directory", ORDERING)];
 const LOG: &str = "version-1/log";
@@ -40,7 +42,7 @@ fn fixtures(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-/// An empty simulated disk, and random numbers that count: what depends on a generator would change with it.
+/// Returns an empty simulated disk with a counter as its random source, so that fixtures do not depend on a generator.
 fn environment() -> (Environment, SimDisk) {
     let disk = SimDisk::new(1, 1 << 20);
     let next = AtomicU64::new(0x1122_3344_5566_7700);
@@ -52,12 +54,12 @@ fn environment() -> (Environment, SimDisk) {
     (environment, disk)
 }
 
-/// Files that are preallocated: their length is no part of the format.
+/// Returns whether a file is preallocated, in which case its length is not part of the format.
 fn is_preallocated(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "seg" || extension == "log")
 }
 
-/// The files below a folder of the simulated disk, by their names from there.
+/// Returns the files under a folder of the simulated disk, keyed by relative path.
 fn files_of(disk: &SimDisk, folder: &Path, is_wanted: impl Fn(&Path) -> bool) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for path in disk.paths() {
@@ -75,7 +77,7 @@ fn files_of(disk: &SimDisk, folder: &Path, is_wanted: impl Fn(&Path) -> bool) ->
     files
 }
 
-/// Compares the files with the fixtures, or writes the fixtures where that is asked for.
+/// Compares the files with the fixtures, regenerating the fixtures first if requested.
 fn expect_fixtures(name: &str, files: &BTreeMap<PathBuf, Vec<u8>>) {
     let folder = fixtures(name);
     if std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
@@ -129,7 +131,7 @@ fn put(mode: PutMode, key: &str, value: &'static [u8], expiry: Expiry) -> Comman
     Command::Put(Put { expiry, ..Put::new(mode, Bytes::copy_from_slice(key.as_bytes()), value) })
 }
 
-/// What is executed before the images are made: each kind of record, and enough keys for a bucket to overflow.
+/// Returns the commands executed before the images are built: every record kind, and enough keys to overflow a bucket.
 fn before_images() -> Vec<Command> {
     let mut commands = vec![
         put(PutMode::Create, "a", b"first", Expiry::Never),
@@ -144,7 +146,7 @@ fn before_images() -> Vec<Command> {
     commands
 }
 
-/// What is executed after: records that a start indexes.
+/// Returns the commands executed after the images are built, whose records startup must index.
 fn after_images() -> Vec<Command> {
     vec![
         put(PutMode::Upsert, "a", b"third", Expiry::Never),
@@ -162,7 +164,7 @@ fn execute(engine: &Engine, commands: &[Command], first: u64) -> u64 {
         let context = Context { revision, now_ms: TIME_MS + instance, max_value_len };
         let reply = engine.execute(command, context).unwrap();
         assert!(!matches!(reply, Reply::Failed(_)), "{command:?}: {reply:?}");
-        // A cut names each version, so that none takes the place of the one before.
+        // Take a cut after each command to prevent in-place updates.
         engine.cut(Instance::new(instance).unwrap(), TIME_MS + instance, LogPosition::new(0), Vec::new(), Vec::new());
     }
     first + commands.len() as u64
@@ -185,7 +187,7 @@ const PROXIES: [ProxyPosition; 2] = [
 ];
 const ORDERING: &[u8] = b"what the order keeps";
 
-/// Makes the data directory that the fixtures are of; answers with what is in it.
+/// Creates the data directory that the fixtures capture and returns its entries.
 fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
     let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
     let next = execute(&engine, &before_images(), 1);
@@ -197,29 +199,29 @@ fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
     entries(&engine)
 }
 
-/// Of the data directory: what a start reads, apart from the first checkpoint, which is empty.
+/// Returns whether startup reads this file, excluding the empty initial checkpoint.
 fn is_of_directory(name: &Path) -> bool {
     let is_read = name.starts_with("checkpoints") || name.starts_with("log") || name == Path::new("FORMAT");
     is_read && !name.starts_with("checkpoints/0000000000000000")
 }
 
 #[test]
-fn a_data_directory_is_written_as_ever() {
+fn written_directory_matches_fixture() {
     let (environment, disk) = environment();
     make_directory(&environment);
     expect_fixtures(DIRECTORY, &files_of(&disk, root(), is_of_directory));
 }
 
 #[test]
-fn a_data_directory_is_read_as_ever() {
+fn current_directory_fixture_is_readable() {
     expect_read(DIRECTORY, ORDERING);
 }
 
 #[test]
-fn data_directories_of_older_versions_are_read() {
+fn older_directory_fixtures_are_readable() {
     for (directory, ordering) in OLD_DIRECTORIES {
         expect_read(directory, ordering);
-        // What differs is the manifest, and nothing else.
+        // Only the manifest differs.
         let (old, new) = (read_fixtures(directory), read_fixtures(DIRECTORY));
         assert_eq!(old.keys().collect::<Vec<_>>(), new.keys().collect::<Vec<_>>());
         let changed: Vec<_> = old.iter().filter(|(path, bytes)| new[*path] != **bytes).map(|(path, _)| path).collect();
@@ -238,7 +240,7 @@ fn expect_read(fixtures: &str, ordering: &[u8]) {
     assert_eq!((report.segment_files, report.live_records), (2, 65));
 
     let (engine, opened) = Engine::open(environment, root(), EngineOptions::default()).unwrap();
-    assert_eq!(engine.format().shape.segments, OPTIONS.segments, "the directory counts, not the options");
+    assert_eq!(engine.format().shape.segments, OPTIONS.segments, "the directory overrides the options");
     assert_eq!(opened.manifest.proxies, PROXIES);
     assert_eq!(opened.manifest.ordering, ordering);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
@@ -250,7 +252,7 @@ fn expect_read(fixtures: &str, ordering: &[u8]) {
     assert_eq!(version("expires").3, 1_900_000_000_123);
     assert_eq!(version("number").1, "-7");
     assert!(!found.iter().any(|entry| entry.0 == "deleted" || entry.0 == "key:00"));
-    // From its records alone, without the images, it is the same.
+    // Without the images, the records alone yield the same state.
     let (environment, disk) = self::environment();
     put_fixtures(&disk, fixtures);
     disk.create_folder(&root().join("segments")).unwrap();
@@ -262,11 +264,11 @@ fn expect_read(fixtures: &str, ordering: &[u8]) {
 }
 
 #[test]
-fn the_images_of_the_fixtures_are_used() {
+fn fixture_images_are_valid() {
     let images =
         read_fixtures(DIRECTORY).into_keys().filter(|path| path.extension().is_some_and(|found| found == "idx"));
     assert_eq!(images.count(), 2);
-    // A damaged image only costs time, so that a changed format would not fail the test above: ask for damage.
+    // A corrupt image only costs time, so a format change would not fail the test above. Verify the images explicitly.
     let (environment, disk) = environment();
     put_fixtures(&disk, DIRECTORY);
     let folder = Manifest::folder(&root().join("checkpoints"), Instance::new(72).unwrap());
@@ -294,7 +296,7 @@ fn log_frames() -> Vec<(FrameKind, Vec<u8>)> {
 }
 
 #[test]
-fn a_log_is_written_as_ever() {
+fn written_wal_matches_fixture() {
     let (environment, disk) = environment();
     disk.create_folder(root()).unwrap();
     let mut writer = LogWriter::create(log_files(&environment)).unwrap();
@@ -312,7 +314,7 @@ fn a_log_is_written_as_ever() {
 }
 
 #[test]
-fn a_log_is_read_as_ever() {
+fn wal_fixture_is_readable() {
     let (environment, disk) = environment();
     put_fixtures(&disk, LOG);
     let files = log_files(&environment);

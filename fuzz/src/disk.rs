@@ -1,40 +1,40 @@
-//! Formats on disk. The work is done in the engine, which alone can reach their readers.
+//! Fuzz targets for the on-disk formats. The logic lives in the engine, where the decoders are private.
 
 use skink_engine::fuzzing;
 use std::path::Path;
 
-/// Header pages and manifests.
+/// Fuzzes header pages and manifests.
 pub fn page(data: &[u8]) {
     fuzzing::page(data);
     fuzzing::manifest(data);
 }
 
-/// Segment files and their records.
+/// Fuzzes segment files and their records.
 pub fn segment(data: &[u8]) {
     fuzzing::segment(data);
 }
 
-/// Images.
+/// Fuzzes index images.
 pub fn image(data: &[u8]) {
     fuzzing::image(data);
 }
 
-/// Heads of log frames.
+/// Fuzzes WAL frame headers.
 pub fn frame_head(data: &[u8]) {
     fuzzing::frame_head(data);
 }
 
-/// Logs.
+/// Fuzzes the WAL.
 pub fn log(data: &[u8]) {
     fuzzing::log(data);
 }
 
-/// Outlines of logs.
+/// Fuzzes WAL outlines, the sidecar indexes of WAL files.
 pub fn outline(data: &[u8]) {
     fuzzing::outline(data);
 }
 
-/// The engine's golden files with this extension or name, from an offset on.
+/// Returns the contents, from offset `from`, of the engine's golden files whose paths end with `ending`.
 fn golden(ending: &str, from: usize) -> Vec<Vec<u8>> {
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/tests/golden")];
     let mut found = Vec::new();
@@ -54,30 +54,30 @@ fn golden(ending: &str, from: usize) -> Vec<Vec<u8>> {
     found
 }
 
-/// Length of what stands before a page's body.
+/// Length of the header before a page's body, in bytes.
 const PAGE_HEAD: usize = 16;
 
-/// Seeds of [`page`]: bodies, and whole files.
+/// Returns seeds for [`page`]: page bodies and whole files.
 pub fn page_seeds() -> Vec<Vec<u8>> {
     [golden("FORMAT", 0), golden("FORMAT", PAGE_HEAD), golden("MANIFEST", PAGE_HEAD)].concat()
 }
 
-/// Seeds of [`segment`]: records.
+/// Returns seeds for [`segment`]: records.
 pub fn segment_seeds() -> Vec<Vec<u8>> {
     golden(".seg", 4096)
 }
 
-/// Seeds of [`image`].
+/// Returns seeds for [`image`].
 pub fn image_seeds() -> Vec<Vec<u8>> {
     golden(".idx", 0)
 }
 
-/// Seeds of [`frame_head`].
+/// Returns seeds for [`frame_head`].
 pub fn frame_head_seeds() -> Vec<Vec<u8>> {
     golden(".log", 4096).into_iter().map(|bytes| bytes.get(..40).unwrap_or_default().to_vec()).collect()
 }
 
-/// Seeds of [`log`]: what makes frames.
+/// Returns seeds for [`log`]: inputs from which the target builds frames.
 pub fn log_seeds() -> Vec<Vec<u8>> {
     vec![
         b"\x44\x05\x00seals\x42\x03\x00abc\x01\x02\x00de\x46\x00\x00".to_vec(),
@@ -86,7 +86,7 @@ pub fn log_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Seeds of [`outline`]: start and end of a write, and its frames.
+/// Returns seeds for [`outline`]: the start and end offsets of a write, followed by its frames.
 pub fn outline_seeds() -> Vec<Vec<u8>> {
     let ends = [4096_u64.to_le_bytes(), (64_u64 << 10).to_le_bytes()].concat();
     golden(".log", 4096).into_iter().map(|frames| [&ends[..], &frames].concat()).collect()

@@ -1,4 +1,4 @@
-//! What each fuzz target does with its input. None may panic, whatever the bytes.
+//! The fuzz targets. No input may make any of them panic.
 
 mod disk;
 mod ordering;
@@ -7,13 +7,13 @@ mod protocol;
 mod statement;
 mod transport;
 
-/// A target: what it is called, what it does, and inputs to start from.
+/// A fuzz target and its seed corpus.
 pub struct Target {
-    /// Its name.
+    /// The name given to `cargo fuzz run`.
     pub name: &'static str,
-    /// Runs it on one input.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// Inputs that get far.
+    /// Returns initial inputs that reach deep into the code.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
@@ -37,7 +37,7 @@ pub static TARGETS: [Target; 13] = [
 /// Runs the target with this name.
 ///
 /// # Panics
-/// If there is none, or if it found something.
+/// Panics if the target does not exist or finds a bug.
 pub fn run(name: &str, data: &[u8]) {
     match TARGETS.iter().find(|target| target.name == name) {
         Some(target) => (target.run)(data),

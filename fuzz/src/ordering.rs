@@ -1,4 +1,4 @@
-//! What replicas that know each other say, and what the order keeps on disk.
+//! Fuzz target for messages between authenticated peers and for the consensus layer's on-disk formats.
 
 use bytes::Bytes;
 use skink_replication::formation::{Announcement, Label};
@@ -7,10 +7,10 @@ use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Heartbeat, OrderingFrame};
 use skink_replication::wire::WireVersion;
 
-/// Beyond that of any format, so that a new one is not left out.
+/// Higher than the version of any format, so that new versions are covered automatically.
 const LAST_VERSION: u8 = 8;
 
-/// The same bytes as each of them. What is one comes back when it is written again.
+/// Decodes the input as every format and version. Anything that decodes must survive a round trip.
 pub fn ordering(data: &[u8]) {
     let of_version = |version: u8| [&[version], data].concat();
     for version in [WireVersion::OLDEST, WireVersion::NEWEST] {
@@ -39,7 +39,7 @@ pub fn ordering(data: &[u8]) {
     }
 }
 
-/// Seeds of [`ordering`]: what the golden tests have of each kind, without the version.
+/// Returns seeds for [`ordering`]: the golden examples of each format, without the version byte.
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
         include_str!("../../replication/tests/golden/peer-messages.txt"),
@@ -49,7 +49,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     lines.filter_map(|line| Some(bytes_of(line.split_once(' ')?.1)?.split_first()?.1.to_vec())).collect()
 }
 
-/// Bytes that are written in hexadecimal.
+/// Decodes a hexadecimal string.
 fn bytes_of(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).ok());
     digits.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect()

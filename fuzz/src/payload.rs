@@ -1,4 +1,4 @@
-//! Payloads of batches, which other replicas will send one day.
+//! Fuzz target for batch payloads, which replicas receive from their peers.
 
 use bytes::Bytes;
 use skink_engine::command::{Command, Put, PutMode, Transaction};
@@ -11,7 +11,7 @@ fn encode(commands: &[Command]) -> Bytes {
     BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1)).1
 }
 
-/// What can be decoded can be encoded again.
+/// Checks that any payload that decodes survives a round trip.
 pub fn payload(data: &[u8]) {
     if let Ok(commands) = decode(&Bytes::copy_from_slice(data)) {
         let again = decode(&encode(&commands)).map_err(|error| error.to_string());
@@ -19,7 +19,7 @@ pub fn payload(data: &[u8]) {
     }
 }
 
-/// Seeds of [`payload`].
+/// Returns seeds for [`payload`].
 pub fn seeds() -> Vec<Vec<u8>> {
     let put = Command::Put(Put::new(PutMode::Upsert, "key", "value"));
     let transaction = Command::Transaction(Transaction {

@@ -1,4 +1,4 @@
-//! Requests: their decoding from pieces, and what their arguments mean.
+//! Fuzz targets for incremental RESP request decoding and for command parsing.
 
 use bytes::{Bytes, BytesMut};
 use skink_engine::evaluate::Context;
@@ -25,7 +25,7 @@ fn decode<'d>(pieces: impl Iterator<Item = &'d [u8]>) -> (Vec<Arguments>, Option
     (requests, None)
 }
 
-/// The same requests come out of the bytes as a whole and in pieces; the first byte says how long those are.
+/// Checks that the input decodes to the same requests whole and in chunks. The first byte is the chunk size.
 pub fn resp_request(data: &[u8]) {
     let Some((&step, bytes)) = data.split_first() else { return };
     let whole = decode(std::iter::once(bytes));
@@ -33,7 +33,7 @@ pub fn resp_request(data: &[u8]) {
     assert_eq!(whole, pieces);
 }
 
-/// Seeds of [`resp_request`].
+/// Returns seeds for [`resp_request`].
 pub fn request_seeds() -> Vec<Vec<u8>> {
     let texts: [&[u8]; 4] = [
         b"\x01*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n*1\r\n$4\r\nPING\r\n",
@@ -44,7 +44,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.to_vec()).collect()
 }
 
-/// Arguments, each ended by a newline, are parsed; a command is executed, and its reply has an encoding.
+/// Parses newline-separated arguments. If they form a command, executes it and encodes the reply.
 pub fn redis_command(data: &[u8]) {
     let arguments: Arguments = data.split(|&byte| byte == b'\n').map(Bytes::copy_from_slice).collect();
     let Ok(Request::Execute { command, shape }) = parse(arguments) else { return };
@@ -61,7 +61,7 @@ pub fn redis_command(data: &[u8]) {
     }
 }
 
-/// Seeds of [`redis_command`].
+/// Returns seeds for [`redis_command`].
 pub fn command_seeds() -> Vec<Vec<u8>> {
     let lines = [
         "SET k v EX 10 NX GET",

@@ -1,10 +1,10 @@
-//! Statements: what is understood is printed so that it is understood as the same.
+//! Fuzz target for the statement parser.
 
 use skink_server::statement::{Limits, parse, parse_script};
 
 const LIMITS: Limits = Limits { max_text_len: 1 << 16, max_statements: 64, max_value_len: 1 << 12 };
 
-/// Any text.
+/// Parses arbitrary text, and checks that each statement survives printing and parsing again.
 pub fn statement(data: &[u8]) {
     match parse_script(data, LIMITS) {
         Ok(_) => {}
@@ -18,7 +18,7 @@ pub fn statement(data: &[u8]) {
     }
 }
 
-/// Seeds of [`statement`].
+/// Returns seeds for [`statement`].
 pub fn seeds() -> Vec<Vec<u8>> {
     let texts = [
         "CREATE 'user:1' = 'Ann' EXPIRE 60s;",

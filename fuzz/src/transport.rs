@@ -1,13 +1,13 @@
-//! What comes through connections between replicas, before anybody is known.
+//! Fuzz targets for the peer transport's input before authentication.
 
 use skink_replication::transport::fuzzing;
 
-/// Bodies come out of a stream whatever the pieces it comes in.
+/// Checks that frames decode the same way however the stream is chunked.
 pub fn frames(data: &[u8]) {
     fuzzing::frames(data);
 }
 
-/// Seeds of [`frames`].
+/// Returns seeds for [`frames`].
 pub fn frame_seeds() -> Vec<Vec<u8>> {
     let frames: Vec<u8> = fuzzing::conversation().iter().flat_map(|message| fuzzing::frame(message)).collect();
     let empty = [fuzzing::frame(b""), fuzzing::frame(b"body"), fuzzing::frame(b"")].concat();
@@ -15,12 +15,12 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     vec![start(1, &empty), start(7, &frames), start(200, &fuzzing::frame(&[5; 4096])), start(3, &[0; 20])]
 }
 
-/// Messages of a handshake at both ends.
+/// Fuzzes both sides of the handshake.
 pub fn handshake(data: &[u8]) {
     fuzzing::handshake(data);
 }
 
-/// Seeds of [`handshake`]: the proofs, which are made anew, are left out of claims.
+/// Returns seeds for [`handshake`]. Claims omit their proofs, which the target recomputes.
 pub fn handshake_seeds() -> Vec<Vec<u8>> {
     let [hello, challenge, claim, welcome] = fuzzing::conversation();
     let pair = |first: &[u8], second: &[u8]| [&[first.len() as u8], first, second].concat();

@@ -199,7 +199,7 @@ mod tests {
     use super::{Alarm, AlarmSet, Alarms};
 
     #[test]
-    fn an_alarm_is_raised_once_and_keeps_the_latest_detail() {
+    fn alarm_is_raised_once_and_keeps_latest_detail() {
         let alarms = Alarms::default();
         assert!(alarms.raise(Alarm::NoQuorum, "first".into()));
         assert!(!alarms.raise(Alarm::NoQuorum, "second".into()));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_alarm_is_cleared_only_after_its_hold_time() {
+    fn threshold_alarm_clears_only_after_hold_time() {
         let alarms = Alarms::default();
         let began = std::time::Instant::now();
         alarms.raise(Alarm::LowDisk, String::new());

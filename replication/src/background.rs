@@ -1,4 +1,4 @@
-//! The background thread: checkpoints, write-behind, compaction, images, sweeps of expired keys, scrubbing.
+//! The background thread: checkpoints, write-behind, compaction, index images, expiry sweeps and scrubbing.
 
 mod damage;
 mod space;
@@ -15,35 +15,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often it looks for work when nobody asks for any.
+/// Polling interval while no job is queued.
 const STEP: Duration = Duration::from_millis(50);
-/// Time after a start in which segments are installed for those alone who need them.
+/// Time after startup during which segments are installed only on demand.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// Time after which what the process before left is removed, though the replica is not up to date.
+/// Time after which the previous process's obsolete files are removed even if the replica is not yet up to date.
 const LEFTOVER_PATIENCE: Duration = Duration::from_secs(60);
-/// The longest that a checkpoint waits for those of other replicas.
+/// Maximum time that a checkpoint waits for the checkpoints of other replicas.
 const MAX_TURNS: Duration = Duration::from_secs(10);
-/// Live bytes for each second that a checkpoint is taken to need, until one was timed.
+/// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
 const CHECKPOINT_RATE: f64 = 5e8;
-/// Keys that one look for expired ones visits.
+/// Keys visited by one scan for expired keys.
 const SWEEP_LOOK: usize = 2000;
-/// Looks at a time, where many keys have expired.
+/// Maximum consecutive scans while many keys have expired.
 const MAX_LOOKS: usize = 8;
-/// Looking for expired keys takes one part in so many of the time, at most.
+/// Scanning for expired keys uses at most `1 / SWEEP_SHARE` of the thread's time.
 const SWEEP_SHARE: u32 = 3;
-/// Keys in one sweep.
+/// Maximum keys in one sweep command.
 const SWEEP_KEYS: usize = 500;
-/// What an installation may have to index after a stop in order, in bytes of records.
+/// Maximum bytes of records that a segment installation has to index after a graceful shutdown.
 const LAST_IMAGE_TAIL: u64 = 256 << 10;
 
 pub(crate) enum BackgroundJob {
     Checkpoint {
         cut: Cut,
         replies: Vec<CheckpointReply>,
-        /// How many other replicas go first.
+        /// The number of replicas that take this checkpoint before this one.
         turn: u32,
     },
-    /// Nothing is written to the log any more.
+    /// The final checkpoint of a graceful shutdown; nothing more is written to the WAL.
     LastCheckpoint(Cut),
     CheckIncoming(Box<Incoming>),
     RemoveIncoming(Box<CheckedIncoming>),
@@ -55,8 +55,9 @@ struct State {
 }
 
 impl State {
-    /// Leaves those who wait for a checkpoint at an instance to the next job, if that is a later one; whether it is. That one has no more turns to
-    /// wait for, or it might be left to the next one in its turn, and so on.
+    /// Moves the callers waiting for a checkpoint at `instance` to the next job, if that job is a later checkpoint, and
+    /// returns whether it did. The later checkpoint no longer waits for other replicas; otherwise it could be
+    /// superseded as well, indefinitely.
     fn leave_to_later(&mut self, instance: Instance, waiting: &mut Vec<CheckpointReply>) -> bool {
         match self.jobs.first_mut() {
             Some(BackgroundJob::Checkpoint { cut, replies, turn }) if cut.instance > instance => {
@@ -75,7 +76,7 @@ struct Common {
     wants_checkpoint: AtomicBool,
 }
 
-/// What the replica's thread has of the background thread.
+/// The replica thread's handle to the background thread.
 #[derive(Clone)]
 pub(crate) struct Handle {
     common: Arc<Common>,
@@ -87,13 +88,13 @@ impl Handle {
         self.common.wake.notify_all();
     }
 
-    /// No more jobs come: it ends after those that it has.
+    /// Closes the queue. The thread exits after finishing the queued jobs.
     pub(crate) fn close(&self) {
         self.common.state.lock().is_closed = true;
         self.common.wake.notify_all();
     }
 
-    /// What it has not begun is not done; whoever waits for it is told.
+    /// Cancels the jobs that have not started and fails the callers waiting for them.
     pub(crate) fn give_up(&self) {
         for job in std::mem::take(&mut self.common.state.lock().jobs) {
             if let BackgroundJob::Checkpoint { replies, .. } = job {
@@ -102,13 +103,13 @@ impl Handle {
         }
     }
 
-    /// Whether a checkpoint would free space.
+    /// Returns whether a checkpoint would free disk space.
     pub(crate) fn wants_checkpoint(&self) -> bool {
         self.common.wants_checkpoint.load(Ordering::Relaxed)
     }
 }
 
-/// Starts it.
+/// Starts the background thread.
 pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<(), Fault>>), Fault> {
     let common = Arc::new(Common {
         state: Mutex::new(State { jobs: Vec::new(), is_closed: false }),
@@ -135,12 +136,12 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
-            Err(Fault::Refused("a broken invariant stopped the background thread; the message is above".into()))
+            Err(Fault::Refused("the background thread panicked on a broken invariant; see the message above".into()))
         });
         if let Err(fault) = &result {
-            tracing::error!(%fault, "work in the background failed");
+            tracing::error!(%fault, "background work failed");
         }
-        // Whoever waits must not wait for ever.
+        // Wake all waiters so that none blocks forever on this thread.
         must_stop.must_stop.store(result.is_err() || must_stop.must_stop.load(Ordering::Acquire), Ordering::Release);
         closes.state.lock().is_closed = true;
         closes.wake.notify_all();
@@ -158,16 +159,16 @@ struct Worker {
     scrub_segment: usize,
     scrub_due: Instant,
     space: SpaceWatch,
-    /// Segments that could not be installed when that was last tried.
+    /// The number of segments that failed to install in the last attempt.
     uninstallable: usize,
-    /// The last look for work found some: look again at once.
+    /// The last poll found work, so poll again immediately.
     has_more_work: bool,
-    /// Else, after so long.
+    /// Time until the next poll otherwise.
     pause: Duration,
     write_behind: WriteBehind,
-    /// From when on the removal of leftovers waits no longer for the replica to be up to date.
+    /// When to start removing obsolete files even if the replica is not up to date.
     leftovers_due: Instant,
-    /// How long the last checkpoint took.
+    /// Duration of the last checkpoint.
     checkpoint_time: Option<Duration>,
 }
 
@@ -201,7 +202,8 @@ impl Worker {
                 }
                 Some(BackgroundJob::Checkpoint { cut, mut replies, turn }) => {
                     self.await_turn(turn)?;
-                    // Markers come as fast as the leader's disk is, and each cut that waits keeps its files and its log.
+                    // Markers arrive at the pace of the leader's disk, and each queued cut pins its segment files and
+                    // its WAL.
                     if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
                         self.abandon(&cut);
                     } else {
@@ -212,24 +214,24 @@ impl Worker {
                     let segments = engine.lent_count();
                     tracing::warn!(
                         segments,
-                        "a stop does not wait for the backup: the newest checkpoint lacks acknowledged writes, if there were any since; the \
-                         next start goes on from it and the log"
+                        "shutting down without waiting for the restore to finish: the newest checkpoint lacks any \
+                         writes acknowledged after it; the next start resumes from that checkpoint and the WAL"
                     );
                 }
-                // One that was under way has it all.
+                // A checkpoint that was in flight already covers this cut.
                 Some(BackgroundJob::LastCheckpoint(cut)) if cut.instance <= engine.last_checkpoint() => {
                     self.abandon(&cut)
                 }
                 Some(BackgroundJob::LastCheckpoint(cut)) => {
                     engine.hurry();
                     match engine.refresh_images(LAST_IMAGE_TAIL) {
-                        // Images only save time.
+                        // Index images only speed up the next start, so corruption here is not fatal.
                         Err(fault @ Fault::Corrupt { .. }) => {
                             self.shared.report_corruption("a segment is damaged", fault)
                         }
                         result => result?,
                     }
-                    // Also a full disk is a fault here: whoever stops a server may count on its newest checkpoint to have all.
+                    // A full disk is an error here: the operator may rely on the final checkpoint being complete.
                     self.checkpoint(&cut, Vec::new())?;
                 }
                 None if self.shared.must_stop.load(Ordering::Acquire) => {
@@ -241,18 +243,19 @@ impl Worker {
         allow_full(disown_linked_copies(&engine)).map(drop)
     }
 
-    /// The first answers need few segments, and the processor.
+    /// Delays bulk installation after startup, because the first requests need the CPU and only a few segments.
     fn let_others_go_first(&self) {
         let end = Instant::now() + HEAD_START;
         let mut state = self.common.state.lock();
         while !state.is_closed && state.jobs.is_empty() && !self.common.wake.wait_until(&mut state, end).timed_out() {}
     }
 
-    /// Installs what nobody needs yet, so that nobody has to wait for it: after a start, and when another replica's checkpoint has taken the place of
-    /// the state. Whether it got to the end: from a cold disk that can take minutes, and a job or a stop comes first.
+    /// Installs the segments that no command has needed yet, so that later commands do not wait. Runs after startup and
+    /// after a checkpoint from another replica has replaced the state. Returns whether it finished: this can take
+    /// minutes on a cold disk, so it yields to jobs and to shutdown.
     fn install_waiting(&mut self) -> bool {
         let engine = Arc::clone(&self.shared.engine);
-        // What a backup lends is brought one by one.
+        // Segments that are still in a backup (lazy restore) are copied one at a time by maintenance.
         if engine.lent_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
             return true;
         }
@@ -263,7 +266,7 @@ impl Worker {
                 return false;
             }
             drop(state);
-            // The scrubber does not look at such a one.
+            // Report failures here, because the scrubber skips segments that are not installed.
             if let Err(fault) = engine.install_segment(segment) {
                 self.uninstallable += 1;
                 match fault {
@@ -275,7 +278,7 @@ impl Worker {
         true
     }
 
-    /// Copies what is still in a backup alone, which a checkpoint needs.
+    /// Copies the segments that exist only in the backup (lazy restore), because a checkpoint needs all of them.
     fn bring_lent(&self) -> Result<(), Fault> {
         while self.shared.engine.lent_count() > 0 && !self.common.state.lock().is_closed {
             self.shared.engine.maintain(&|_| ())?;
@@ -283,8 +286,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Lets other replicas make the same cut durable first: each is slower meanwhile, and a majority that is not is enough for
-    /// the clients. Compaction goes on then.
+    /// Waits for other replicas to checkpoint the same cut first. A checkpoint slows a replica down, so staggering them
+    /// keeps a quorum at full speed. Compaction continues during the wait.
     fn await_turn(&mut self, turn: u32) -> Result<(), Fault> {
         let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.live_bytes());
         loop {
@@ -308,7 +311,7 @@ impl Worker {
         if brought.is_err() || self.shared.engine.lent_count() > 0 {
             let why = match &brought {
                 Err(fault) => fault.to_string(),
-                Ok(()) => "the server stops before all is copied from the backup that it is restored from".into(),
+                Ok(()) => "the server is shutting down before the restore from its backup has finished".into(),
             };
             replies.into_iter().for_each(|reply| reply(Err(why.clone())));
             self.common.wants_checkpoint.store(false, Ordering::Relaxed);
@@ -357,7 +360,7 @@ impl Worker {
         self.shared.recovery.lock().as_ref().is_some_and(|it| it.state == RecoveryState::UpToDate)
     }
 
-    /// Writes some of the segments back, and does a piece of maintenance; whether there was one.
+    /// Writes back some dirty segment data and runs one maintenance step. Returns whether there was a step to run.
     fn tend(&mut self) -> Result<bool, Fault> {
         let engine = &Arc::clone(&self.shared.engine);
         if let Some(fault) = engine.take_damage() {
@@ -373,7 +376,8 @@ impl Worker {
         let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
         self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
         match engine.maintain_with(disk_is, &|_| ()) {
-            // No command has needed it, and the others may need this replica. Without a part of its backup it has no checkpoint.
+            // Keep running: no command has needed the segment, and the quorum may need this replica. During a lazy
+            // restore the fault is fatal, because no checkpoint is possible without the whole backup.
             Err(fault @ Fault::Corrupt { .. }) if engine.lent_count() == 0 => {
                 self.shared.report_corruption("a segment can't be compacted or indexed", fault);
                 Ok(true)
@@ -392,12 +396,12 @@ impl Worker {
 
     fn look_for_work(&mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
-        // What is not installed is neither scrubbed nor compacted.
+        // Segments must be installed before they can be scrubbed or compacted.
         if !self.install_waiting() {
             self.has_more_work = true;
             return Ok(());
         }
-        // One piece of work, then jobs come first again.
+        // Run one step only, so that queued jobs keep priority.
         let has_worked = self.tend()?;
         let had_worked = std::mem::replace(&mut self.has_more_work, has_worked);
         let (is_disk_full, has_leftovers) = (engine.is_disk_full(), engine.has_leftovers());
@@ -409,7 +413,7 @@ impl Worker {
             self.shared.wake_up();
             self.space.asked(Instant::now());
         }
-        // Compaction may have work for hours.
+        // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep())?;
         if self.has_more_work { Ok(()) } else { self.scrub() }
     }
@@ -417,11 +421,11 @@ impl Worker {
     fn sweep(&mut self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
         let begun = Instant::now();
-        // What another one finds is not asked for.
+        // Only the leader proposes sweeps.
         if engine.expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // A sweep checks each key again at its own time in the order: the clock only tells where to look.
+        // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
         let now_ms = engine.environment().clock.now_ms();
         for _ in 0..MAX_LOOKS {
             let (keys, cursor) = engine.expired_keys(self.sweep_cursor, now_ms, SWEEP_LOOK)?;
@@ -433,19 +437,19 @@ impl Worker {
                 break;
             }
         }
-        // Where keys come from the disk, to look would take all of it.
+        // Throttle the scan, which would otherwise occupy the whole thread when keys are read from disk.
         self.sweep_due = begun + STEP.max(SWEEP_SHARE * begun.elapsed());
         Ok(())
     }
 }
 
-/// How long the checkpoints of so many other replicas are waited for.
+/// Returns how long to wait for the checkpoints of `turns` other replicas.
 fn time_of_turns(turns: u32, last: Option<Duration>, live_bytes: u64) -> Duration {
     let each = last.unwrap_or_else(|| Duration::from_secs_f64(live_bytes as f64 / CHECKPOINT_RATE));
     (each * turns).min(MAX_TURNS)
 }
 
-/// A full disk only puts work off.
+/// Maps a full disk to `None`, which only postpones the work.
 fn allow_full<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -454,7 +458,8 @@ fn allow_full<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
     }
 }
 
-/// So does a denied permission, for work that the log makes up for in the meantime.
+/// Like `allow_full`, but also tolerates a permission error. For work that can wait because the WAL still holds the
+/// data.
 fn allow_denied<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
     match result {
         Err(fault) if fault.is_permission_denied() => Ok(None),

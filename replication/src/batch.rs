@@ -1,4 +1,4 @@
-//! Batches: commands of many clients that travel, are ordered and are executed together.
+//! Batches: commands from many clients that are sent, ordered and executed together.
 //!
 //! A payload is a flag byte (0 plain, 1 zstd), for zstd the plain length as 4 bytes (little-endian), then postcard's
 //! encoding of the commands as a sequence.
@@ -12,22 +12,22 @@ use skink_engine::key::KeyHash;
 use skink_engine::position::Revision;
 use thiserror::Error;
 
-/// Most commands in a batch.
+/// Maximum number of commands in a batch.
 pub const MAX_COMMANDS: usize = Revision::MAX_BATCH_COMMANDS;
-/// Longest plain payload that is decoded, in bytes; what one log file can hold is less.
+/// Maximum uncompressed payload length that is decoded, in bytes. One WAL file holds less.
 const MAX_PLAIN_LEN: usize = 1 << 30;
 
-/// Bytes of a plain payload before its commands, at most.
+/// Maximum bytes before the first command in an uncompressed payload.
 const PREFIX_LEN: usize = 6;
 
-/// Commands that room is made for before any is decoded.
+/// Maximum number of commands to preallocate for before decoding.
 const USUAL_COMMANDS: usize = 512;
 
-/// Bytes of a batch's header in the log, and of what frames it, at most.
+/// Maximum bytes that a batch's header and framing take in the WAL.
 const HEADER_ROOM: usize = 1024;
 
-/// What the commands of a batch may measure in all, by [`Command::size`], where a frame's body in the log has at most
-/// so many bytes: such a batch fits the log, and can be decoded.
+/// Returns the maximum total [`Command::size`] of a batch, given the maximum body length of a WAL frame in bytes. A
+/// batch within this limit fits in the WAL and can be decoded.
 pub fn max_len(max_body_len: usize) -> usize {
     max_body_len.min(MAX_PLAIN_LEN) - HEADER_ROOM
 }
@@ -35,46 +35,46 @@ pub fn max_len(max_body_len: usize) -> usize {
 const PLAIN: u8 = 0;
 const ZSTD: u8 = 1;
 
-/// A command of a batch, at the replica whose clients sent it.
+/// A command of a batch, as held by the replica that received it from a client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LocalCommand {
     /// The command.
     pub command: Command,
-    /// Whether it is part of the payload. A read that waits for earlier writes of its connection is not: it is
-    /// executed here, at its place among the batch's commands, and nowhere else.
+    /// Whether the command is part of the payload. A read that waits for earlier writes on its connection is not: only
+    /// this replica executes it, at its position in the batch.
     pub is_ordered: bool,
 }
 
-/// A batch at the replica that made it: its commands need no decoding here.
+/// A batch on the replica that created it, where its commands need no decoding.
 #[derive(Debug)]
 pub struct LocalBatch {
-    /// The proxy that made it.
+    /// The proxy that created the batch.
     pub proxy: u32,
     /// The proxy's clock, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The commands, local reads among them.
+    /// The commands, including local reads.
     pub commands: Vec<LocalCommand>,
-    /// What goes into the header.
+    /// The content of the header.
     pub content: Content,
-    /// What travels.
+    /// The encoded commands that are sent to other replicas.
     pub payload: Bytes,
 }
 
-/// Makes batches.
+/// Encodes batches.
 #[derive(Debug, Default)]
 pub struct BatchEncoder {
     compression: Compression,
 }
 
 impl BatchEncoder {
-    /// Encodes the ordered ones of the commands: what goes into the header, and the payload.
+    /// Encodes the commands that have `is_ordered` set. Returns the header content and the payload.
     ///
     /// # Panics
     /// If there are more than [`MAX_COMMANDS`].
     pub fn encode(&mut self, commands: &[LocalCommand], hash: impl Fn(&[u8]) -> KeyHash) -> (Content, Bytes) {
         let ordered = || commands.iter().filter(|local| local.is_ordered).map(|local| &local.command);
         let count = ordered().count();
-        assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "what is logged can be decoded again");
+        assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "a logged batch must be decodable");
         let mut plain = Vec::with_capacity(PREFIX_LEN + ordered().map(Command::size).sum::<usize>());
         plain.push(PLAIN);
         plain = extend(plain, &(count as u32));
@@ -105,10 +105,10 @@ impl BatchEncoder {
 #[error("a payload can't be decoded: {0}")]
 pub struct PayloadError(String);
 
-/// Decodes a payload. The commands' values are parts of it, not copies, unless it is compressed.
+/// Decodes a payload. Values share the payload's buffer unless the payload is compressed.
 ///
 /// # Errors
-/// What is wrong with it. Little is allocated on the word of a length in it.
+/// The payload is malformed. Length fields are not trusted for large allocations.
 pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     let fail = |what: String| PayloadError(what);
     let (flag, body) = payload.split_first().ok_or_else(|| fail("it is empty".into()))?;
@@ -116,15 +116,15 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
         PLAIN => decode_plain(&payload.slice(1..)),
         ZSTD => {
             let (len, compressed) =
-                body.split_first_chunk::<4>().ok_or_else(|| fail("it is cut off in its length".into()))?;
+                body.split_first_chunk::<4>().ok_or_else(|| fail("truncated length field".into()))?;
             let len = u32::from_le_bytes(*len) as usize;
-            // zstd shrinks a run at most some 2^17 to 1: a length beyond that is no payload of ours.
+            // zstd compresses at most about 2^17 to 1, so a larger claimed length is invalid.
             if len > MAX_PLAIN_LEN || len / (1 << 17) > compressed.len() {
-                return Err(fail(format!("a plain length of {len}")));
+                return Err(fail(format!("invalid uncompressed length {len}")));
             }
             decode_plain(&compression::decompress(compressed, len).map_err(fail)?.into())
         }
-        other => Err(fail(format!("unknown form {other}"))),
+        other => Err(fail(format!("unknown encoding {other}"))),
     }
 }
 
@@ -195,15 +195,15 @@ impl WriteError {
 /// The outcome of a batch: a reply for each of its commands, or one error for all of them.
 pub type BatchOutcome = Result<Vec<Reply>, WriteError>;
 
-/// The commands in a payload.
+/// Verifies a payload against its header and decodes its commands.
 ///
 /// # Errors
-/// It is not the one that its header speaks of, or can't be decoded.
+/// The length or checksum differs from the header's, or the payload cannot be decoded.
 pub(crate) fn commands(header: &Header, payload: &Bytes) -> Result<Vec<LocalCommand>, String> {
     if let Content::Commands { payload_crc, payload_len, .. } = header.content
         && (payload_len as usize != payload.len() || payload_crc != crc32fast::hash(payload))
     {
-        return Err("a payload is not the one that its header speaks of".into());
+        return Err("a payload does not match the length or checksum in its header".into());
     }
     let commands = decode(payload).map_err(|error| error.to_string())?;
     Ok(commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
@@ -217,7 +217,7 @@ mod tests {
     use skink_engine::key::KeyHash;
     use skink_engine::testing::strategies;
 
-    /// Commands as clients can send them: a transaction in a transaction is refused before it comes here.
+    /// Generates commands that clients can send. Nested transactions are rejected before they reach a batch.
     fn commands(len: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Command>> {
         proptest::collection::vec(strategies::command(), len)
             .prop_map(|commands: Vec<Command>| commands.into_iter().filter(Command::is_flat).collect())
@@ -229,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_payload_gives_its_commands_back(commands in commands(0..50), repeat in 1_usize..20) {
+        fn payload_round_trips(commands in commands(0..50), repeat in 1_usize..20) {
             let commands: Vec<Command> = std::iter::repeat_n(commands, repeat).flatten().collect();
             let mut local = ordered(&commands);
             local.push(LocalCommand { command: Command::Count, is_ordered: false });
@@ -239,14 +239,14 @@ mod tests {
 
         #[test]
         fn garbage_is_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            // A few short inputs are payloads: what counts is that none panics or takes much memory.
+            // A few short inputs are valid payloads. No input may panic or allocate much memory.
             if let Ok(commands) = decode(&bytes.clone().into()) {
                 prop_assert!(commands.len() <= bytes.len());
             }
         }
 
         #[test]
-        fn a_cut_off_payload_is_an_error(commands in commands(1..20), cut in any::<proptest::sample::Index>()) {
+        fn truncated_payload_is_rejected(commands in commands(1..20), cut in any::<proptest::sample::Index>()) {
             let (_, payload) = BatchEncoder::default().encode(&ordered(&commands), |key| KeyHash::of(key, 1));
             prop_assert!(decode(&payload.slice(..cut.index(payload.len()))).is_err());
         }

@@ -1,17 +1,17 @@
-//! Compression of payloads: whole batches, and only where it pays.
+//! Payload compression. Whole batches are compressed, and only when they shrink enough.
 //!
-//! The library's contexts are kept: making one takes longer than a small payload.
+//! The zstd contexts are reused, because creating one takes longer than compressing a small payload.
 
 use std::cell::RefCell;
 use zstd::bulk::{Compressor, Decompressor};
 
-/// Payloads below this are not worth the call, in bytes.
+/// Payloads shorter than this, in bytes, are not compressed.
 const MIN_LEN: usize = 1024;
-/// Payloads that are left alone after one that did not shrink, at most.
+/// Maximum number of payloads skipped after one that did not shrink.
 const MAX_SKIP: u32 = 64;
 const LEVEL: i32 = 1;
 
-/// Compresses payloads, and learns from those that don't shrink.
+/// Compresses payloads, with exponential backoff after incompressible ones.
 #[derive(Default)]
 pub(crate) struct Compression {
     skip_next: u32,
@@ -30,7 +30,7 @@ thread_local! {
 }
 
 impl Compression {
-    /// The payload compressed, if it is then at least an eighth smaller.
+    /// Returns the compressed payload if compression saves at least an eighth.
     pub(crate) fn compress(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         if payload.len() < MIN_LEN {
             return None;
@@ -56,7 +56,7 @@ impl Compression {
     }
 }
 
-/// Decompresses a payload of a known length; never more memory than that.
+/// Decompresses a payload of known length, allocating at most `len` bytes.
 pub(crate) fn decompress(compressed: &[u8], len: usize) -> Result<Vec<u8>, String> {
     let payload = DECOMPRESSOR.with_borrow_mut(|kept| {
         let decompressor = match kept {
@@ -66,7 +66,7 @@ pub(crate) fn decompress(compressed: &[u8], len: usize) -> Result<Vec<u8>, Strin
         decompressor.decompress(compressed, len)
     });
     let payload = payload.map_err(|error| error.to_string())?;
-    if payload.len() == len { Ok(payload) } else { Err(format!("{} bytes in place of {len}", payload.len())) }
+    if payload.len() == len { Ok(payload) } else { Err(format!("got {} bytes, expected {len}", payload.len())) }
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
     use super::{Compression, decompress};
 
     #[test]
-    fn text_shrinks_and_noise_is_soon_left_alone() {
+    fn compresses_text_and_backs_off_on_noise() {
         let text = b"the same words over and over ".repeat(1000);
         let compressed = Compression::default().compress(&text).unwrap();
         assert!(compressed.len() < text.len() / 10);
@@ -91,6 +91,6 @@ mod tests {
         let mut compression = Compression::default();
         assert!((0..300).all(|_| compression.compress(&noise).is_none()));
         assert!(compression.skip_next == 64);
-        assert!((0..65).any(|_| compression.compress(&text).is_some()), "it looks again from time to time");
+        assert!((0..65).any(|_| compression.compress(&text).is_some()), "compression is retried periodically");
     }
 }

@@ -1,11 +1,12 @@
-//! Crews: who executes what is delivered, a turn at a time, so that the outcome is that of executing it in order (E1).
+//! Parallel executors. They run delivered batches one time slice ("turn") at a time, with the same outcome as
+//! sequential execution (E1).
 //!
 //! ```text
-//! submit, submit, ... -> join: all of it is executed, or waits for room on the disk -> replies, batch by batch, in order
+//! submit, submit, ... -> join: all executed, or blocked on disk space -> replies, batch by batch, in order
 //! ```
 //!
-//! Between two turns nothing is under way: cuts, reads of several keys and execution ahead of order find a state that no
-//! worker changes. Turns are short, so that what a turn's end costs, some workers without work, is little.
+//! No command is in flight between two time slices, so cuts, multi-key reads and out-of-order execution see a state
+//! that no worker is changing. Slices are short, so workers lose little by idling at the end of one.
 
 use crate::batch::LocalCommand;
 use crate::executor::Executor;
@@ -18,47 +19,48 @@ use skink_engine::evaluate::Context;
 use skink_engine::position::Revision;
 use std::sync::Arc;
 
-/// Executes batches.
+/// A parallel executor of batches.
 pub trait Crew: Send {
-    /// About so many commands come in the next batches, before it is waited for.
+    /// Hints at roughly how many commands will be submitted before the next `join`.
     fn announce(&mut self, _commands: usize) {}
 
-    /// How many times as long its turns shall be as one thread's, in commands.
+    /// Returns the factor by which a time slice should hold more commands than it would for a single thread.
     fn breadth(&self) -> usize {
         1
     }
 
-    /// Takes the next batch of the order.
+    /// Submits the next batch of the replicated log.
     fn submit(&mut self, work: Work);
 
-    /// Returns when all that was submitted is executed, or what is left waits for room on the disk; says then what it waits for.
-    /// Nobody executes anything until it is called again.
-    /// Adds what is done, in order. Called again, it tries again.
+    /// Waits until all submitted batches are executed or the remainder is blocked on disk space; in that case, returns
+    /// the reason. Appends finished batches to `done`, in order.
+    ///
+    /// No worker executes anything until the next call, which retries blocked commands.
     ///
     /// # Errors
-    /// Faults of the disk, and broken invariants: stop.
+    /// A disk fault or a broken invariant. The caller must stop.
     fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault>;
 
-    /// Batches that are submitted and not done.
+    /// Returns the number of batches submitted but not yet finished.
     fn in_flight(&self) -> usize;
 
-    /// Batches, since the start, of which several workers could execute commands at the same time.
+    /// Returns the number of batches since startup whose commands could run on several workers at once.
     fn parallel(&self) -> u64;
 
-    /// When several threads execute, if they do.
+    /// Returns the tracker that tells readers when workers are executing, if there are worker threads.
     fn turns(&self) -> Option<Arc<Turns>> {
         None
     }
 }
 
-/// Executes on an engine; a full disk is for others to wait for.
+/// Executes commands on an engine. Waiting out a full disk is left to the caller.
 pub struct OnEngine {
     engine: Arc<Engine>,
     max_value_len: usize,
 }
 
 impl OnEngine {
-    /// On this engine.
+    /// Creates an executor for `engine`.
     pub fn new(engine: &Arc<Engine>) -> OnEngine {
         OnEngine { engine: Arc::clone(engine), max_value_len: engine.format().shape.max_value_len as usize }
     }
@@ -67,7 +69,7 @@ impl OnEngine {
 impl Executor for OnEngine {
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault> {
         match self.engine.execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len }) {
-            // Nothing depends on a read: its client hears of it, as of any other read.
+            // No state depends on a read, so corruption becomes an error reply, as it does for any other read.
             Err(Fault::Corrupt { path, offset, what }) if command.is_read_only() => {
                 Ok(Reply::Failed(CommandError::Damaged(Box::new(Damage { path, offset, what }))))
             }
@@ -80,7 +82,7 @@ impl Executor for OnEngine {
     }
 }
 
-/// Threads that execute by a scheduler.
+/// Worker threads that execute commands as a parallelizer releases them.
 pub struct Workers {
     pool: Pool,
     engine: Arc<Engine>,
@@ -88,8 +90,8 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Starts the threads that the options ask for; `None` if they ask for one or none: then it is executed in order, by whoever
-    /// delivers it.
+    /// Starts the configured worker threads. Returns `None` for zero or one worker, in which case the delivering thread
+    /// executes commands in order.
     ///
     /// # Errors
     /// A thread can't be started.
@@ -149,7 +151,7 @@ impl Crew for Workers {
     }
 }
 
-/// A crew of one thread that does what several could: for the simulator.
+/// A single-threaded model of a worker pool, for the simulator.
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated {
     use super::{Crew, Done, Work};
@@ -166,7 +168,7 @@ pub mod simulated {
         replies: Vec<Option<Reply>>,
     }
 
-    /// Workers in one thread: which of them goes on next is random, by a seed.
+    /// Simulated workers on one thread. A seeded generator picks the worker that runs next.
     pub struct Simulated<E, H> {
         scheduler: Box<dyn Scheduler>,
         executor: E,
@@ -175,12 +177,12 @@ pub mod simulated {
         random: u64,
         submitted: u64,
         slots: VecDeque<Slot>,
-        /// What each worker is at, and the commands that it has executed of it.
+        /// Each worker's current unit and the number of its commands already executed.
         busy: Vec<Option<(Unit, usize)>>,
     }
 
     impl<E: Executor + Send, H: Fn(&[u8]) -> KeyHash + Send> Simulated<E, H> {
-        /// So many workers by a scheduler.
+        /// Creates `workers` simulated workers with a parallelizer of the given kind.
         pub fn new(kind: Kind, workers: usize, seed: u64, executor: E, hash: H) -> Simulated<E, H> {
             let busy = (0..workers).map(|_| None).collect();
             let scheduler = build(kind, workers);
@@ -208,7 +210,7 @@ pub mod simulated {
             BatchNumber::new(work.instance.get())
         }
 
-        /// One worker begins something, executes a command, or is done with what it is at; whether it could.
+        /// Lets one worker take a unit, execute a command or complete its unit. Returns whether it made progress.
         fn step(&mut self, worker: usize) -> Result<bool, Fault> {
             let Some((unit, executed)) = self.busy[worker].take() else {
                 let most = 1 + self.below(4);
@@ -221,7 +223,7 @@ pub mod simulated {
             };
             let slot = self.slots.iter_mut().find(|slot| Self::number(&slot.work) == unit.batch());
             let Some(Slot { work, indexes, replies }) = slot else {
-                panic!("E1: a batch is there until its commands are complete")
+                panic!("E1: a batch is retained until its commands are complete")
             };
             let revision = work.instance.revision(indexes[number]);
             let result = self.executor.execute(&work.commands[number].command, revision, work.time_ms);
@@ -256,7 +258,7 @@ pub mod simulated {
         fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
             let mut stalled = None;
             let mut idle = 0;
-            // Workers in turn from a random one: when none of a whole round could go on, all is done or stalled.
+            // Start from a random worker. A full round without progress means that everything is done or stalled.
             let mut worker = self.below(self.workers);
             while idle < self.workers {
                 match self.step(worker) {
@@ -273,7 +275,7 @@ pub mod simulated {
             while let Some(slot) = self.slots.pop_front_if(|slot| slot.replies.iter().all(Option::is_some)) {
                 done.push(Done { instance: slot.work.instance, replies: slot.replies.into_iter().flatten().collect() });
             }
-            assert!(stalled.is_some() || self.slots.is_empty(), "E1: what can be executed is executed");
+            assert!(stalled.is_some() || self.slots.is_empty(), "E1: every runnable command is executed");
             Ok(stalled.filter(|_| !self.slots.is_empty()))
         }
 

@@ -1,9 +1,9 @@
-//! Plain data as postcard, behind bytes that are there.
+//! Appends postcard-encoded values to an existing buffer.
 
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 
-/// Appends slices as a whole: `postcard::to_extend` goes through their bytes one by one.
+/// Appends whole slices; `postcard::to_extend` would copy them byte by byte.
 struct Appending(Vec<u8>);
 
 impl Flavor for Appending {
@@ -17,7 +17,7 @@ impl Flavor for Appending {
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        // Most numbers are one byte, for which a call to copy them takes many times as long.
+        // Most integers encode to one byte, for which `push` is several times faster than a `memcpy` call.
         match bytes {
             [byte] => self.0.push(*byte),
             _ => self.0.extend_from_slice(bytes),
@@ -30,7 +30,7 @@ impl Flavor for Appending {
     }
 }
 
-/// The bytes, and behind them the value.
+/// Appends the encoding of `value` to `bytes` and returns the buffer.
 pub(crate) fn extend<T: Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
     match postcard::serialize_with_flavor(value, Appending(bytes)) {
         Ok(bytes) => bytes,

@@ -1,4 +1,4 @@
-//! Execution of a batch's commands, one after the other.
+//! Sequential execution of a batch's commands.
 
 use crate::batch::LocalCommand;
 use skink_engine::command::{Command, CommandError, Reply};
@@ -6,18 +6,19 @@ use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What the commands that there are do to a state, and answer, and what headers say of them. Replicas with different ones have different states, so they are
-/// not in one cluster: before a release that changes this, all replicas are stopped, with nothing left to execute.
+/// The version of the command semantics: effects on the state, replies, and how headers describe commands. Replicas
+/// with different versions would diverge, so they cannot be in one cluster. Before upgrading to a release that changes
+/// this value, stop all replicas with nothing left to execute.
 pub const COMMANDS_VERSION: u16 = 4;
 
 /// A delivered batch.
 #[derive(Debug)]
 pub struct Work<'a> {
-    /// Its place in the order.
+    /// The batch's position in the replicated log.
     pub instance: Instance,
-    /// Its time, monotonic over instances, in milliseconds since 1970.
+    /// The batch's time in milliseconds since 1970, monotonic across instances.
     pub time_ms: u64,
-    /// Its commands.
+    /// The batch's commands.
     pub commands: &'a [LocalCommand],
 }
 
@@ -26,32 +27,33 @@ pub trait Executor: Sync {
     /// Executes a command at its revision and time.
     ///
     /// # Errors
-    /// Faults of the storage: stop.
+    /// A storage fault. The caller must stop.
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
 
-    /// These come next: what they need can be made ready.
+    /// Prefetches the data for commands that are about to be executed.
     fn foresee(&self, _commands: &[LocalCommand]) {}
 }
 
-/// Bounds the memory of a batch's replies. A proxy ends a batch by what it expects them to take, but a write that is ordered just before can make
-/// each of them megabytes long; and every replica makes them, also when it executes its log again.
+/// Bounds the memory used by a batch's replies. A proxy sizes a batch by its expected replies, but a write ordered just
+/// before the batch can make each reply megabytes long. Every replica builds the replies, including during replay.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyRoom {
     taken: AtomicUsize,
 }
 
 impl ReplyRoom {
-    /// Bytes of a reply that always has room: as many as a batch has of them are a few tens of megabytes.
+    /// Replies up to this many bytes are always kept; a full batch of them takes a few tens of megabytes.
     const SHORT: usize = 1024;
-    /// Bytes of the others. Far more than a proxy means them to take: one at a replica that comes back does not know how long values are.
+    /// Byte budget for longer replies. It is far above what a proxy aims for, because the proxy of a recovering replica
+    /// does not know how long the values are.
     const ALL: usize = 512 << 20;
 
-    /// For a batch whose replies somebody waits for, or nobody.
+    /// Creates the budget for one batch. If no client awaits the batch, no long replies are kept.
     pub(crate) fn new(is_awaited: bool) -> ReplyRoom {
         ReplyRoom { taken: if is_awaited { 0 } else { Self::ALL }.into() }
     }
 
-    /// The reply, or what stands for it where those before have taken all room.
+    /// Returns `reply`, or a `ReplyLost` error if earlier replies have used up the budget.
     #[inline]
     pub(crate) fn keep(&self, reply: Reply) -> Reply {
         let size = reply.size();
@@ -60,14 +62,14 @@ impl ReplyRoom {
     }
 }
 
-/// Commands that an executor is told of at once.
+/// Number of commands prefetched at a time.
 pub(crate) const FORESEEN: usize = 16;
 
-/// Executes a batch in the caller's thread, one command after the other, and adds a reply for each, in their order. Those
-/// that have one were executed: after a fault that passes, a second call goes on where the first one ended.
+/// Executes a batch sequentially on the calling thread and appends one reply per command. Commands that already have a
+/// reply are skipped, so after a transient fault a second call resumes where the first one stopped.
 ///
 /// # Errors
-/// Those of the executor.
+/// Any fault returned by the executor.
 pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut Vec<Reply>) -> Result<(), Fault> {
     let executed = replies.len();
     replies.reserve(work.commands.len() - executed);
@@ -80,7 +82,7 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
             }
             replies.push(room.keep(executor.execute(&local.command, work.instance.revision(index), work.time_ms)?));
         }
-        // Local reads have no revision of their own: they see what the ones before them wrote.
+        // Local reads have no revision of their own: they see the writes of the commands before them.
         if local.is_ordered && number + 1 < work.commands.len() {
             index = index.saturating_add(1);
         }
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_beyond_their_room_are_lost() {
+    fn replies_over_budget_are_dropped() {
         struct Long;
         impl Executor for Long {
             fn execute(&self, command: &Command, _: Revision, _: u64) -> Result<Reply, Fault> {
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn ordered_commands_have_the_index_that_they_have_in_the_payload() {
+    fn ordered_commands_keep_their_payload_index() {
         let local = |command, is_ordered| LocalCommand { command, is_ordered };
         let commands = [
             local(Command::Flush, true),

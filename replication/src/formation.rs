@@ -1,19 +1,19 @@
-//! Formation: how replicas with empty directories become a cluster, once, and how one with an empty directory finds
-//! out whether it is one of the founders or has lost its disk (O4).
+//! Cluster bootstrap: how replicas with empty directories form a cluster, and how a replica with an empty directory
+//! learns whether it is a founder or has lost its disk (O4).
 //!
 //! ```text
-//! empty directory: label with a random number for the disk
-//!    |-- all others are empty, too, and this is the member with the lowest number --> founds: cluster, seed, all disks
-//!    |-- somebody is formed, and its founding names this disk ----------------------> founder
-//!    |-- somebody is formed, and this replica is a member, with no or another disk -> comes in without a vote
-//!    '-- somebody is formed, and this replica is no member -------------------------> waits until it is added
+//! empty directory: write a label with a random disk id
+//!    |-- all peers are empty too, and this member has the lowest id --> founds the cluster: id, seed, all disk ids
+//!    |-- a peer is in a cluster whose founding lists this disk -------> founder
+//!    |-- a peer is in a cluster with this member but not this disk ---> joins without a vote
+//!    '-- a peer is in a cluster that this replica is not a member of -> waits until it is added
 //! ```
 //!
-//! So all members must be there once. The number of the disk is durable before anybody hears of it, and the founding
-//! before anybody relies on it: a disk that the founding names has never voted before, and one that it doesn't name
-//! has no vote before a barrier (rule 14).
+//! All members must therefore be up together once. A disk id is durable before it is announced, and the founding record
+//! is durable before any replica relies on it. A disk listed in the record has never voted before, and an unlisted disk
+//! cannot vote until a barrier is decided (rule 14).
 //!
-//! In place of empty directories all members can have the same backup restored: the cluster begins with that state.
+//! Instead of empty directories, all members can restore the same backup. The cluster then starts with that state.
 
 use crate::encoding::extend;
 use crate::paxos::{Configuration, ReplicaId};
@@ -21,115 +21,118 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
-/// What a founder's disk is known by in the order.
+/// The incarnation of a founder's disk.
 pub const FOUNDERS_INCARNATION: u64 = 1;
 
-/// What a cluster was founded as. It never changes.
+/// The immutable parameters that a cluster was founded with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
-    /// The cluster's number.
+    /// The cluster id.
     pub cluster: u64,
     /// Seed of the key hash.
     pub seed: u64,
     /// Number of segments.
     pub segments: u16,
-    /// Longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub max_value_len: u32,
-    /// The founders, ascending, and the numbers of their disks.
+    /// The founders in ascending order, each with its disk id.
     pub disks: Vec<(ReplicaId, u64)>,
 }
 
 impl Founding {
-    /// The first configuration.
+    /// Returns the cluster's first configuration.
     pub fn configuration(&self) -> Option<Configuration> {
         Configuration::new(1, self.disks.iter().map(|(member, _)| *member).collect(), Instance::ZERO)
     }
 }
 
-/// What a data directory is to its cluster: its label.
+/// The label of a data directory, which records its identity and its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {
-    /// The replica that it belongs to.
+    /// The replica that owns the directory.
     pub own: ReplicaId,
-    /// A random number for this disk.
+    /// A random id for this disk.
     pub disk: u64,
-    /// What the disk is known by in the order.
+    /// Identifies this data directory to the consensus protocol; changes when the disk is replaced.
     pub incarnation: u64,
     /// The cluster, once it is known.
     pub founding: Option<Founding>,
-    /// Whether the directory was made. Without it, it is only a part of one then.
+    /// Whether the data directory was fully created. If so, a missing `FORMAT` file means that it was partly deleted.
     pub is_made: bool,
-    /// The members that the disk came in with, where it is no founder's, or began with a restored state.
+    /// The configuration that this disk joined with, if it is not a founder's disk or started from a restored state.
     pub joined: Option<Configuration>,
-    /// Length of the cluster's log files in bytes, for a start that has to make the directory after one that did not get to it.
+    /// The cluster's WAL file length in bytes, for a start that must create the directory because the previous start
+    /// did not get that far.
     pub log_file_len: Option<u64>,
 }
 
 impl Label {
-    /// Whether the disk was there when the cluster was founded.
+    /// Returns whether this disk took part in founding the cluster.
     pub fn is_founder(&self) -> bool {
         self.founding.as_ref().is_some_and(|founding| founding.disks.contains(&(self.own, self.disk)))
     }
 
-    /// The members that the disk began with.
+    /// Returns the configuration that this disk started with.
     pub fn first_configuration(&self) -> Option<Configuration> {
         self.joined.clone().or_else(|| self.founding.as_ref().and_then(Founding::configuration))
     }
 }
 
-/// What a directory holds that was restored from a backup, and is not part of a cluster yet. Where it is equal, the states are.
+/// Describes a directory that was restored from a backup and has not joined a cluster yet. Equal values mean equal
+/// states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// The last instance that is in the state.
+    /// The last instance included in the state.
     pub instance: Instance,
     /// Digest of the state.
     pub digest: u64,
-    /// What the cluster is founded as.
+    /// The parameters to found the cluster with.
     pub wish: Wish,
 }
 
-/// What a replica tells others about itself.
+/// The description of itself that a replica sends to its peers during discovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// The members that it was started with, ascending.
+    /// The members that the replica was started with, in ascending order.
     pub members: Vec<ReplicaId>,
-    /// The number of its disk.
+    /// The replica's disk id.
     pub disk: u64,
     /// Its cluster, if it is part of one.
     pub founding: Option<Founding>,
-    /// The members in force at it, if it is part of a cluster.
+    /// The replica's current configuration, if it is part of a cluster.
     pub configuration: Option<Configuration>,
-    /// What was restored there, before it is.
+    /// The restored state that the replica holds, until it joins a cluster.
     pub restored: Option<Restored>,
-    /// Length of the files of its log in bytes, once it is part of a cluster.
+    /// The replica's WAL file length in bytes, once it is part of a cluster.
     pub log_file_len: Option<u64>,
-    /// What it knows the disks of members by, and of those that were some.
+    /// The incarnations that the replica knows for current and former members.
     pub incarnations: Vec<(ReplicaId, u64)>,
 }
 
 impl Announcement {
-    /// The members in force at the one who announces.
+    /// Returns the announcing replica's current configuration.
     pub fn members_in_force(&self) -> Option<Configuration> {
         self.configuration.clone().or_else(|| self.founding.as_ref().and_then(Founding::configuration))
     }
 }
 
-/// The cluster that a replica turned out to be part of.
+/// The outcome of bootstrap: the cluster that a replica belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// What it was founded as.
+    /// The parameters that the cluster was founded with.
     pub founding: Founding,
-    /// The members in force.
+    /// The current configuration.
     pub configuration: Configuration,
-    /// Length of the others' log files in bytes, unless this replica is the first.
+    /// The peers' WAL file length in bytes; `None` if this replica founds the cluster.
     pub log_file_len: Option<u64>,
-    /// What this replica's last disk was known by, as far as who told of the cluster knows.
+    /// The incarnation of this replica's previous disk, as known to the announcing peer.
     pub last_incarnation: u64,
 }
 
 impl Found {
-    /// What a new disk is known by (O4): the time, which is above the numbers of all disks before unless a clock is or was wrong. Then it
-    /// is so far above the last known one, by chance, that two disks don't get the same, nor one that a start was counted with.
+    /// Returns the incarnation for a new disk (O4). This is normally the current time, which exceeds all earlier
+    /// incarnations unless a clock is or was wrong. In that case it is a large random distance above the last known
+    /// incarnation, so that it collides neither with another disk's nor with one reached by counting restarts.
     pub fn next_incarnation(&self, now_ms: u64, random: u32) -> u64 {
         match now_ms > self.last_incarnation {
             true => now_ms,
@@ -141,15 +144,15 @@ impl Found {
 macro_rules! coded {
     ($($name:ident: $what:literal, $version:literal),*) => {
         $(impl $name {
-            /// Its bytes: a version, then postcard.
+            /// Encodes the value as a version byte followed by postcard.
             pub fn encode(&self) -> Vec<u8> {
                 extend(vec![$version], self)
             }
 
-            /// Reads one.
+            /// Decodes a value of the current or an earlier version.
             ///
             /// # Errors
-            /// What is wrong with it.
+            /// The bytes are malformed or have an unknown version.
             pub fn decode(bytes: &[u8]) -> Result<$name, String> {
                 let body = match bytes.split_first() {
                     Some((&version @ 1..=$version, body)) => [body, &vec![0; usize::from($version - version)]].concat(),
@@ -168,32 +171,32 @@ macro_rules! coded {
     };
 }
 
-// What was added since version 1 stands at the end, one part with each version, so that a zero behind the bytes of the one before says
-// that it is not there.
+// Each version since 1 appends one field, so padding an older encoding with one zero byte per missing version decodes
+// those fields as absent.
 coded!(Label: "a label", 3, Announcement: "an announcement", 5);
 
-/// What a new cluster is founded as, if this replica founds it.
+/// The parameters for a new cluster, used if this replica founds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wish {
-    /// The cluster's number.
+    /// The cluster id.
     pub cluster: u64,
     /// Seed of the key hash.
     pub seed: u64,
     /// Number of segments.
     pub segments: u16,
-    /// Longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub max_value_len: u32,
 }
 
 impl Wish {
-    /// What a cluster was founded as.
+    /// Returns the parameters that an existing cluster was founded with.
     pub fn of(founding: &Founding) -> Wish {
         let Founding { cluster, seed, segments, max_value_len, .. } = *founding;
         Wish { cluster, seed, segments, max_value_len }
     }
 }
 
-/// A replica that is not part of a cluster yet.
+/// The bootstrap state of a replica that is not yet part of a cluster.
 #[derive(Debug)]
 pub struct Formation {
     own: ReplicaId,
@@ -201,23 +204,23 @@ pub struct Formation {
     members: Vec<ReplicaId>,
     wish: Wish,
     restored: Option<Restored>,
-    /// The disks of others that are not part of a cluster either.
+    /// The disk ids of peers that are not part of a cluster either.
     empty: BTreeMap<ReplicaId, u64>,
 }
 
 impl Formation {
-    /// Of a replica with this disk, among these members, itself one of them.
+    /// Starts bootstrap for replica `own` on disk `disk`. `members` includes `own`.
     pub fn new(own: ReplicaId, disk: u64, mut members: Vec<ReplicaId>, wish: Wish) -> Formation {
         members.sort_unstable();
         Formation { own, disk, members, wish, restored: None, empty: BTreeMap::new() }
     }
 
-    /// The same with a state that was restored.
+    /// Makes the bootstrap start from a restored state.
     pub fn with(self, restored: Restored) -> Formation {
         Formation { wish: restored.wish, restored: Some(restored), ..self }
     }
 
-    /// What to tell others.
+    /// Returns the announcement to send to peers.
     pub fn announcement(&self) -> Announcement {
         let (members, restored) = (self.members.clone(), self.restored);
         Announcement {
@@ -231,11 +234,11 @@ impl Formation {
         }
     }
 
-    /// Another member told about itself. Answers with the cluster that this replica is part of from now on, if that is
-    /// known now.
+    /// Handles a peer's announcement. Returns the cluster that this replica belongs to, once that is known.
     ///
     /// # Errors
-    /// The two were not started for the same cluster, or this replica is not in it yet; the text is for people.
+    /// The two replicas were started for different clusters, or this replica has not been added yet. The text is meant
+    /// for the operator.
     pub fn heard(&mut self, from: ReplicaId, announcement: &Announcement) -> Result<Option<Found>, String> {
         if let Some(founding) = &announcement.founding {
             let own = self.own;
@@ -243,9 +246,9 @@ impl Formation {
             let Some(configuration) = configuration else {
                 let folder = if self.restored.is_some() { "start it with an empty folder, and " } else { "" };
                 return Err(format!(
-                    "replica {from} is part of a cluster that replica {own} is no member of: {folder}add it with `skink replica \
-                     add {own}=HOST:PORT`, where HOST:PORT is how the others reach it, and it comes in; if it is not to be \
-                     one, correct --replica and --cluster"
+                    "replica {from} is part of a cluster that replica {own} is not a member of: {folder}add it with \
+                     `skink replica add {own}=HOST:PORT`, using the address at which its peers reach it; if it should \
+                     not be a member, correct --replica and --cluster"
                 ));
             };
             let known = announcement.incarnations.iter().find(|(replica, _)| *replica == own);
@@ -283,7 +286,7 @@ impl Formation {
         Ok(self.found())
     }
 
-    /// Members that this replica has not heard of yet.
+    /// Returns the members whose announcement has not arrived yet.
     fn missing(&self) -> Vec<ReplicaId> {
         let others = self.members.iter().filter(|member| **member != self.own);
         others.filter(|member| !self.empty.contains_key(member)).copied().collect()
@@ -327,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_begins_with_a_state_that_all_have_restored() {
+    fn cluster_starts_from_common_restored_state() {
         let with = |own, state| formation(own, u64::from(own) * 11, &[1, 2]).with(state);
         let (mut first, mut second) = (with(1, restored(9)), with(2, restored(9)));
         assert_eq!(second.heard(replica(1), &first.announcement()), Ok(None));
@@ -348,12 +351,12 @@ mod tests {
     }
 
     #[test]
-    fn the_first_member_founds_when_all_are_there() {
+    fn lowest_member_founds_once_all_are_present() {
         let mut first = formation(1, 11, &[3, 1, 2]);
         let mut second = formation(2, 22, &[1, 2, 3]);
         let third = formation(3, 33, &[1, 2, 3]);
         assert_eq!(second.heard(replica(1), &first.announcement()), Ok(None));
-        assert_eq!(second.heard(replica(3), &third.announcement()), Ok(None), "it is not the first one");
+        assert_eq!(second.heard(replica(3), &third.announcement()), Ok(None), "only the lowest member founds");
         assert_eq!(first.heard(replica(3), &third.announcement()), Ok(None));
         assert_eq!(first.missing(), [replica(2)]);
         let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
@@ -365,12 +368,12 @@ mod tests {
             Label { own: replica(2), disk, incarnation: 1, founding, is_made: false, joined: None, log_file_len: None }
         };
         assert!(label(22).is_founder());
-        assert!(!label(23).is_founder(), "another disk in its place");
+        assert!(!label(23).is_founder(), "a replacement disk");
         assert_eq!(label(22).first_configuration().unwrap().members().len(), 3);
     }
 
     #[test]
-    fn a_first_member_that_lost_its_disk_founds_nothing() {
+    fn lowest_member_does_not_refound_after_disk_loss() {
         let mut founder = formation(1, 11, &[1, 2]);
         let other = formation(2, 22, &[1, 2]);
         let found = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
@@ -380,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_disk_is_above_the_last_one_whatever_the_clock_says() {
+    fn new_incarnation_increases_despite_wrong_clock() {
         let other = formation(2, 22, &[1, 2]);
         let found = formation(1, 11, &[1, 2]).heard(replica(2), &other.announcement()).unwrap().unwrap();
         let incarnations = vec![(replica(1), 5000), (replica(2), 9000)];
@@ -392,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_started_for_another_cluster_is_told_so() {
+    fn mismatched_member_lists_are_reported() {
         let mut first = formation(1, 11, &[1, 2, 3]);
         let other = formation(2, 22, &[1, 2]);
         let error = first.heard(replica(2), &other.announcement()).unwrap_err();
@@ -400,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_be_added_waits_until_it_is() {
+    fn new_replica_waits_until_added() {
         let mut founder = formation(1, 11, &[1, 2]);
         let other = formation(2, 22, &[1, 2]);
         let Found { founding, configuration, .. } = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
@@ -413,7 +416,7 @@ mod tests {
         let announcement = Announcement { configuration: Some(next.clone()), ..formed(&founding, &other) };
         let found = added.heard(replica(2), &announcement).unwrap().unwrap();
         assert_eq!((&found.founding, &found.configuration), (&founding, &next));
-        // One that was there at the founding may have been removed.
+        // A founder may have been removed since.
         let change = MembershipChange::Remove { replica: replica(1) };
         let next = change.stop_sign(&found.configuration).unwrap();
         let next = Configuration::after(&next, Instance::new(9).unwrap()).unwrap();
@@ -422,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_and_announcements_come_back_and_damage_is_an_error() {
+    fn announcements_round_trip_and_reject_corruption() {
         let announcement = formation(1, 11, &[1, 2]).announcement();
         let bytes = announcement.encode();
         assert_eq!(Announcement::decode(&bytes).as_ref(), Ok(&announcement));
@@ -442,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_version_3_and_those_of_before_are_read() {
+    fn labels_encode_version_3_and_decode_older() {
         let founding =
             Founding { cluster: 7, seed: 8, segments: 4, max_value_len: 300, disks: vec![(replica(2), 300)] };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();

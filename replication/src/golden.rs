@@ -1,12 +1,12 @@
-//! Bytes that must stay as they are, in files: what other releases wrote, or say.
+//! Golden-file checks for encodings that other releases write to disk or send over the network.
 //!
-//! `tests/golden.rs` is the same for what can be made from outside. `SKINK_REGENERATE_GOLDEN=1` writes the files anew.
+//! `tests/golden.rs` does the same for types that are public. `SKINK_REGENERATE_GOLDEN=1` rewrites the files.
 
 use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
-/// A line for each of these: what it is, and its bytes. They must be those in the file.
+/// Asserts that `file` holds exactly one line per entry, with the entry's name and its bytes in hex.
 pub(crate) fn check(file: &str, encoded: &[(String, Vec<u8>)]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(file);
     let line = |(name, bytes): &(String, Vec<u8>)| {
@@ -24,7 +24,7 @@ pub(crate) fn check(file: &str, encoded: &[(String, Vec<u8>)]) {
     assert_eq!(lines.len(), golden.lines().count(), "lines of {file}");
 }
 
-/// What it is: the first words of how it is shown.
+/// Names a value by the first two words of its `Debug` output.
 pub(crate) fn name(value: &impl Debug) -> String {
     let shown = format!("{value:?}");
     let words = shown.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());

@@ -1,4 +1,4 @@
-//! Headers: what the ordering needs to know of a batch.
+//! Batch headers: the part of a batch that consensus orders.
 
 mod keys;
 
@@ -9,34 +9,34 @@ use serde::{Deserialize, Serialize, Serializer};
 use skink_engine::command::{Command, Footprint};
 use skink_engine::key::KeyHash;
 
-/// A batch's identity: the proxy that made it, which start of its process, which of its batches (O3).
+/// A batch's identity: its proxy, the proxy's incarnation and a sequence number (O3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BatchId {
     /// The proxy.
     pub proxy: u32,
-    /// The start of its process.
+    /// Identifies one run of the proxy's process.
     pub incarnation: u64,
-    /// From 1, without gaps.
+    /// Starts at 1 and has no gaps.
     pub sequence: u64,
 }
 
-/// Which keys a batch touches.
+/// The keys that a batch accesses.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "EncodedDigests<'static>")]
 pub enum Digests {
-    /// These.
+    /// A known set of keys.
     Keys(KeyDigests),
-    /// Any: it conflicts with every other batch.
+    /// Potentially any key: the batch conflicts with every other batch.
     Everything,
 }
 
-/// [`Digests`] as they are encoded.
+/// The encoded form of [`Digests`].
 #[derive(Serialize, Deserialize)]
 enum EncodedDigests<'k> {
     /// None of the keys is [overwritten](Touch::Overwrite).
     Keys(Parts<'k>),
     Everything,
-    /// So many of those that are written are.
+    /// The given number of the written keys are overwritten.
     Overwriting(u32, Parts<'k>),
 }
 
@@ -64,7 +64,7 @@ impl TryFrom<EncodedDigests<'_>> for Digests {
 }
 
 impl Digests {
-    /// The digests of a batch's commands.
+    /// Computes the digests of a batch's commands.
     pub fn of<'c>(commands: impl Iterator<Item = &'c Command>, hash: impl Fn(&[u8]) -> KeyHash) -> Digests {
         let mut touches = Vec::new();
         for command in commands {
@@ -80,16 +80,16 @@ impl Digests {
     }
 }
 
-/// What a header stands for.
+/// The kind of entry that a header describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
-    /// Commands, in a payload that travels apart.
+    /// Commands, whose payload is sent separately.
     Commands {
-        /// Bytes of the payload as it travels.
+        /// Length of the encoded payload, in bytes.
         payload_len: u32,
         /// CRC-32 of those bytes.
         payload_crc: u32,
-        /// The keys.
+        /// The keys that the commands access.
         digests: Digests,
     },
     /// Every replica takes a checkpoint here.
@@ -101,14 +101,14 @@ pub enum Content {
 pub struct Header {
     /// The batch's identity.
     pub id: BatchId,
-    /// The proxy's clock when it made the batch, in milliseconds since 1970; made monotonic at delivery (E2).
+    /// The proxy's clock when it created the batch, in milliseconds since 1970; made monotonic at delivery (E2).
     pub time_ms: u64,
-    /// What it stands for.
+    /// The entry that the header describes.
     pub content: Content,
 }
 
 impl Header {
-    /// Bytes of its payload as that travels; 0 where it has none.
+    /// Returns the length of the encoded payload in bytes, or 0 if there is none.
     pub fn payload_len(&self) -> u64 {
         match self.content {
             Content::Commands { payload_len, .. } => u64::from(payload_len),
@@ -116,7 +116,7 @@ impl Header {
         }
     }
 
-    /// How many digests of keys it has.
+    /// Returns the number of key digests.
     pub fn key_count(&self) -> usize {
         match &self.content {
             Content::Commands { digests: Digests::Keys(keys), .. } => keys.len(),
@@ -132,7 +132,7 @@ mod tests {
     use skink_engine::key::KeyHash;
 
     #[test]
-    fn the_headers_of_a_million_updates_in_batches_of_fifty_take_less_than_five_megabytes() {
+    fn million_updates_need_under_5_mb_of_headers() {
         let id = super::BatchId { proxy: 5 << 16, incarnation: 1 << 40, sequence: 1 << 30 };
         let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, Touch::Overwrite))));
         let content = super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, digests };
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_those_of_the_keys_or_everything() {
+    fn digests_cover_keys_or_everything() {
         let hash = |key: &[u8]| KeyHash::of(key, 1);
         let commands = [
             Command::Read { key: "a".into() },

@@ -1,4 +1,4 @@
-//! The window of ids: which batch of each proxy the order delivered last (O3).
+//! The deduplication window: the last delivered batch of each proxy (O3).
 
 use crate::header::BatchId;
 use skink_engine::manifest::ProxyPosition;
@@ -7,37 +7,38 @@ use std::collections::BTreeMap;
 /// What to do with a delivered header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is the proxy's next: execute it.
+    /// The batch is next in its proxy's sequence: execute it.
     Execute,
-    /// It was delivered before, or came out of its proxy's sequence: skip it.
+    /// The batch is a duplicate or out of sequence: skip it.
     Skip,
 }
 
-/// The window. It is part of every checkpoint, and decided from headers alone, so that it makes no commands dependent.
+/// The deduplication window. It is stored in every checkpoint and computed from headers alone, so it adds no
+/// dependencies between commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IdWindow {
     proxies: BTreeMap<u32, (u64, u64)>,
 }
 
 impl IdWindow {
-    /// The window that a checkpoint has.
+    /// Loads the window from a checkpoint manifest.
     pub fn from_manifest(positions: &[ProxyPosition]) -> IdWindow {
         let proxies = positions.iter().map(|position| (position.proxy, (position.incarnation, position.sequence)));
         IdWindow { proxies: proxies.collect() }
     }
 
-    /// The window for a checkpoint.
+    /// Returns the window in the form stored in a checkpoint manifest.
     pub fn to_manifest(&self) -> Vec<ProxyPosition> {
         let proxies = self.proxies.iter();
         proxies.map(|(&proxy, &(incarnation, sequence))| ProxyPosition { proxy, incarnation, sequence }).collect()
     }
 
-    /// The latest start of a process that has batches in it, 0 for none.
+    /// Returns the highest incarnation in the window, or 0 if the window is empty.
     pub fn last_incarnation(&self) -> u64 {
         self.proxies.values().map(|(incarnation, _)| *incarnation).max().unwrap_or(0)
     }
 
-    /// The last batch of each proxy.
+    /// Returns the last batch of each proxy.
     pub fn last_batches(&self) -> impl Iterator<Item = BatchId> {
         let proxies = self.proxies.iter();
         proxies.map(|(&proxy, &(incarnation, sequence))| BatchId { proxy, incarnation, sequence })
@@ -47,7 +48,7 @@ impl IdWindow {
         self.proxies.get(&proxy).copied().unwrap_or((0, 0))
     }
 
-    /// What would become of a header that was delivered now.
+    /// Returns the verdict that `id` would get if it were delivered now.
     pub fn verdict(&self, id: &BatchId) -> Verdict {
         let (incarnation, sequence) = self.last(id.proxy);
         let is_next = match id.incarnation.cmp(&incarnation) {
@@ -58,12 +59,12 @@ impl IdWindow {
         if is_next { Verdict::Execute } else { Verdict::Skip }
     }
 
-    /// Whether a batch was delivered in its sequence, or never can be.
+    /// Returns whether the batch has been delivered in sequence, or never can be.
     pub fn is_over(&self, id: &BatchId) -> bool {
         (id.incarnation, id.sequence) <= self.last(id.proxy)
     }
 
-    /// Takes note of a delivered header.
+    /// Records a delivered header and returns its verdict.
     pub fn deliver(&mut self, id: &BatchId) -> Verdict {
         let verdict = self.verdict(id);
         if verdict == Verdict::Execute {
@@ -79,7 +80,7 @@ mod tests {
     use crate::header::BatchId;
 
     #[test]
-    fn a_batch_is_executed_at_most_once_and_in_its_proxys_sequence() {
+    fn batches_execute_at_most_once_in_proxy_order() {
         let mut window = IdWindow::default();
         let mut deliver = |proxy, incarnation, sequence| window.deliver(&BatchId { proxy, incarnation, sequence });
         assert_eq!(deliver(1, 1, 1), Verdict::Execute);
@@ -87,9 +88,9 @@ mod tests {
         assert_eq!(deliver(1, 1, 3), Verdict::Skip, "a gap");
         assert_eq!(deliver(1, 1, 2), Verdict::Execute);
         assert_eq!(deliver(2, 1, 1), Verdict::Execute, "another proxy");
-        assert_eq!(deliver(1, 2, 2), Verdict::Skip, "a new start begins with 1");
+        assert_eq!(deliver(1, 2, 2), Verdict::Skip, "a new incarnation starts at 1");
         assert_eq!(deliver(1, 2, 1), Verdict::Execute);
-        assert_eq!(deliver(1, 1, 3), Verdict::Skip, "the old start is over");
+        assert_eq!(deliver(1, 1, 3), Verdict::Skip, "the old incarnation has ended");
         let is_over = |incarnation, sequence| window.is_over(&BatchId { proxy: 1, incarnation, sequence });
         assert!(is_over(1, 9) && is_over(2, 1) && !is_over(2, 2) && !is_over(3, 1));
         assert_eq!((window.last_incarnation(), IdWindow::default().last_incarnation()), (2, 0));

@@ -1,5 +1,5 @@
-//! Looking at what a data directory has beyond its newest checkpoint: the dependency log (the paper's section V.A), without
-//! starting a replica on it.
+//! Reads a data directory's dependency log (section V.A of the paper), which lists the batches after the newest
+//! checkpoint, without starting a replica.
 
 use crate::header::{Content, Digests, Header};
 use crate::paxos::{Entry, OrderingFrame};
@@ -13,27 +13,28 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What an old batch touches.
+/// The keys that an old batch accesses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touched {
     /// Keys with these digests, ascending.
     Keys(Vec<u32>),
-    /// Everything: what is behind it waits for it.
+    /// Potentially any key: all later batches wait for this one.
     Everything,
-    /// Nothing: a checkpoint's marker, or a replica that came back without its disk.
+    /// No key: the entry is a checkpoint marker, or the barrier for a replica that lost its disk.
     Nothing,
 }
 
-/// A batch that the checkpoint doesn't have.
+/// A batch that the checkpoint does not include.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OldBatch {
-    /// Its place in the order.
+    /// The batch's position in the replicated log.
     pub instance: Instance,
-    /// What it touches.
+    /// The keys that the batch accesses.
     pub touched: Touched,
-    /// Bytes of its payload.
+    /// Length of the payload, in bytes.
     pub payload_len: u32,
-    /// Bytes of its header, in the log and in messages: that is what is needed to know who waits for it.
+    /// Length of the header in the WAL and in messages, in bytes. The header alone determines which commands wait for
+    /// the batch.
     pub header_len: u32,
 }
 
@@ -42,17 +43,18 @@ pub struct OldBatch {
 pub struct DependencyLog {
     /// The newest checkpoint.
     pub checkpoint: Instance,
-    /// The batches behind it that the log has, in their order. The last ones may not be decided.
+    /// The batches in the WAL after the checkpoint, in order. The last ones may be undecided.
     pub batches: Vec<OldBatch>,
-    /// Batches that touch a key, by its digest.
+    /// The number of batches that access each key, by digest.
     pub touches: HashMap<u32, u32>,
 }
 
 impl DependencyLog {
-    /// Reads that of a data directory. One that is in use can be looked at, too: it shows how far the log was at that moment.
+    /// Reads the dependency log of a data directory. For a directory that is in use, the result reflects the WAL at the
+    /// time of the call.
     ///
     /// # Errors
-    /// It is none, or damaged; faults of the disk.
+    /// `root` is not a data directory or is corrupt, or an IO operation failed.
     pub fn read(environment: &Environment, root: &Path) -> Result<DependencyLog, Fault> {
         let directory = Directory::at(root);
         let format = directory.read_format(environment)?;
@@ -74,13 +76,15 @@ impl DependencyLog {
         Ok(DependencyLog { checkpoint: manifest.instance, batches: found.into_values().collect(), touches })
     }
 
-    /// Bytes that the headers take, and that the paper's bitmaps of so many bits would.
+    /// Returns the total size of the headers, and the size that the paper's bitmaps of `bits` bits would have, in
+    /// bytes.
     pub fn sizes(&self, bits: u64) -> (u64, u64) {
         let headers = self.batches.iter().map(|batch| u64::from(batch.header_len)).sum();
         (headers, self.batches.len() as u64 * bits / 8)
     }
 
-    /// Instances that neither the checkpoint nor the log has, first and last: another replica was handing over what they wrote.
+    /// Returns the inclusive ranges of instances that are in neither the checkpoint nor the WAL. Such gaps remain when
+    /// their writes were being received in a hand-off.
     pub fn holes(&self) -> Vec<(Instance, Instance)> {
         let mut next = self.checkpoint.next();
         let mut holes = Vec::new();
@@ -93,7 +97,7 @@ impl DependencyLog {
         holes
     }
 
-    /// The digests that most batches touch, with their numbers.
+    /// Returns the `count` digests accessed by the most batches, each with its batch count.
     pub fn busiest(&self, count: usize) -> Vec<(u32, u32)> {
         let mut all: Vec<(u32, u32)> = self.touches.iter().map(|(digest, batches)| (*digest, *batches)).collect();
         all.sort_unstable_by_key(|(digest, batches)| (std::cmp::Reverse(*batches), *digest));
@@ -102,7 +106,7 @@ impl DependencyLog {
     }
 }
 
-/// The manifest of the newest checkpoint of a data directory.
+/// Reads the manifest of a data directory's newest checkpoint.
 pub(crate) fn newest_checkpoint(environment: &Environment, directory: &Directory) -> Result<Manifest, Fault> {
     let (disk, folder) = (environment.disk.as_ref(), directory.checkpoints());
     let mut names = disk.list(&folder).map_err(Fault::io("listing", &folder))?;
@@ -127,7 +131,7 @@ fn read_frame(frame: &Frame, checkpoint: Instance, found: &mut BTreeMap<Instance
         instance = instance.next();
         add(instance, header.as_deref());
     }
-    // What was behind them no longer counts.
+    // A suffix replaces all entries after it.
     drop(found.split_off(&instance.next()));
     Ok(())
 }
@@ -165,11 +169,11 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn it_has_what_the_checkpoint_has_not() {
+    fn lists_batches_after_checkpoint() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("data");
         let environment = Environment::real();
-        assert!(DependencyLog::read(&environment, &root).is_err(), "there is nothing");
+        assert!(DependencyLog::read(&environment, &root).is_err(), "the directory does not exist yet");
         let replica = Replica::start(environment.clone(), &root, ReplicaOptions::default()).unwrap();
         let mut encoder = BatchEncoder::default();
         let mut execute = |commands: Vec<Command>| {

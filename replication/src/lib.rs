@@ -1,11 +1,11 @@
-//! Replication: how commands become batches, get an order, and are executed in it.
+//! Replication: commands are grouped into batches, ordered by consensus and executed in that order.
 //!
 //! ```text
-//! commands -> batch (header, payload) -> order -> decided header -> execution -> Engine -> replies
+//! commands -> batch (header, payload) -> consensus -> decided header -> execution -> Engine -> replies
 //! ```
 //!
-//! A write takes the same way with one replica as with several, which is a cluster of one. Nothing
-//! here knows of clients or their protocols.
+//! A standalone server is a cluster of one, so a write takes the same path with one replica as with several. This crate
+//! knows nothing about clients or their protocols.
 
 pub mod alarm;
 pub mod batch;

@@ -1,7 +1,7 @@
-//! The thread that makes the log's next file ready.
+//! The thread that preallocates the next WAL file.
 //!
-//! It has a thread of its own because a log under load takes a file a second, while a checkpoint or a compaction may
-//! keep the background thread for longer; writes to a file that is not ready wait for the file system as well.
+//! This needs its own thread: under load the WAL fills about one file per second, while a checkpoint or a compaction
+//! can occupy the background thread for longer. Writes to an unprepared file also wait for the file system.
 
 use crate::replica::{Shared, spawn};
 use skink_engine::error::Fault;
@@ -11,12 +11,12 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long it waits to be told of a new file; on a full disk, until it tries again.
+/// Maximum time to wait for a wake-up; also the retry interval on a full disk.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// Between two looks at whether the old commands are executed.
+/// Interval between checks for the end of replay.
 const OLD_STEP: Duration = Duration::from_millis(20);
 
-/// Tells it that the log has moved on, and waits for its end.
+/// A handle for waking and joining the preallocation thread.
 pub(crate) struct LogPreparation {
     thread: JoinHandle<Result<(), Fault>>,
 }
@@ -26,7 +26,7 @@ impl LogPreparation {
         let thread = spawn("skink-log-files", move || {
             let result = run(&shared);
             if let Err(fault) = &result {
-                tracing::error!(%fault, "the log's next file can't be made");
+                tracing::error!(%fault, "cannot create the next WAL file");
                 shared.must_stop.store(true, Ordering::Release);
                 shared.wake_up();
             }
@@ -35,23 +35,23 @@ impl LogPreparation {
         Ok(LogPreparation { thread })
     }
 
-    /// The log has reached another file, or everything ends.
+    /// Wakes the thread because the WAL has moved to another file or the replica is stopping.
     pub(crate) fn wake(&self) {
         self.thread.thread().unpark();
     }
 
-    /// Waits for its end, which `must_stop` brings about.
+    /// Waits for the thread to exit, which it does once `must_stop` is set.
     pub(crate) fn join(self) -> Result<(), Fault> {
         self.wake();
         self.thread.join().unwrap_or_else(|_| {
-            Err(Fault::Refused("a broken invariant stopped the thread that makes log files".into()))
+            Err(Fault::Refused("the WAL preallocation thread panicked on a broken invariant".into()))
         })
     }
 }
 
 fn run(shared: &Shared) -> Result<(), Fault> {
     while !shared.must_stop.load(Ordering::Acquire) {
-        // What is free before the old commands are executed is the room that they need.
+        // A standalone server leaves the free space to the old commands until replay is complete.
         if shared.options.cluster.is_none() && !shared.is_current.load(Ordering::Acquire) {
             std::thread::park_timeout(OLD_STEP);
             continue;
@@ -61,8 +61,8 @@ fn run(shared: &Shared) -> Result<(), Fault> {
         let files = engine.log_files();
         let room = if files.needs_room(next) { engine.check_room_for_log_file() } else { Ok(()) };
         match room.and_then(|()| files.prepare(next)) {
-            // A disk that is nearly full only puts it off: the writer makes its file itself, or refuses what does not
-            // fit. Made here, it would take the room of writes that were accepted and still have to be executed.
+            // A nearly full disk only postpones preallocation: the writer creates the file itself, or rejects what does
+            // not fit. Creating it here would take the space needed by accepted writes that are not yet executed.
             Err(fault) if !fault.is_transient() => return Err(fault),
             _ => {}
         }

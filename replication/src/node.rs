@@ -1,8 +1,9 @@
-//! A node: a replica among others, as a machine with a disk.
+//! The core of a clustered replica: a state machine whose only I/O is its disk.
 //!
-//! It holds the order's protocol, the log, the state, the batches of its own clients and the reads that wait. It has no
-//! network, no threads and no clock but its ticks: a runtime feeds it and does what comes out, in a server as in the
-//! simulator. What gathers between two cycles (`node/cycle.rs`) shares a log write; there is no timer in the way of a write.
+//! A node owns the Paxos protocol, the WAL, the state, its clients' batches and the pending reads. It has no network,
+//! no threads and no timers other than ticks. A runtime, either the server or the simulator, feeds it events and
+//! performs its outputs. Everything that accumulates between two cycles (`node/cycle.rs`) shares one WAL write (group
+//! commit); no timer delays that write.
 
 mod availability;
 mod batches;
@@ -84,48 +85,49 @@ use std::time::Duration;
 use transfer::Transfers;
 use unfit::Unfit;
 
-/// Payloads up to this length go the way of control messages: one write to a socket holds them and their header.
+/// Maximum size in bytes of a payload sent on the control channel, where it shares a socket write with its header.
 const SMALL_PAYLOAD: usize = 16 << 10;
-/// The same for those of new batches: they are few, and the order waits for them anyway.
+/// The same limit for newly proposed batches. It is higher because they are few and consensus waits for them anyway.
 const SMALL_NEW_PAYLOAD: usize = 64 << 10;
-/// Batches that a server executes before heartbeats and messages get their turn.
+/// Default number of batches that a server executes before it handles heartbeats and messages again.
 pub const DEFAULT_BURST: usize = 64;
-/// Batches that wait before a server executes ahead: those of some bursts are executed as soon.
+/// Default backlog, in batches, above which out-of-order execution starts. A few bursts clear a smaller one as quickly.
 pub const DEFAULT_EARLY_LAG: usize = 4 * DEFAULT_BURST;
-/// Bytes of commands of which a part is executed that a server keeps in memory.
+/// Default memory budget, in bytes, for the commands of partially executed batches.
 pub const DEFAULT_EARLY_BYTES: usize = 32 << 20;
-/// Bytes of payloads by which a server's order may be ahead of its slowest member: more than proxies have under way, and half of what is kept in memory.
+/// Default number of payload bytes by which the replicated log may run ahead of the slowest member. This is more than
+/// proxies have in flight, and half the size of the payload cache.
 pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
-/// Ticks after which a batch is proposed again that is not answered.
+/// Ticks after which an unanswered batch is proposed again.
 const REPEAT: u64 = 30;
 
-/// How a node works.
+/// Configuration of a node.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// What the order does.
+    /// Options of the Paxos layer.
     pub order: paxos::Options,
     /// Time between two ticks.
     pub tick: Duration,
-    /// Bytes of log after which a leader asks for checkpoints.
+    /// WAL growth, in bytes, after which the leader requests a checkpoint.
     pub checkpoint_log_bytes: u64,
-    /// Time after which it does if anything was written.
+    /// Time after which the leader requests a checkpoint if anything was written.
     pub checkpoint_interval: Duration,
-    /// How long a request waits for a majority.
+    /// How long a request waits for a quorum.
     pub request_timeout: Duration,
-    /// How it comes back.
+    /// The recovery mode.
     pub recovery: RecoveryMode,
-    /// Batches that are executed before messages get their turn.
+    /// Maximum number of batches executed before messages are handled again.
     pub burst: usize,
-    /// How a state is handed over.
+    /// Options for hand-off.
     pub handoff: HandoffOptions,
-    /// Delivered batches that wait for execution from which on it is worth to execute ahead what somebody waits for.
+    /// Backlog of delivered batches above which the commands that clients wait for are executed out of order.
     pub early_lag: usize,
-    /// Bytes of commands that are kept from one turn to the next as something of them was executed ahead, so that their payloads need
-    /// not be read again.
+    /// Bytes of commands of partially executed batches that stay cached between time slices, so that their payloads
+    /// need not be read again.
     pub early_bytes: usize,
-    /// Bytes of payloads, about, that a member may have yet to execute before a leader waits for it.
+    /// Approximate number of payload bytes that a member may have left to execute before the leader waits for it.
     pub flow_window: u64,
-    /// Bytes from which on a log write is worth to go on while batches are executed.
+    /// Minimum size in bytes of a WAL write that runs in the background while batches are executed.
     pub long_write: usize,
 }
 
@@ -140,30 +142,30 @@ impl NodeOptions {
 struct PeerSession {
     /// The tick at which it was opened.
     since: u64,
-    /// The same by [`Clock::elapsed`](skink_engine::env::Clock::elapsed).
+    /// When it was opened, according to [`Clock::elapsed`](skink_engine::env::Clock::elapsed).
     opened: Duration,
     number: SessionNumber,
-    /// What the peer's disk is known by.
+    /// Identifies the peer's data directory; changes when its disk is replaced.
     incarnation: u64,
-    /// What is spoken in it.
+    /// The negotiated wire protocol version.
     version: WireVersion,
 }
 
-/// A replica among others.
+/// One replica of a cluster.
 pub struct Node {
     own: ReplicaId,
-    /// What its disk is known by.
+    /// Identifies this data directory; changes when the disk is replaced.
     incarnation: u64,
     options: NodeOptions,
     engine: Arc<Engine>,
     protocol: Protocol,
     log: NodeLog,
-    /// As long as only the tail of the log is read.
+    /// Present while the WAL scan is deferred and only the tail has been read.
     unread: Option<unread::Unread>,
     payloads: Payloads,
     old_questions: questions::OldQuestions,
     batches: OwnBatches,
-    /// It came with an empty disk, which had no room to count this start: that is tried again in each tick.
+    /// This new replica could not persist its incarnation because the disk was full. Retried every tick.
     is_count_put_off: bool,
     inbox: Inbox,
     flow: flow::Flow,
@@ -179,41 +181,41 @@ pub struct Node {
     clocks: clocks::Clocks,
     courtesy: courtesy::Courtesy,
     order_latency: latency::OrderLatency,
-    /// How long it took to install all segments, where that came first.
+    /// Time taken to install all segments, if they were installed up front.
     installation: Option<Duration>,
     members: Members,
     encoder: BatchEncoder,
     sessions: BTreeMap<ReplicaId, PeerSession>,
     /// Decisions that wait for the next message to each peer.
     piggybacks: BTreeMap<ReplicaId, piggyback::Piggyback>,
-    /// Ticks since the start.
+    /// Ticks since startup.
     now: u64,
-    /// The last instance that was in the log at the start.
+    /// The last instance in the WAL at startup.
     old: Instance,
-    /// The ballot in which everything was proposed that has no answer: in another one, some of it may have no place.
+    /// The ballot in which all unanswered batches were proposed. A change of ballot may lose those proposals.
     proposed_in: Ballot,
-    /// A request waited too long. Until this read has its index, others are refused at once.
+    /// Set after a request timed out: new requests are rejected at once until this probe read gets its read index.
     down: Option<ReadId>,
     unfit: Unfit,
     takeover: takeover::Takeover,
     outputs: Vec<Output>,
-    /// Something may be ready that was not before: another cycle may find work.
+    /// Needs polling: something changed, so another cycle may find work.
     is_stirred: bool,
 }
 
 impl Node {
-    // ---- what happens ----
+    // ---- events ----
 
-    /// Time passed.
+    /// Advances time by one tick.
     ///
     /// # Errors
-    /// Faults of the disk: stop.
+    /// Returns disk faults, after which the replica must stop.
     pub fn tick(&mut self) -> Result<(), Fault> {
         if self.tick_unread()? {
             return Ok(());
         }
         self.now += 1;
-        // First, as it is tried again whether there is room.
+        // Expire requests first, because the next step clears the disk-full state in order to retry.
         self.expire();
         self.watch_room();
         self.count_start_again()?;
@@ -234,20 +236,20 @@ impl Node {
         self.tick_takeover();
         self.tick_flow();
         self.tick_checkpoints();
-        // A whole checkpoint is in a race with the next one: only own clients slow it down.
+        // A checkpoint transfer must finish before the next checkpoint, so only local client latency throttles it.
         let of_order = self.order_latency.tick().filter(|_| self.donations().is_empty());
         self.courtesy.tick([self.batches.tick_latency(), of_order], self.options.handoff.per_tick);
         self.tick_transfers();
         self.tick_handoffs();
         self.tick_members();
         for (peer, session) in self.divergence.due_for_retry(self.now) {
-            self.outputs.push(Output::RestartSession { peer, session, reason: "the logs are compared again" });
+            self.outputs.push(Output::RestartSession { peer, session, reason: "retrying the log comparison" });
         }
         self.is_stirred = true;
         Ok(())
     }
 
-    /// A session with a peer is open at both ends.
+    /// Handles a session with a peer that is now open at both ends.
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
         let opened = self.engine.environment().clock.elapsed();
         self.sessions.insert(peer, PeerSession { since: self.now, opened, number: session, incarnation, version });
@@ -259,7 +261,7 @@ impl Node {
         self.meet(peer, session, incarnation);
         self.send_last_digest(peer);
         self.peer_alarms.on_connect(peer);
-        // Who comes back leaves leading to those who serve, and may be asked to lead at once.
+        // Exchange status at once: an election may be imminent, and a recovering replica defers to those that serve.
         self.say_status(&[peer]);
         if self.leader() == Some(peer) {
             self.propose_all();
@@ -271,7 +273,7 @@ impl Node {
         self.sessions.get(&peer).is_some_and(|open| open.number == session)
     }
 
-    /// A session is over.
+    /// Handles the end of a session.
     pub fn disconnected(&mut self, peer: ReplicaId, session: SessionNumber) {
         if self.is_in(peer, session) || self.divergence.suspended(peer) == Some(session) {
             self.divergence.forget(peer);
@@ -301,17 +303,18 @@ impl Node {
         self.outputs.push(Output::Diverged { peer, instance });
     }
 
-    /// A message came. One that can't be decoded, or that nobody sends, ends the session.
+    /// Handles a message from a peer. An undecodable or invalid message ends the session.
     ///
     /// # Errors
-    /// Faults of the disk: stop. Nobody can hand over the rest of a state: start again.
+    /// Returns disk faults, after which the replica must stop. Also fails if no donor can complete a hand-off; the
+    /// replica must then restart.
     pub fn received(&mut self, peer: ReplicaId, session: SessionNumber, body: &Bytes) -> Result<(), Fault> {
         let Some(open) = self.sessions.get(&peer).filter(|open| open.number == session) else { return Ok(()) };
         let message = match PeerMessage::decode(body, open.version) {
             Ok(message) => message,
             Err(error) => {
                 self.statuses.garbled(peer, &error);
-                let reason = "a message that can't be decoded";
+                let reason = "undecodable message";
                 self.outputs.push(Output::RestartSession { peer, session, reason });
                 return Ok(());
             }
@@ -332,7 +335,7 @@ impl Node {
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
             // It is sent only once, perhaps before the sender is known as a member here.
             PeerMessage::Alarms(alarms) => self.peer_alarms.on_report(peer, alarms),
-            // Who is no member is on its way in or out; what it wants comes again if it is still there.
+            // A non-member is joining or leaving. If it stays, it repeats its request.
             _ if !self.configuration().has_member(peer) => {}
             PeerMessage::Propose(headers) => self.proposed(headers),
             PeerMessage::Payload { id, bytes } => self.payload_arrived(id, bytes)?,
@@ -348,7 +351,7 @@ impl Node {
         Ok(())
     }
 
-    /// A heartbeat came, in a session of this version. One that can't be decoded is worth nothing.
+    /// Handles a heartbeat received in a session of wire version `version`. An undecodable heartbeat is ignored.
     pub fn heartbeat_received(&mut self, peer: ReplicaId, bytes: &[u8], version: WireVersion) {
         if let Ok(heartbeat) = paxos::Heartbeat::decode(bytes, version)
             && self.divergence.suspended(peer).is_none()
@@ -359,7 +362,7 @@ impl Node {
         }
     }
 
-    /// A batch of this replica's clients. Batches of one proxy are executed in the order in which they are handed in.
+    /// Submits a batch from this replica's clients. Batches of one proxy are executed in submission order.
     pub fn submit(&mut self, proxy: u16, batch: LocalBatch, reply: BatchReply) {
         self.execution.rest.asked(self.now);
         match self.write_refusal() {
@@ -369,25 +372,26 @@ impl Node {
         }
     }
 
-    // ---- what comes of it ----
+    // ---- outputs ----
 
-    /// Whether another cycle should follow at once.
+    /// Returns whether another cycle should follow immediately.
     pub fn has_work(&self) -> bool {
         self.is_stirred || self.is_write_due() || self.gives()
     }
 
-    /// What must be done now.
+    /// Takes the outputs that the runtime must perform now.
     pub fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Whether it waits for room on its disk, and so takes part in nothing: sessions should be closed.
+    /// Returns whether the node is stalled on a full disk. It then takes no part in the cluster, and the runtime should
+    /// close its sessions.
     pub fn is_stalled(&self) -> bool {
         self.log.is_blocked() || self.execution.is_stalled()
     }
 
     fn perform_all(&mut self) -> Result<(), Fault> {
-        assert!(!self.has_unread_log(), "R2: the order stands still while a part of its log is not read");
+        assert!(!self.has_unread_log(), "R2: Paxos must not run until the WAL is fully read");
         loop {
             let effects = self.protocol.take_effects();
             if effects.is_empty() {
@@ -430,14 +434,14 @@ impl Node {
                 self.clocks.note_delivered(&delivered);
                 self.execution.deliver(delivered);
             }
-            // The protocol is asked directly: see `propose_waiting`.
+            // `propose_waiting` queries the protocol directly instead.
             Effect::Refuse { .. } => {}
             Effect::ReadIndex { read, index } if self.down == Some(read) => self.is_up_again(index),
             Effect::ReadIndex { read, index } => {
                 self.reads.set_index(read, index);
                 self.is_stirred = true;
             }
-            // It waits until it has waited too long.
+            // The read stays pending until it times out.
             Effect::RefuseRead { .. } => {}
             Effect::LeadershipChanged(leadership) => self.leadership_changed(leadership),
         }
@@ -461,7 +465,7 @@ impl Node {
 
     // ---- sending ----
 
-    /// Sends a message to a peer with whom there is a session.
+    /// Sends a message to a peer, if a session with it is open.
     fn send(&mut self, peer: ReplicaId, channel: Channel, message: &PeerMessage) {
         self.send_decisions(peer);
         if let Some(&PeerSession { number: session, version, .. }) = self.sessions.get(&peer) {
@@ -484,7 +488,7 @@ impl Node {
         self.send(peer, channel, &PeerMessage::Payload { id, bytes });
     }
 
-    // ---- who leads ----
+    // ---- leadership ----
 
     pub(crate) fn leads(&self) -> bool {
         self.protocol.leadership() == Leadership::Leads
@@ -499,10 +503,10 @@ impl Node {
     }
 }
 
-/// The proxy of the node itself: sweeps and markers.
+/// The proxy number of the node's own batches: expiry sweeps and checkpoint markers.
 const OWN_PROXY: u16 = 0;
 
-/// Whose proxy has this number.
+/// Returns the replica that owns a proxy number.
 fn replica_of(proxy: u32) -> Option<ReplicaId> {
     ReplicaId::new((proxy >> 16) as u8)
 }

@@ -1,11 +1,11 @@
-//! The order of several replicas, by Paxos: the protocol side, without IO, clock, threads or randomness.
+//! Consensus by Paxos: a pure state machine without IO, clocks, threads or randomness.
 //!
 //! ```text
-//! events -> Protocol -> effects        Protocol = gates and sessions around an object of the crate omnipaxos
+//! events -> Protocol -> effects        Protocol = gates and sessions around an OmniPaxos instance (the "object")
 //! ```
 //!
-//! What goes through Paxos are headers; payloads travel apart, and a header counts as accepted where its payload is
-//! (O1). The rules, why they are needed and where they are kept, are in `docs/ordering.md`.
+//! Only headers go through Paxos. Payloads are sent separately, and a replica accepts a header only once it has stored
+//! the payload (O1). `docs/ordering.md` lists the numbered rules, their rationale and where each is enforced.
 
 mod admission;
 mod alone;

@@ -1,11 +1,12 @@
-//! Old payloads that other replicas ask for, read from the log by a thread of their own (R4).
+//! Reads old payloads from the WAL for other replicas, on a separate thread (R4).
 //!
 //! ```text
-//! ask --> the thread: log, checksum --> wakes the node --> take, and send
+//! ask --> reader thread: WAL read, checksum --> wakes the node --> take, then send
 //! ```
 //!
-//! The log is written past the system's cache, so each of them comes from the disk, and who catches up asks for dozens at a time. On the
-//! node's thread all clients of the cluster would wait for that. What can't be read here is read again by the node, which tells of faults.
+//! WAL writes bypass the page cache, so every payload comes from the disk, and a recovering replica requests dozens at
+//! a time. On the node's thread these reads would delay every client of the cluster. If a read fails here, the node
+//! repeats it and reports the fault.
 
 use crate::header::BatchId;
 use crate::paxos::ReplicaId;
@@ -18,14 +19,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-/// Questions that wait, at most. Who gets no answer asks again.
+/// Maximum pending requests. Further requests are dropped, and the peer retries them.
 const MAX_WANTED: usize = 1024;
-/// Payloads that are read and wait to be taken, at most.
+/// Maximum payloads that have been read but not yet taken.
 pub(crate) const MAX_READ: usize = 8;
-/// Time without a question after which no file is kept open: it may be one that the log wants to let go of.
+/// Idle time after which the reader closes its file, which the WAL may need to delete or recycle.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// A payload that a peer asks for.
+/// A payload requested by a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Wanted {
     pub(crate) peer: ReplicaId,
@@ -33,11 +34,11 @@ pub(crate) struct Wanted {
     pub(crate) position: LogPosition,
 }
 
-/// Its bytes; `None` if they can't be read.
+/// A request and its payload; `None` if the read failed.
 type Read = (Wanted, Option<Bytes>);
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// Reads for other replicas. Its thread begins with the first question, and ends with it.
+/// Reads payloads for other replicas. The thread starts on the first request and exits when the reader is dropped.
 pub(crate) struct PayloadReader {
     files: Arc<LogFiles>,
     wake: Wake,
@@ -46,12 +47,13 @@ pub(crate) struct PayloadReader {
 }
 
 impl PayloadReader {
-    /// Of this log; `wake` is called when there is something to take.
+    /// Creates a reader for the WAL `files`. `wake` is called whenever a result is ready.
     pub(crate) fn new(files: Arc<LogFiles>, wake: impl Fn() + Send + Sync + 'static) -> PayloadReader {
         PayloadReader { files, wake: Arc::new(wake), ends: None, under_way: FxHashSet::default() }
     }
 
-    /// Asks for a payload that is written; `false` if there is no thread, and the caller has to read it.
+    /// Requests a payload that is already in the WAL. Returns `false` if no thread is available, in which case the
+    /// caller must read it.
     pub(crate) fn ask(&mut self, wanted: Wanted) -> bool {
         if self.under_way.len() >= MAX_WANTED || !self.under_way.insert(wanted) {
             return true;
@@ -69,12 +71,12 @@ impl PayloadReader {
         self.ends.is_some()
     }
 
-    /// How many were asked for and not taken.
+    /// Returns the number of requests whose results have not been taken.
     pub(crate) fn under_way(&self) -> usize {
         self.under_way.len()
     }
 
-    /// The next one that was read; it does not wait.
+    /// Returns the next completed read without blocking.
     pub(crate) fn take(&mut self) -> Option<Read> {
         let (wanted, bytes) = self.ends.as_ref()?.1.try_recv().ok()?;
         self.under_way.remove(&wanted);
@@ -86,7 +88,7 @@ fn run(files: &LogFiles, asked: &Receiver<Wanted>, results: &SyncSender<Read>, w
     while let Ok(first) = asked.recv() {
         let mut reader = BodyReader::new(files);
         for wanted in std::iter::once(first).chain(std::iter::from_fn(|| asked.recv_timeout(LINGER).ok())) {
-            // What a reader has seen of the file may be from before this was written.
+            // Retry with a fresh reader, because its buffer may predate the write of this payload.
             let bytes = reader.read(wanted.position).or_else(|_| {
                 reader = BodyReader::new(files);
                 reader.read(wanted.position)
@@ -108,7 +110,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn what_is_asked_for_comes_once_also_where_the_log_has_grown_since_the_last() {
+    fn reads_each_request_once_as_wal_grows() {
         let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 100, identity: None };
         let (engine, mut opened) = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap();
         let (wakes, woken) = channel();

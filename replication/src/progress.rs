@@ -1,18 +1,18 @@
-//! Where execution stands: what follows from headers alone.
+//! The execution progress that can be derived from headers alone.
 
 use crate::header::Header;
 use crate::identity::{IdWindow, Verdict};
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 
-/// Where execution stands.
+/// The position, time and deduplication window after the last delivered instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// The last delivered instance.
     pub(crate) instance: Instance,
-    /// Its time, monotonic.
+    /// The monotonic time of that instance.
     pub(crate) time_ms: u64,
-    /// The ids that were delivered.
+    /// The deduplication window.
     pub(crate) ids: IdWindow,
 }
 
@@ -25,7 +25,7 @@ impl Progress {
         }
     }
 
-    /// Takes note of the next delivered header: its monotonic time, and whether to execute it.
+    /// Records the next delivered header. Returns its monotonic time and whether to execute it.
     pub(crate) fn deliver(&mut self, instance: Instance, header: &Header) -> (u64, Verdict) {
         assert_eq!(instance, self.instance.next(), "instances have no gaps");
         self.instance = instance;
@@ -33,7 +33,7 @@ impl Progress {
         (self.time_ms, self.ids.deliver(&header.id))
     }
 
-    /// Takes note of a delivered instance that is no batch's.
+    /// Records a delivered instance that holds no batch.
     pub(crate) fn pass(&mut self, instance: Instance) {
         assert_eq!(instance, self.instance.next(), "instances have no gaps");
         self.instance = instance;

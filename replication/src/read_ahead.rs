@@ -1,11 +1,11 @@
-//! Payloads of old batches, read and decoded by a thread of their own while those before them are executed.
+//! Prefetches and decodes the payloads of old batches on a separate thread while earlier batches execute.
 //!
 //! ```text
-//! ask: what is to be executed, in order --> the thread: log, checksums, commands --> take, in the same order
+//! ask: batches in execution order --> reader thread: WAL read, checksum, decode --> take, in the same order
 //! ```
 //!
-//! Who executes faster than the thread reads waits for it, as both would wait for one disk. What can't be read is read again by who
-//! executes: that one tells of faults.
+//! If execution outruns the reader, it waits, because it would otherwise wait for the same disk. If a read fails here,
+//! the executing thread repeats it and reports the fault.
 
 use crate::batch::{self, LocalCommand};
 use crate::header::Header;
@@ -17,52 +17,53 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 
-/// Batches that are asked for and not taken, at most.
+/// Maximum batches requested but not yet taken.
 const MAX_BATCHES: usize = 1024;
-/// Batches that are handed over at a time, or as many as have commands of so many bytes: to wake a thread takes as long as to read several.
+/// Results are handed over in groups of `GROUP` batches or `GROUP_BYTES` bytes of commands, because waking a thread
+/// costs as much as reading several batches.
 const GROUP: usize = 32;
 const GROUP_BYTES: usize = 256 << 10;
-/// What is longer is left to who executes, so that memory has few of the longest values at a time.
+/// Larger batches are left to the executing thread, so that few very large values are in memory at once.
 const MAX_BYTES: usize = 32 << 20;
-/// Groups that wait to be taken, at most. The longest batches are a group each.
+/// Maximum groups waiting to be taken. A large batch forms a group of its own.
 const MAX_GROUPS: usize = 4;
 
-/// A batch whose payload is in the log.
+/// A batch whose payload is in the WAL.
 pub(crate) struct OldBatch {
-    /// From 1, ascending in the order in which they are needed: its instance, where that is the order.
+    /// Ascends from 1 in the order in which batches are needed. For replay in log order, this is the instance.
     pub(crate) number: u64,
     pub(crate) header: Arc<Header>,
     pub(crate) position: LogPosition,
 }
 
-/// What came of it: nothing if it can't be read.
+/// The result for one batch; `commands` is `None` if the batch was unreadable or too large.
 struct Decoded {
     number: u64,
     commands: Option<Vec<LocalCommand>>,
 }
 
-/// The thread's ends.
+/// The reader thread and its channels.
 struct Reader {
     wanted: Sender<Vec<OldBatch>>,
     decoded: Receiver<Vec<Decoded>>,
     thread: JoinHandle<()>,
 }
 
-/// Reads ahead of execution; it has a thread as long as there is something to read.
+/// Prefetches batches ahead of execution. The thread runs only while there is something to read.
 pub struct ReadAhead {
     files: Arc<LogFiles>,
     reader: Option<Reader>,
-    /// The last number that was looked at, whether it was asked for or not.
+    /// The highest batch number considered, whether or not it was requested.
     last: u64,
     here: VecDeque<Decoded>,
-    /// Those that are here, or on their way.
+    /// The number of batches buffered or in flight.
     batches: usize,
-    /// Batches whose commands were here when they were needed.
+    /// The number of batches served from the prefetcher.
     taken: u64,
 }
 
 impl ReadAhead {
-    /// Of this log.
+    /// Creates a prefetcher for the WAL `files`.
     pub fn new(files: Arc<LogFiles>) -> ReadAhead {
         ReadAhead { files, reader: None, last: 0, here: VecDeque::new(), batches: 0, taken: 0 }
     }
@@ -72,22 +73,22 @@ impl ReadAhead {
         self.taken
     }
 
-    /// The last number that was looked at.
+    /// Returns the highest batch number considered so far.
     pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
-    /// Whether anything is read.
+    /// Returns whether the reader thread is running.
     pub(crate) fn is_busy(&self) -> bool {
         self.reader.is_some()
     }
 
-    /// Whether so little is under way that more should be asked for.
+    /// Returns whether few enough batches are in flight that the caller should request more.
     pub(crate) fn has_room(&self) -> bool {
         self.batches <= MAX_BATCHES / 2
     }
 
-    /// Asks for what of the next numbers, up to `last`, is to be read; in their order.
+    /// Requests `wanted`, which holds the batches to read among the next numbers up to `last`, in ascending order.
     pub(crate) fn ask(&mut self, last: u64, wanted: Vec<OldBatch>) {
         self.last = last;
         if wanted.is_empty() {
@@ -97,13 +98,13 @@ impl ReadAhead {
         if self.reader.is_none() {
             self.reader = Reader::start(&self.files);
         }
-        // Without a thread, all is read by who executes.
+        // Without a reader thread, the executing thread reads everything itself.
         if self.reader.as_ref().is_none_or(|reader| reader.wanted.send(wanted).is_err()) {
             self.end();
         }
     }
 
-    /// The commands of a batch, if it was asked for. Those of all before it are let go.
+    /// Returns the commands of a requested batch, and discards all earlier batches.
     pub(crate) fn take(&mut self, number: u64) -> Option<Vec<LocalCommand>> {
         loop {
             while let Some(next) = self.here.pop_front_if(|next| next.number <= number) {
@@ -123,11 +124,11 @@ impl ReadAhead {
         }
     }
 
-    /// Nothing more is to be read. What is asked for later may have any numbers.
+    /// Stops the thread and discards its results. Later requests may start at any number.
     pub(crate) fn end(&mut self) {
         if let Some(Reader { wanted, decoded, thread }) = self.reader.take() {
             drop((wanted, decoded));
-            // It has panicked where it says so; whoever executes meets the same.
+            // A panic has already been printed, and the executing thread will hit the same one.
             let _ = thread.join();
         }
         self.here.clear();
@@ -150,7 +151,7 @@ impl Reader {
     }
 }
 
-/// Ends when one of the channels does.
+/// Runs until either channel is closed.
 fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender<Vec<Decoded>>) {
     let mut reader = BodyReader::new(files);
     while let Ok(batches) = wanted.recv() {
@@ -158,7 +159,7 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
         let mut left = batches.len();
         for OldBatch { number, header, position } in batches {
             let body = reader.read(position).or_else(|_| {
-                // It may have read on before this was written.
+                // Retry with a fresh reader, because its buffer may predate the write of this payload.
                 reader = BodyReader::new(files);
                 reader.read(position)
             });
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_read_is_left_to_who_executes_and_nobody_waits_for_what_was_not_asked_for() {
+    fn unreadable_or_unrequested_batches_return_none() {
         let (environment, ..) = environment(1, 16 << 20);
         let options = EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1 << 10, identity: None };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();

@@ -1,4 +1,8 @@
-//! How a replica comes back: what happens before it answers its clients.
+//! Recovery modes and progress reports. A mode determines what a restarted replica does before it serves clients.
+//!
+//! `classic` is the traditional recovery of the paper's section III.C, `speedy` is its speedy recovery (section V.A),
+//! and `on-demand` adds its on-demand state recovery (section V.B). Section V.C compares the three. `handoff` is
+//! Skink's own extension.
 
 use crate::node::{Fallback, HandoffReport, TransferReport};
 use std::fmt;
@@ -6,34 +10,34 @@ use std::str::FromStr;
 use std::time::Duration;
 use thiserror::Error;
 
-/// What a replica that comes back does before it answers (the paper's section V). One way through the code, with steps left
-/// out, so that they can be compared.
+/// The steps that a recovering replica completes before serving clients (section V of the paper). All modes share one
+/// code path with steps switched off, so they can be compared fairly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RecoveryMode {
-    /// All segments are installed and all old commands are executed first.
+    /// Installs all segments and executes all old commands first.
     Classic,
-    /// All segments are installed first; what somebody waits for is executed ahead of other old commands.
+    /// Installs all segments first, then executes the commands that clients wait for ahead of other old commands.
     Speedy,
-    /// Segments are installed when something needs them; what somebody waits for is executed ahead of other old commands.
-    /// Where the own checkpoint is of no use, they come from a donor, as in a hand-off.
+    /// Installs segments on first use, and executes the commands that clients wait for ahead of other old commands. If
+    /// the local checkpoint is unusable, segments come from a donor, as in a hand-off.
     OnDemand,
-    /// No old command is executed: what they wrote comes from another replica, first what somebody waits for. Where little
-    /// was missed, or nobody can give anything, as on demand.
+    /// Executes no old commands: a donor sends what they wrote, starting with the keys that clients wait for. Falls
+    /// back to on-demand recovery if little was missed or no donor is available.
     #[default]
     Handoff,
 }
 
 impl RecoveryMode {
-    /// All of them, from the slowest to the fastest.
+    /// All modes, from the slowest to the fastest.
     pub const ALL: [RecoveryMode; 4] =
         [RecoveryMode::Classic, RecoveryMode::Speedy, RecoveryMode::OnDemand, RecoveryMode::Handoff];
 
-    /// Whether the whole state is installed before anything else.
+    /// Returns whether the whole state is installed before anything else.
     pub fn installs_first(self) -> bool {
         matches!(self, RecoveryMode::Classic | RecoveryMode::Speedy)
     }
 
-    /// Whether another replica is asked for what old commands wrote.
+    /// Returns whether a donor is asked for the writes of old commands.
     pub fn hands_over(self) -> bool {
         self == RecoveryMode::Handoff
     }
@@ -43,7 +47,7 @@ impl RecoveryMode {
         matches!(self, RecoveryMode::OnDemand | RecoveryMode::Handoff)
     }
 
-    /// Whether something may be executed ahead of order.
+    /// Returns whether commands may be executed out of order.
     pub fn executes_ahead(self) -> bool {
         self != RecoveryMode::Classic
     }
@@ -60,9 +64,9 @@ impl fmt::Display for RecoveryMode {
     }
 }
 
-/// A name that is none.
+/// The error for an unknown recovery mode name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("there is no way of recovery {0:?}: it is classic, speedy, on-demand or handoff")]
+#[error("unknown recovery mode {0:?}: expected classic, speedy, on-demand or handoff")]
 pub struct UnknownMode(String);
 
 impl FromStr for RecoveryMode {
@@ -73,15 +77,15 @@ impl FromStr for RecoveryMode {
     }
 }
 
-/// How far a replica that came back has got.
+/// The phase of a replica's recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RecoveryState {
-    /// It does not know yet what it has missed.
+    /// The replica does not yet know what it has missed.
     #[default]
     Connecting,
-    /// It executes what it has missed, and answers.
+    /// The replica is executing what it missed while serving clients.
     CatchingUp,
-    /// It has executed all that it had missed when it came back, and nearly all that came since.
+    /// The replica has executed all old commands and nearly all new ones.
     UpToDate,
 }
 
@@ -95,38 +99,39 @@ impl fmt::Display for RecoveryState {
     }
 }
 
-/// How the last recovery went, or goes on. Times count from the start of the process, or from when a replica that ran found itself far behind.
+/// The progress of the current or last recovery. Times count from process start, or from when a running replica found
+/// itself far behind.
 #[derive(Debug, Clone, Default)]
 pub struct RecoveryReport {
-    /// What is done before the first answer.
+    /// The recovery mode.
     pub mode: RecoveryMode,
-    /// How far it is.
+    /// The current phase.
     pub state: RecoveryState,
-    /// How long it has been going on, or took.
+    /// The time elapsed so far, or the total once recovery is complete.
     pub since_start: Duration,
-    /// Batches between its checkpoint and what was decided when it came back.
+    /// Batches between the replica's checkpoint and the decided position at the start of recovery.
     pub old_batches: u64,
-    /// Those that are not executed; while a state is handed over, their share of the segments that are not here.
+    /// Old batches not yet executed. During a hand-off, this is scaled by the fraction of segments still missing.
     pub left_batches: u64,
-    /// Batches executed in a second, lately.
+    /// Recent execution rate, in batches per second.
     pub batches_per_second: u64,
-    /// About how long it will take; `None` where that can't be said.
+    /// Estimated time remaining; `None` if there is no estimate.
     pub time_left: Option<Duration>,
     /// When the first request was answered.
     pub first_answer: Option<Duration>,
-    /// How long it took to install all segments before anything else, where that was done.
+    /// Time spent installing all segments up front, in the modes that do so.
     pub installation: Option<Duration>,
     /// When all old batches were executed.
     pub last_old: Option<Duration>,
-    /// When also those were that came meanwhile.
+    /// When the replica had also caught up with the new batches.
     pub up_to_date: Option<Duration>,
-    /// What another replica handed over, if one did.
+    /// The hand-off from a donor, if there was one.
     pub handoff: Option<HandoffReport>,
-    /// Bytes of it in a second, lately.
+    /// Recent hand-off rate, in bytes per second.
     pub handoff_rate: u64,
-    /// The whole checkpoint that came instead, if one did.
+    /// The full checkpoint transfer, if one took place instead.
     pub transfer: Option<TransferReport>,
-    /// Why nobody handed over anything, where one was asked.
+    /// Why a requested hand-off did not take place.
     pub fallback: Option<Fallback>,
 }
 
@@ -135,7 +140,7 @@ mod tests {
     use super::RecoveryMode;
 
     #[test]
-    fn names_come_back() {
+    fn mode_names_round_trip() {
         for mode in RecoveryMode::ALL {
             assert_eq!(mode.to_string().parse(), Ok(mode));
         }

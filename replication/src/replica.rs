@@ -1,16 +1,16 @@
-//! A replica: one thread that orders and executes, one in the background, and the handle that others use. Where it is
-//! alone (`replica/alone.rs`), others may take that thread's place for a turn.
+//! A replica: one thread that orders and executes, a background thread, and the handle that callers use. On a
+//! standalone server (`replica/alone.rs`), a caller can run one turn of the event loop in place of the replica thread.
 //!
 //! ```text
-//! submit(batch) --> queue --> node: propose, decide (one log write) --> deliver --> execution --> replies
+//! submit(batch) --> queue --> node: propose, decide (one WAL write) --> deliver --> execution --> replies
 //!                                                                         |
 //!                                 marker: cut --> background thread: checkpoint, compaction, images, sweeps
 //! ```
 //!
-//! One that is alone is a cluster of one, whose node has no sessions.
+//! A standalone server is a cluster of one, whose node has no peer sessions.
 //!
-//! Batches that gather while the log writes go out together with the next write: under load writes are large,
-//! when idle a batch goes out at once; there is no timer.
+//! The WAL uses group commit without a timer: batches that arrive during one write share the next. Writes are large
+//! under load, and an idle replica writes a batch immediately.
 
 mod agreement;
 mod alone;
@@ -72,42 +72,42 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, Thread};
 use std::time::Instant;
 
-/// Counters, for people and for tests.
+/// Counters and gauges, for operators and tests.
 #[derive(Debug, Default)]
 pub struct Statistics {
-    /// Commands executed in the order since the start.
+    /// Ordered commands executed since startup.
     pub commands: AtomicU64,
-    /// Batches.
+    /// Batches executed since startup.
     pub batches: AtomicU64,
-    /// Log writes.
+    /// WAL writes since startup.
     pub cycles: AtomicU64,
-    /// Reads that wait now for old commands on their keys.
+    /// Reads currently waiting for old commands on their keys.
     pub parked_reads: AtomicU64,
-    /// Reads that were answered while this replica had old commands to execute, none of them on their keys.
+    /// Reads answered during replay because no pending old command accessed their keys.
     pub early_reads: AtomicU64,
-    /// Batches that workers executed.
+    /// Batches executed by worker threads.
     pub parallel_batches: AtomicU64,
-    /// Batches of this replica's clients that wait for old commands.
+    /// Batches from this replica's clients that are waiting for old commands.
     pub parked_batches: AtomicU64,
-    /// Commands that were executed before older ones.
+    /// Commands executed ahead of older ones.
     pub early_commands: AtomicU64,
-    /// Commands that were decided since it came back, and are executed.
+    /// Executed commands that were decided after recovery began.
     pub new_commands: AtomicU64,
-    /// Milliseconds that a request waited at most, since the start, while this replica had old commands to execute.
+    /// The longest time since startup that a request waited during replay, in milliseconds.
     pub longest_wait_ms: AtomicU64,
-    /// Whether requests are taken and answered here, up to date or not.
+    /// Whether the replica accepts and answers requests, even if it is not up to date.
     pub is_ready: AtomicBool,
-    /// Whether it is no member any more: its state stands still.
+    /// Whether the replica has been removed from the cluster, so its state no longer advances.
     pub is_removed: AtomicBool,
-    /// Checkpoints.
+    /// Checkpoints completed since startup.
     pub checkpoints: AtomicU64,
     /// The last delivered instance.
     pub instance: AtomicU64,
-    /// When the last checkpoint was done, in milliseconds since 1970.
+    /// When the last checkpoint completed, in milliseconds since 1970.
     pub last_checkpoint_ms: AtomicU64,
     /// [`Node::checkpoint_stall`](crate::node::Node::checkpoint_stall), in microseconds.
     pub checkpoint_stall_us: AtomicU64,
-    /// Milliseconds, about, for which it led and held writes back, as a member had too much to execute.
+    /// Approximate time for which this replica, as leader, throttled writes because a member lagged, in milliseconds.
     pub flow_control_ms: AtomicU64,
 }
 
@@ -116,29 +116,29 @@ pub(crate) struct Shared {
     pub(crate) options: ReplicaOptions,
     pub(crate) queue: Mutex<Queue>,
     has_stopped: AtomicBool,
-    /// Alone, and all that the log had is executed: whoever reads the state finds all that was acknowledged.
+    /// The replica is standalone and has replayed its whole WAL, so reads see every acknowledged write.
     pub(crate) is_current: AtomicBool,
-    /// Execution waits for room on the disk.
+    /// Execution is blocked on disk space.
     pub(crate) is_stalled: AtomicBool,
-    /// The log does, too, or instead.
+    /// Execution or the WAL is blocked on disk space.
     lacks_room: AtomicBool,
     /// Time of the last delivered header.
     pub(crate) time_ms: AtomicU64,
-    /// Time of the last one that is executed with all before it.
+    /// Time of the last header that has been executed along with all earlier ones.
     settled_ms: AtomicU64,
-    /// Whether this replica leads, as one that is alone does.
+    /// Whether this replica is the leader. A standalone replica always is.
     pub(crate) leads: AtomicBool,
-    /// Start of the log file that will be needed next.
+    /// Start position of the next WAL file.
     pub(crate) next_log_file: AtomicU64,
     pub(crate) must_stop: AtomicBool,
     pub(crate) statistics: Statistics,
-    /// Wakes the replica's thread where it waits for sockets.
+    /// Wakes the replica thread while it polls sockets.
     waker: Waker,
-    /// The same thread, where it has no sockets to wait for.
+    /// The replica thread, if it parks instead of polling sockets.
     sleeper: OnceLock<Thread>,
-    /// How the start went, once there is something to tell.
+    /// The latest recovery report, once there is one.
     pub(crate) recovery: Mutex<Option<RecoveryReport>>,
-    /// How all replicas stand.
+    /// The last published status of all replicas.
     pub(crate) cluster_status: Mutex<Told>,
     pub(crate) alarms: Alarms,
     pub(crate) corruption: Corruption,
@@ -179,7 +179,7 @@ impl Shared {
         }
     }
 
-    /// Adds a job; gives it back where the replica takes none any more.
+    /// Queues a job, or returns it if the queue is closed.
     pub(crate) fn push(&self, job: Job) -> Result<(), Job> {
         if self.add(job)? {
             self.wake_up();
@@ -187,7 +187,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The same, without waking anybody: answers whether somebody must be.
+    /// Like `push`, but returns whether the replica thread needs waking instead of waking it.
     fn add(&self, job: Job) -> Result<bool, Job> {
         let mut queue = self.queue.lock();
         if queue.is_closed {
@@ -204,7 +204,7 @@ impl Shared {
         }
     }
 
-    /// Takes no jobs any more, and refuses those that wait.
+    /// Closes the queue and refuses the jobs in it.
     fn close(&self) {
         let mut queue = self.queue.lock();
         queue.is_closed = true;
@@ -213,13 +213,13 @@ impl Shared {
         waiting.into_iter().for_each(Job::refuse);
     }
 
-    /// The replica's thread has ended: so do the others. After a fault nobody waits for what the background thread has
-    /// under way, and what it has not begun is not done.
+    /// Tells the other threads to exit after the replica thread has finished. After a fault, clients are refused
+    /// without waiting for background work in progress, and queued background jobs are cancelled.
     fn end(&self, result: &Result<(), Fault>, background: &background::Handle) {
         match result {
             Ok(()) => {}
-            Err(Fault::StartAgain(why)) => tracing::warn!(why, "the replica starts again"),
-            Err(fault) => tracing::error!(%fault, "the replica takes part no more"),
+            Err(Fault::StartAgain(why)) => tracing::warn!(why, "replica restarting"),
+            Err(fault) => tracing::error!(%fault, "replica stopped"),
         }
         let had_to_stop = self.must_stop.swap(true, Ordering::AcqRel);
         if result.is_err() || had_to_stop {
@@ -229,20 +229,20 @@ impl Shared {
         background.close();
     }
 
-    /// The replica's thread is this one, and waits without its sockets.
+    /// Registers `thread` as the replica thread, which parks instead of polling sockets.
     fn sleeps_in(&self, thread: Thread) {
-        // It looks for work when it has said so: who woke it before has lost nothing.
+        // The thread checks for work after registering, so earlier wake-ups are not lost.
         let _ = self.sleeper.set(thread);
     }
 
-    /// Lets the replica's thread look for work.
+    /// Wakes the replica thread to check for work.
     pub(crate) fn wake_up(&self) {
         if let Some(thread) = self.sleeper.get() {
             return thread.unpark();
         }
         if let Err(error) = self.waker.wake() {
-            // It wakes up with its next tick.
-            tracing::debug!(%error, "the replica's thread can't be woken");
+            // The thread still wakes at its next tick.
+            tracing::debug!(%error, "cannot wake the replica thread");
         }
     }
 }
@@ -255,12 +255,12 @@ pub struct Replica {
 }
 
 fn broken_invariant() -> Fault {
-    Fault::Refused("a broken invariant stopped the replica; the message is above".into())
+    Fault::Refused("a broken invariant stopped the replica; see the message above".into())
 }
 
 impl Replica {
-    /// Opens the data directory and starts. It returns before what the log has is executed; one among others with an empty
-    /// directory, when it is known which cluster it is of.
+    /// Opens the data directory and starts the replica. Returns before the WAL is replayed. A cluster member with an
+    /// empty directory blocks until it knows which cluster it belongs to.
     ///
     /// # Errors
     /// The directory can't be used.
@@ -280,7 +280,7 @@ impl Replica {
         let clock = Arc::new(AgreedClock::new(Arc::clone(&environment.clock)));
         let environment = Environment { clock: Arc::clone(&clock) as Arc<_>, ..environment };
         if options.cluster.is_none() && options.recovery.hands_over() {
-            // There is nobody who could.
+            // A standalone server has no donor.
             options.recovery = RecoveryMode::OnDemand;
         }
         let (joined, mut transport) = match &options.cluster {
@@ -292,7 +292,7 @@ impl Replica {
         if let Some(company) = &company {
             transport
                 .open_sessions(agreement::agreement(&company.founding, engine.log_file_len), membership.incarnation);
-            // Those who dial this replica hear that it is there.
+            // Announce this replica to the peers that dial it.
             options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
         }
         let waker = transport.waker();
@@ -309,7 +309,7 @@ impl Replica {
         let mut node = Node::start(Arc::clone(&engine), opened, &membership, node_options)?;
         node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
         let wakes = waker.clone();
-        // Else the next tick does.
+        // If the wake-up fails, the next tick picks up the result.
         let wake = move || drop(wakes.wake());
         node.set_payload_readers(|| PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
         node.set_part_reader(PartReader::new(wake));
@@ -340,7 +340,7 @@ impl Replica {
         let ends = Arc::clone(&shared);
         let thread = spawn("skink-replica", move || {
             let shared = ends;
-            // A panic in here is a broken invariant: others must not wait for a thread that is gone.
+            // A panic means a broken invariant. Catch it so that callers do not wait for a dead thread.
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
             shared.must_stop.store(true, Ordering::Release);
             shared.close();
@@ -348,7 +348,7 @@ impl Replica {
             if let Err(fault) = &result
                 && !matches!(fault, Fault::StartAgain(_))
             {
-                tracing::error!(%fault, "the replica stops");
+                tracing::error!(%fault, "replica thread exiting");
             }
             shared.has_stopped.store(true, Ordering::Release);
             result
@@ -356,111 +356,115 @@ impl Replica {
         Ok(Replica { shared, thread: Mutex::new(Some(thread)), alone })
     }
 
-    /// Whether a start on this data directory returns only when the other replicas of its cluster were there.
+    /// Returns whether starting on this data directory blocks until the other replicas are reachable.
     pub fn waits_for_others(environment: &Environment, root: &Path, options: &ReplicaOptions) -> bool {
         options.cluster.is_some() && !joining::is_of_a_cluster(environment, root)
     }
 
-    /// The state.
+    /// Returns the storage engine.
     pub fn engine(&self) -> &Arc<Engine> {
         &self.shared.engine
     }
 
-    /// Whether it has stopped, in order or by a fault.
+    /// Returns whether the replica has stopped, gracefully or after a fault.
     pub fn has_stopped(&self) -> bool {
         self.shared.has_stopped.load(Ordering::Acquire)
     }
 
-    /// The alarms of this process.
+    /// Returns the alarms of this process.
     pub fn alarms(&self) -> &Alarms {
         &self.shared.alarms
     }
 
-    /// Counters.
+    /// Returns the replica's counters.
     pub fn statistics(&self) -> &Statistics {
         &self.shared.statistics
     }
 
-    /// How its start went, or goes on; `None` at its first moment.
+    /// Returns the progress of the current or last recovery; `None` until the first report is published.
     pub fn recovery(&self) -> Option<RecoveryReport> {
         self.shared.recovery.lock().clone()
     }
 
-    /// Whether execution waits for room on the disk.
+    /// Returns whether execution is blocked on disk space.
     pub fn is_stalled(&self) -> bool {
         self.shared.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Hands in a batch; `reply` is called when it was executed or refused, by whichever thread works for the replica then. That one must not
-    /// be held up by it. Batches of one proxy are executed in the order in which they are handed in.
+    /// Submits a batch. `reply` is called once the batch is executed or refused, on whichever thread is running the
+    /// replica, and must not block. Batches from one proxy execute in submission order.
     pub fn submit(&self, batch: LocalBatch, reply: BatchReply) {
         if let Err(Job::Batch(_, reply)) = self.shared.push(Job::Batch(Box::new(batch), reply)) {
             reply(Err(Refusal::ShuttingDown.into()));
         }
     }
 
-    /// The same, for a thread that has nothing to do until the reply comes: where the replica is alone and nobody else works for it,
-    /// the batch is written and executed here, with all that others have handed in, and those replies are called here, too.
+    /// Like [`Replica::submit`], for a thread that is idle until the reply arrives. If the replica is standalone and no
+    /// other thread is running it, the caller logs and executes all queued batches itself and invokes their reply
+    /// callbacks.
     pub fn submit_and_help(&self, batch: LocalBatch, reply: BatchReply) {
         let Some(alone) = &self.alone else { return self.submit(batch, reply) };
         match self.shared.add(Job::Batch(Box::new(batch), reply)) {
             Ok(true) => alone.help(),
-            // Whoever came first has woken the replica's thread, or takes this one along.
+            // The caller that queued the first job wakes the replica thread or executes this batch too.
             Ok(false) => {}
             Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown.into())),
             Err(_) => {}
         }
     }
 
-    /// A read has met damage. A replica that the others can do without stops, as nobody should go on with it.
+    /// Reports corruption found by a read. The replica stops once the cluster can do without it, so that it serves no
+    /// more corrupt data.
     pub fn met_damage(&self, fault: &Fault) {
         if let Fault::Corrupt { path, offset, what } = fault {
             self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what.as_str()));
         }
     }
 
-    /// Asks for a checkpoint; `reply` is called when it is durable.
+    /// Requests a checkpoint; `reply` is called when it is durable.
     pub fn checkpoint(&self, reply: CheckpointReply) {
         if let Err(Job::Checkpoint(reply)) = self.shared.push(Job::Checkpoint(reply)) {
             reply(Err(SHUTTING_DOWN.into()));
         }
     }
 
-    /// Whether it is one of several.
+    /// Returns whether the replica is part of a cluster rather than standalone.
     pub fn is_among_others(&self) -> bool {
         self.shared.options.cluster.is_some()
     }
 
-    /// Whether its state has all that was acknowledged, now and later: it is alone, and has executed what its log had. Else
-    /// reads wait for [`Replica::when_current`], or may be stale.
+    /// Returns whether the state includes every acknowledged write, now and from now on: the replica is standalone and
+    /// has replayed its WAL. Otherwise reads must wait for [`Replica::when_current`] or may be stale.
     pub fn is_current(&self) -> bool {
         self.shared.is_current.load(Ordering::Acquire)
     }
 
-    /// When workers execute, if it has any: what is read meanwhile without asking may be of no state that there was.
+    /// Returns the tracker of parallel execution, if there are workers. An unsynchronized read during parallel
+    /// execution may see a state that never existed in log order.
     pub fn turns(&self) -> Option<&Turns> {
         self.shared.turns.as_deref()
     }
 
-    /// What the commands of a batch may have in all, by their sizes: it fits a log file, and among others a message.
+    /// Returns the maximum total size of a batch's commands, so that the batch fits in a WAL file and, in a cluster, in
+    /// a message.
     pub fn max_batch_len(&self) -> usize {
         let longest = if self.is_among_others() { crate::transport::MAX_BODY_LEN } else { usize::MAX };
         crate::batch::max_len(self.engine().log_files().max_body_len().min(longest))
     }
 
-    /// Tells the question's asker of each of its reads, as a reply is called, when everything that was acknowledged
-    /// anywhere by now, and touches the keys of that read, was executed here: what is read then, or later, is
-    /// linearizable.
+    /// Starts a linearizable read barrier. The callback of `question` is invoked for each read, like a reply callback,
+    /// once this replica has executed every write to the read's keys that any replica had acknowledged by now. A read
+    /// made then or later is linearizable.
     pub fn when_current(&self, question: Question) {
         if let Err(Job::Current(question)) = self.shared.push(Job::Current(question)) {
             (question.tell)(Passes::Rest, Err(Refusal::ShuttingDown));
         }
     }
 
-    /// How all replicas stand, as far as this one knows.
+    /// Returns the status of all replicas, as known to this one.
     pub fn status(&self) -> ClusterStatus {
         let mut status = self.shared.cluster_status.lock().as_of_now();
-        // Of itself it knows better than what it said last.
+        // The local counters are fresher than the last published status.
         let executed = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or_default();
         if let Some(own) = status.replicas.iter_mut().find(|replica| replica.replica == status.own) {
             let is_saved = own.durable >= own.executed;
@@ -476,25 +480,25 @@ impl Replica {
         status
     }
 
-    /// Instance of the last durable checkpoint.
+    /// Returns the instance of the last durable checkpoint.
     pub fn last_checkpoint(&self) -> Instance {
         self.shared.engine.last_checkpoint()
     }
 
-    /// Path of the data directory.
+    /// Returns the path of the data directory.
     pub fn root(&self) -> PathBuf {
         self.shared.engine.directory().root().to_path_buf()
     }
 
-    /// Asks it to stop in order: what was handed in is executed, a last checkpoint is taken.
+    /// Requests a graceful shutdown, which executes the submitted batches and takes a final checkpoint.
     pub fn stop(&self) {
         let _ = self.shared.push(Job::Stop);
     }
 
-    /// Waits until it has stopped.
+    /// Waits until the replica has stopped.
     ///
     /// # Errors
-    /// The fault that stopped it.
+    /// The fault that stopped the replica.
     pub fn wait(&self) -> Result<(), Fault> {
         let Some(thread) = self.thread.lock().take() else { return Ok(()) };
         match thread.join() {

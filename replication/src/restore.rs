@@ -207,7 +207,7 @@ mod tests {
     use super::{Instance, REVISION_STEP, advance};
 
     #[test]
-    fn revisions_stay_exact_in_a_double_for_34_steps_and_never_overflow() {
+    fn revisions_fit_doubles_for_34_steps_without_overflow() {
         let start = Instance::new(1_000_000).unwrap();
         assert!(advance(start, 34).unwrap().revision(u16::MAX).get() < 1 << 53);
         assert_eq!(advance(start, 0).unwrap(), start);

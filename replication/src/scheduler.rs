@@ -1,17 +1,19 @@
-//! Schedulers: which commands may begin, so that the outcome is that of executing all of them one by one (E1).
+//! Parallelizers decide which commands may start, so that the outcome equals sequential execution (E1). "Parallelizer"
+//! is the paper's term (section III.B); the trait is [`Scheduler`].
 //!
-//! A scheduler is a data structure: no threads, no clock, no IO. It takes in batches in their order, says what may begin,
-//! and is told what is done. Whoever drives it, the worker pool, the simulator or a measurement, executes.
+//! A parallelizer is a pure data structure, with no threads, clock or IO. It admits batches in log order, hands out
+//! ready commands, and is notified when they complete. Its driver (the worker pool, the simulator or a benchmark)
+//! executes them.
 //!
 //! ```text
-//! batch in order -> admit -> [ what waits for what ] -> next_ready -> executed somewhere -> complete
-//!                                       ^                                                      |
-//!                                       +------------------------------------------------------+
+//! batch in order -> admit -> [ dependencies ] -> next_ready -> driver executes -> complete
+//!                                   ^                                                |
+//!                                   +------------------------------------------------+
 //! ```
 //!
-//! Two commands conflict if they share a key digest and one of them writes it; a command over everything conflicts with
-//! all others. A command may begin when all earlier ones that conflict with it are complete. How much later than that it
-//! begins is what the schedulers differ in, and what they cost: `docs/scheduling.md`.
+//! Two commands conflict if they share a key digest and one of them writes it. A global command, which may access any
+//! key, conflicts with all others. A command may start once all earlier conflicting commands are complete.
+//! Parallelizers differ in how much longer they delay it and in their overhead; see `docs/scheduling.md`.
 
 mod bitmap;
 mod footprint;
@@ -29,57 +31,58 @@ use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// Bits of a batch's bitmap where nothing else is said: of 400 pairs of batches of 50 keys, one meets without a common key.
+/// Default size of a batch's bitmap, in bits. With 50 keys per batch, about 1 in 400 pairs of batches is a false
+/// conflict.
 pub const DEFAULT_BITMAP_BITS: u32 = 1_000_000;
 
-/// A batch's number at a scheduler: chosen by who admits it, higher than those admitted before.
+/// Identifies a batch within a parallelizer. The caller assigns the numbers, in increasing order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchNumber(u64);
 
 impl BatchNumber {
-    /// The batch with this number.
+    /// Wraps a batch number.
     pub fn new(number: u64) -> BatchNumber {
         BatchNumber(number)
     }
 
-    /// The number.
+    /// Returns the number.
     pub fn get(self) -> u64 {
         self.0
     }
 }
 
-/// Commands of one batch that may begin: whoever has it executes them in their order, as one may wait for another. It can't
-/// be copied, so that it is completed once.
+/// Commands of one batch that are ready to start. The worker must execute them in order, because one may depend on
+/// another. A unit cannot be cloned, so it is completed only once.
 #[derive(Debug, PartialEq, Eq)]
-#[must_use = "what waits for its commands waits until it is complete"]
+#[must_use = "dependent commands wait until the unit is completed"]
 pub struct Unit {
     batch: BatchNumber,
-    /// What the scheduler finds it again by.
+    /// The parallelizer's internal handle for the unit.
     handle: u32,
-    /// Others wait for its last command.
+    /// Other commands depend on the unit's last command.
     is_awaited: bool,
     commands: Places,
 }
 
-/// Places of commands in their batch, ascending.
+/// An iterator over command positions within a batch, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Places {
     next: usize,
     count: usize,
-    /// Which ones come after the next: the lowest bit stands for the place behind it. All bits: they follow each other.
+    /// Bitmask of the positions after `next`; bit 0 is `next + 1`. All ones means that the positions are consecutive.
     after: u64,
 }
 
 impl Places {
-    /// Those whose bits are set, the first of which is the lowest and stands for `next`.
+    /// Creates the positions from a bitmask whose bit 0 is set and stands for `next`.
     fn new(next: usize, bits: u64) -> Places {
         let after = bits >> 1;
-        // Ones alone, from the lowest bit on.
+        // True if the set bits form one run starting at bit 0.
         let follow_each_other = bits & bits.wrapping_add(1) == 0;
         Places { next, count: bits.count_ones() as usize, after: if follow_each_other { u64::MAX } else { after } }
     }
 
-    /// The bits that it was made of.
+    /// Returns the bitmask that the positions were created from.
     fn bits(&self) -> u64 {
         if self.after == u64::MAX { u64::MAX >> (64 - self.count) } else { self.after << 1 | 1 }
     }
@@ -109,68 +112,68 @@ impl Iterator for Places {
 impl ExactSizeIterator for Places {}
 
 impl Unit {
-    /// Their batch.
+    /// Returns the batch that the commands belong to.
     pub fn batch(&self) -> BatchNumber {
         self.batch
     }
 
-    /// Whether others wait for them, as far as the scheduler knows.
+    /// Returns whether other commands are known to depend on this unit.
     pub fn is_awaited(&self) -> bool {
         self.is_awaited
     }
 
-    /// Their places in the batch; never empty.
+    /// Returns the positions of the commands in the batch; never empty.
     pub fn commands(&self) -> Places {
         self.commands
     }
 
-    /// All of a batch.
+    /// Creates a unit that covers a whole batch.
     fn whole(batch: BatchNumber, handle: u32, count: u32) -> Unit {
         Unit { batch, handle, is_awaited: false, commands: Places { next: 0, count: count as usize, after: u64::MAX } }
     }
 }
 
-/// Says which commands may begin.
+/// A parallelizer: decides which commands may start.
 pub trait Scheduler: Send {
-    /// Takes in the next batch of the order: its commands conflict with those before it, and with each other, as their
-    /// footprints say. A batch without commands is complete at once.
+    /// Admits the next batch of the log. `footprints` determines how its commands conflict with earlier batches and
+    /// with each other. An empty batch is complete immediately.
     ///
     /// # Panics
-    /// If the batch's number is not above the one before.
+    /// If `batch` is not greater than the previous batch number.
     fn admit(&mut self, batch: BatchNumber, footprints: &Footprints);
 
-    /// Gives away what finds out whom a batch's commands wait for, if that can be done without the scheduler. Whoever admits
-    /// lets it look at each batch first, and needs the scheduler for a shorter time then.
+    /// Detaches the dependency finder, if this parallelizer has one that works independently. The caller must then run
+    /// it on each batch before `admit`, which shortens the time for which the parallelizer is locked.
     fn take_finder(&mut self) -> Option<Finder> {
         None
     }
 
-    /// What this worker may begin now, the earliest first: up to `most` commands, or a whole batch from schedulers that
-    /// don't look into batches. `None` where nothing can begin before something is completed or admitted.
+    /// Returns the earliest commands that `worker` may start: up to `most`, or a whole batch if the parallelizer works
+    /// at batch granularity. Returns `None` if nothing can start until a unit is completed or a batch is admitted.
     fn next_ready(&mut self, worker: usize, most: usize) -> Option<Unit>;
 
-    /// Whether others wait for what may begin next.
+    /// Returns whether other commands depend on the next ready unit.
     fn is_next_awaited(&mut self) -> bool {
         false
     }
 
-    /// The commands of a unit are executed.
+    /// Marks a unit's commands as executed.
     fn complete(&mut self, unit: Unit);
 
-    /// Commands that are admitted and not complete.
+    /// Returns the number of commands admitted but not yet complete.
     fn outstanding(&self) -> usize;
 
-    /// Bytes of memory that it holds, itself aside.
+    /// Returns the heap memory held, in bytes.
     fn memory_bytes(&self) -> usize;
 
-    /// Whether what may begin is meant for certain workers, so that another one that asks may get nothing.
+    /// Returns whether ready units are assigned to specific workers, so that another worker may get none.
     fn binds_workers(&self) -> bool {
         false
     }
 }
 
-/// What a worker takes at a time, up to `most` commands: several units, as all of them are completed together, or one that others wait
-/// for.
+/// Takes a worker's next share, up to `most` commands. The units of a share are completed together, so a unit that
+/// other commands depend on is taken alone.
 pub fn take(scheduler: &mut dyn Scheduler, worker: usize, most: usize) -> impl Iterator<Item = Unit> {
     let mut left = most;
     std::iter::from_fn(move || {
@@ -183,25 +186,25 @@ pub fn take(scheduler: &mut dyn Scheduler, worker: usize, most: usize) -> impl I
     })
 }
 
-/// Which scheduler.
+/// Selects a parallelizer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// The last-toucher table, by command: [`TableScheduler`].
+    /// The last-accessor table, at command granularity: [`TableScheduler`].
     Table,
-    /// A bitmap a batch, as in section IV of the paper: [`BitmapScheduler`].
+    /// One bitmap per batch, as in section IV of the paper: [`BitmapScheduler`].
     Bitmap {
-        /// Its size.
+        /// The bitmap size, in bits.
         bits: u32,
     },
-    /// A graph of the batches that are not done, as CBASE has it: [`GraphScheduler`].
+    /// A dependency graph of pending batches, as in CBASE: [`GraphScheduler`].
     Graph,
-    /// One batch after the other: [`SequentialScheduler`].
+    /// One batch at a time: [`SequentialScheduler`].
     Sequential,
 }
 
-/// A scheduler's name that is none.
+/// The error for an unknown parallelizer name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("there is no scheduler {0:?}: it is table, bitmap, graph or sequential")]
+#[error("unknown parallelizer {0:?}: expected table, bitmap, graph or sequential")]
 pub struct UnknownScheduler(String);
 
 impl FromStr for Kind {
@@ -229,8 +232,8 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A scheduler for so many workers, at least one. For one worker the table is as good as none: nothing can run beside
-/// anything, so that batches in their order are all there is to find.
+/// Creates a parallelizer for `workers` workers (at least one). With a single worker nothing runs in parallel, so the
+/// table is replaced by the sequential parallelizer.
 pub fn build(kind: Kind, workers: usize) -> Box<dyn Scheduler> {
     match kind {
         Kind::Table if workers <= 1 => Box::new(SequentialScheduler::default()),
@@ -241,7 +244,7 @@ pub fn build(kind: Kind, workers: usize) -> Box<dyn Scheduler> {
     }
 }
 
-/// Holds batches to their order.
+/// Asserts that batches are admitted in order.
 #[derive(Debug, Default)]
 struct LastAdmitted(Option<BatchNumber>);
 

@@ -1,4 +1,4 @@
-//! How the replicas of a cluster stand, as one of them sees it: for people, `INFO` and tests.
+//! The status of a cluster's replicas as seen by one of them, for operators, `INFO` and tests.
 
 use crate::alarm::Alarm;
 use crate::paxos::ReplicaId;
@@ -7,20 +7,20 @@ use skink_engine::position::Instance;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// What a replica does in the order.
+/// A replica's role in consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// It is the only one.
+    /// A standalone server.
     Single,
-    /// It gives commands their places.
+    /// Assigns log positions to batches.
     Leader,
-    /// It wants to.
+    /// Is campaigning to become the leader.
     Candidate,
-    /// It follows a leader.
+    /// Follows a leader.
     Follower,
-    /// It knows of no leader.
+    /// Knows of no leader.
     Searching,
-    /// It lost its disk, and has no vote before it was seeded.
+    /// Lost its disk and cannot vote until it has been seeded.
     Silent,
 }
 
@@ -37,26 +37,27 @@ impl fmt::Display for Role {
     }
 }
 
-/// Whether a replica can be used.
+/// A replica's availability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// It answers, and is up to date but for what is under way.
+    /// Serves requests and is up to date, apart from batches in flight.
     Serving,
-    /// It answers, and executes what it has missed.
+    /// Serves requests while executing what it missed.
     CatchingUp,
-    /// It fetches a checkpoint from another replica.
+    /// Is fetching a checkpoint from another replica.
     Installing,
-    /// It waits for room on its disk.
+    /// Is waiting for disk space.
     DiskFull,
-    /// It can't reach a majority, or who leads it.
+    /// Cannot reach a quorum or the leader.
     NoMajority,
-    /// The replica that was asked has no session with it.
+    /// Has no session with the reporting replica.
     Unreachable,
-    /// It was told to stop, and takes no more requests.
+    /// Is shutting down and accepts no more requests.
     Stopped,
-    /// It is no member any more.
+    /// Has been removed from the cluster.
     Removed,
-    /// It served, and has done nothing for a second or more. It says so of itself alone, and never to other replicas.
+    /// Was serving, but has made no progress for a second or more. A replica reports this only about itself, and never
+    /// to its peers.
     Stalled,
 }
 
@@ -76,69 +77,69 @@ impl fmt::Display for Condition {
     }
 }
 
-/// How a replica stands.
+/// The status of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// Which one.
+    /// The replica's id.
     pub replica: ReplicaId,
-    /// What it does in the order.
+    /// Its role in consensus.
     pub role: Role,
-    /// Whether it can be used.
+    /// Its availability.
     pub condition: Condition,
     /// The last instance that it knows to be decided.
     pub decided: Instance,
     /// The last instance that it has executed.
     pub executed: Instance,
-    /// The last instance that is in its durable log.
+    /// The last instance that is durable in its WAL.
     pub durable: Instance,
     /// Its last durable checkpoint.
     pub checkpoint: Instance,
 }
 
 impl ReplicaStatus {
-    /// Whether it serves, and another one gave it something that is in its memory alone: with its process that is gone, and
-    /// comes from the others again.
+    /// Returns whether the replica is serving with state from a donor that is not yet durable. After a crash, it would
+    /// fetch that state from its peers again.
     pub fn is_saving(&self) -> bool {
-        // While that is so, only its checkpoint counts as durable.
+        // In that state, only the checkpoint counts as durable.
         self.condition == Condition::Serving && self.durable == self.checkpoint && self.durable < self.executed
     }
 
-    /// Its condition, or that it is saving.
+    /// Returns the condition as text, or `saving`.
     pub fn state(&self) -> String {
         if self.is_saving() { "saving".to_string() } else { self.condition.to_string() }
     }
 }
 
-/// How the replicas of a cluster stand.
+/// The status of all replicas of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Who says so.
+    /// The reporting replica.
     pub own: ReplicaId,
-    /// Who leads, if anybody is known to.
+    /// The leader, if one is known.
     pub leader: Option<ReplicaId>,
-    /// Number of the membership, from 1.
+    /// The configuration number, starting at 1.
     pub configuration: u32,
-    /// The last instance before that membership's first.
+    /// The last instance before that configuration began.
     pub start: Instance,
-    /// All members, ascending, and the one that says so if it is none; what others said last. That is a tenth of a second old, and
-    /// up to three of one that hangs.
+    /// All members in ascending order, plus the reporting replica if it is not a member. A peer's entry is its last
+    /// report, typically 0.1 s old, and up to 3 s old if the peer hangs.
     pub replicas: Vec<ReplicaStatus>,
     /// The alarms that the other members have reported.
     pub peer_alarms: Vec<(ReplicaId, Alarm)>,
 }
 
 impl ClusterStatus {
-    /// The highest instance that any of them knows to be decided.
+    /// Returns the highest instance that any replica knows to be decided.
     pub fn decided(&self) -> Instance {
         self.replicas.iter().map(|replica| replica.decided).max().unwrap_or_default()
     }
 
-    /// How many decided instances a replica has still to execute.
+    /// Returns the number of decided instances that a replica has yet to execute.
     pub fn lag(&self, replica: &ReplicaStatus) -> u64 {
         self.decided().get().saturating_sub(backlog_start(replica.executed, self.start).get())
     }
 
-    /// How the replica stands that says so.
+    /// Returns the status of the reporting replica.
     pub fn own(&self) -> Option<&ReplicaStatus> {
         self.replicas.iter().find(|replica| replica.replica == self.own)
     }
@@ -153,10 +154,10 @@ pub(crate) fn backlog_start(executed: Instance, start: Instance) -> Instance {
     }
 }
 
-/// What others said is believed for so long: a process that was stopped for a while must not tell of what was before.
+/// How long a published status stays valid. A process that was paused must not report stale information.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// How the replicas stood at a moment.
+/// A cluster status and the time at which it was published.
 #[derive(Debug)]
 pub(crate) struct Told {
     at: Instant,
@@ -168,14 +169,15 @@ impl Told {
         Told { at: Instant::now(), status }
     }
 
-    /// The same, without those of whom nothing is known any more.
+    /// Returns the status. If it is stale, peers are marked unreachable and a serving replica is marked stalled.
     pub(crate) fn as_of_now(&self) -> ClusterStatus {
         let mut status = self.status.clone();
         if self.at.elapsed() >= MAX_AGE {
             for replica in &mut status.replicas {
                 match replica.condition {
                     _ if replica.replica != status.own => replica.condition = Condition::Unreachable,
-                    // A single server executes even the longest command in one go, and there is nobody to use in its place.
+                    // A standalone server runs even the longest command without yielding, and clients have no other
+                    // replica to use.
                     Condition::Serving if replica.role != Role::Single => replica.condition = Condition::Stalled,
                     _ => {}
                 }
@@ -190,7 +192,7 @@ mod tests {
     use super::{ClusterStatus, Condition, Instance, MAX_AGE, ReplicaId, ReplicaStatus, Role, Told};
 
     #[test]
-    fn what_was_said_long_ago_counts_no_more() {
+    fn stale_status_marks_replicas_stalled_or_unreachable() {
         let replica = |number| ReplicaStatus {
             replica: ReplicaId::new(number).unwrap(),
             role: Role::Follower,

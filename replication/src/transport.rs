@@ -2,25 +2,27 @@
 //!
 //! ```text
 //! dial, accept -> handshake -> session: heartbeat, control, payload -> Connected, Received.., Disconnected
-//!                          \-> discovery: what each tells about itself -> Discovered
+//!                          \-> discovery: exchange of announcements -> Discovered
 //! ```
 //!
-//! A session is three connections that live and die together, each with an order of its own: a large payload delays neither
-//! a message of the order nor a heartbeat. What the order relies on (rules 12 and 13 of `docs/ordering.md`):
+//! A session consists of three connections that open and close together. Each is ordered independently, so a large
+//! payload delays neither a consensus message nor a heartbeat. Consensus relies on these guarantees (rules 12 and 13 of
+//! `docs/ordering.md`):
 //!
-//! - Bodies of a channel arrive in their order, or not at all; none of another session comes in between.
-//! - The numbers of a pair's sessions rise.
-//! - If one connection breaks, the session is over at this end, and at the other as soon as it hears of that.
-//! - A peer of which nothing is heard for a time is gone. Each end says something by itself, as long as it is polled.
+//! - Messages on a channel arrive in order or not at all, and are never interleaved with those of another session.
+//! - Session numbers between two replicas increase.
+//! - If one connection breaks, the session ends at this end, and at the other end as soon as it notices.
+//! - A peer that is silent for too long is disconnected. Each end sends keepalives as long as it is polled.
 //!
-//! And what whoever runs a replica relies on:
+//! Operators can rely on these:
 //!
-//! - Both ends of a connection prove that they know the cluster's secret before anything else counts.
-//! - Everything is bounded: what waits for a peer, what a peer can make this end hold, strangers, what is said of troubles.
-//! - Nothing blocks, and no peer takes more than its turn.
+//! - Both ends of a connection prove that they know the cluster secret before any other data is trusted.
+//! - Everything is bounded: send queues, the memory that a peer can make this end hold, unauthenticated connections,
+//!   and warnings.
+//! - Nothing blocks, and no peer can starve another.
 //!
-//! What follows a handshake is neither encrypted nor authenticated, only checked for damage: whoever can change packets
-//! between replicas can do harm. Keep them in a network of their own, or in a tunnel.
+//! Traffic after the handshake is checksummed, but neither encrypted nor authenticated. An attacker who can modify
+//! packets between replicas can do harm, so run them on a private network or through a tunnel.
 
 mod agreement;
 mod dial;
@@ -71,7 +73,7 @@ use std::time::Instant;
 
 const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
-/// Events of the system in one poll. There are some ninety sockets at most: what is left comes with the next poll.
+/// Maximum readiness events per poll. There are at most about 90 sockets, and any excess arrives with the next poll.
 const MAX_EVENTS: usize = 256;
 
 /// Wakes the thread that polls a transport.
@@ -79,10 +81,10 @@ const MAX_EVENTS: usize = 256;
 pub struct Waker(Arc<mio::Waker>);
 
 impl Waker {
-    /// Lets the poll that is under way return, or else the next one.
+    /// Makes the current poll return, or the next one if none is in progress.
     ///
     /// # Errors
-    /// What the system said.
+    /// The error from the operating system.
     pub fn wake(&self) -> io::Result<()> {
         self.0.wake()
     }
@@ -98,17 +100,17 @@ pub struct Transport {
     host: Host,
     peers: BTreeMap<ReplicaId, Peer>,
     lobby: Lobby,
-    /// Discoveries that this end began.
+    /// Discovery exchanges started by this replica.
     discoveries: BTreeMap<ReplicaId, Discovery>,
-    /// Those that others began.
+    /// Discovery exchanges started by peers.
     exchanges: Vec<Exchange>,
 }
 
 impl Transport {
-    /// Listens. No session is opened yet, but discovery is answered.
+    /// Starts listening. The transport answers discovery immediately, but opens no sessions yet.
     ///
     /// # Errors
-    /// Settings that can't be used, or an address that can't be had.
+    /// The settings are invalid, or the address cannot be bound.
     pub fn bind(options: TransportOptions) -> Result<Transport, TransportError> {
         options.check()?;
         let poll = Poll::new()?;
@@ -133,27 +135,27 @@ impl Transport {
         Ok(transport)
     }
 
-    /// For other threads, to interrupt a poll.
+    /// Returns a handle with which other threads can interrupt a poll.
     pub fn waker(&self) -> Waker {
         self.waker.clone()
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn local_address(&self) -> Option<SocketAddr> {
         self.listener.as_ref().map(Listener::address)
     }
 
-    /// Sets what this replica tells about itself to every replica that knows the secret; nothing before.
+    /// Sets the announcement sent to every authenticated peer during discovery. It is empty until set.
     ///
     /// # Panics
-    /// If it is longer than [`MAX_BLOB_LEN`].
+    /// If `blob` is longer than [`MAX_BLOB_LEN`].
     pub fn set_discovery(&mut self, blob: Vec<u8>) {
         assert!(blob.len() <= MAX_BLOB_LEN, "a blob of {} bytes", blob.len());
         self.host.blob = blob;
     }
 
-    /// Dials a peer once, so that each tells the other about itself, unless that is under way. What comes of it is `Discovered`, or
-    /// `Trouble` where that is news; of a peer that has no address, nothing.
+    /// Dials a peer once to exchange announcements, unless an exchange is already in progress. The result is a
+    /// `Discovered` event, or `Trouble` if the failure is new. Does nothing for a peer without an address.
     pub fn discover(&mut self, peer: ReplicaId) {
         if self.peers.contains_key(&peer) && !self.discoveries.contains_key(&peer) {
             self.discoveries.insert(peer, Discovery::Wanted);
@@ -161,13 +163,13 @@ impl Transport {
         }
     }
 
-    /// Dials and accepts sessions from now on, with those that have the same agreement.
-    /// `incarnation` is what this replica's disk is known by. Sessions that are open stay open.
+    /// Starts dialing and accepting sessions with peers that have the same `agreement`. `incarnation` identifies this
+    /// replica's data directory. Open sessions stay open.
     pub fn open_sessions(&mut self, agreement: Agreement, incarnation: u64) {
         self.host.agreed = Some(Agreed { agreement, incarnation });
     }
 
-    /// The other members, and how this replica reaches them. Sessions with others end.
+    /// Sets the peers and their addresses. Sessions with any other replica end.
     pub fn set_peers(&mut self, mut addresses: BTreeMap<ReplicaId, String>) {
         addresses.remove(&self.host.own());
         let now = Instant::now();
@@ -183,12 +185,12 @@ impl Transport {
         }
     }
 
-    /// The other members, and how this replica reaches them.
+    /// Returns the peers and their addresses.
     pub fn peers(&self) -> BTreeMap<ReplicaId, String> {
         self.peers.iter().map(|(id, peer)| (*id, peer.address.clone())).collect()
     }
 
-    /// Adds a body, these two parts in a row, to what waits to be written.
+    /// Queues one message, whose body is `first` followed by `second`.
     pub fn send(
         &mut self,
         peer: ReplicaId,
@@ -203,7 +205,7 @@ impl Transport {
         }
     }
 
-    /// Writes what waits, as far as that goes at once; the rest is written by later polls.
+    /// Writes as much queued data as possible without blocking; later polls write the rest.
     pub fn flush(&mut self) {
         let now = Instant::now();
         for peer in self.peers.values_mut() {
@@ -211,47 +213,50 @@ impl Transport {
         }
     }
 
-    /// Bytes that wait to be written to a peer.
+    /// Returns the number of bytes queued for a peer on a channel.
     pub fn backlog(&self, peer: ReplicaId, channel: Channel) -> usize {
         let session = self.peers.get(&peer).and_then(Peer::session);
         session.map_or(0, |session| session.stream(channel).backlog())
     }
 
-    /// Whether this very body of a message is long, and has yet to be written to a peer, in part at least.
+    /// Returns whether this same buffer is a large body that is still at least partly queued for the peer.
     pub fn is_sending(&self, peer: ReplicaId, channel: Channel, body: &Bytes) -> bool {
         let session = self.peers.get(&peer).and_then(Peer::session);
         session.is_some_and(|session| session.stream(channel).holds(body))
     }
 
-    /// Whether a part of a message of a peer has come that is longer than batches of small commands.
+    /// Returns whether a large message, longer than any batch of small commands, has been partly received from the
+    /// peer.
     pub fn is_within_long_message(&self, peer: ReplicaId, channel: Channel) -> bool {
         let session = self.peers.get(&peer).and_then(Peer::session);
         session.is_some_and(|session| session.stream(channel).is_within_long_message())
     }
 
-    /// Whether something came on a connection since this was last asked, and ended in the middle of a message.
+    /// Returns whether data has arrived on the connection since the last call and a message is still incomplete.
     pub fn take_is_busy(&mut self, peer: ReplicaId, channel: Channel) -> bool {
         let session = self.peers.get_mut(&peer).and_then(Peer::session_mut);
         session.is_some_and(|session| session.stream_mut(channel).take_is_busy())
     }
 
-    /// Ends a session, if it is open; the next one begins soon.
+    /// Ends a session if it is open. A new one starts soon.
     pub fn restart_session(&mut self, peer: ReplicaId, session: SessionNumber) {
         if let Some(peer) = self.peers.get_mut(&peer).filter(|peer| peer.is_in(session)) {
             peer.end(&mut self.host, Instant::now());
         }
     }
 
-    /// The same, for a reason. That is told as `Trouble`, once: the next session may bring it again.
+    /// Like [`Self::restart_session`], but reports `reason` as `Trouble`. It is reported only once, because the next
+    /// session may fail in the same way.
     pub fn give_up_session(&mut self, peer: ReplicaId, session: SessionNumber, reason: &str) {
         let address = self.peers().remove(&peer).unwrap_or_default();
-        let text = format!("the session with replica {peer} at {address} begins again: {reason}");
-        // In this order: the end of a session that has lasted makes all troubles news again.
+        let text = format!("restarting the session with replica {peer} at {address}: {reason}");
+        // Restart first, because ending a long-lived session resets the deduplication of warnings.
         self.restart_session(peer, session);
         self.host.trouble(Some(peer), text, Instant::now());
     }
 
-    /// Ends a session, if it is open. The next one begins later, and whoever asks for one before is told why.
+    /// Ends a session if it is open, and delays the next one. Until then, the peer's attempts are refused with
+    /// `reason`.
     pub fn refuse_peer(&mut self, peer: ReplicaId, session: SessionNumber, reason: String) {
         if let Some(peer) = self.peers.get_mut(&peer).filter(|peer| peer.is_in(session)) {
             peer.refuse(reason, &mut self.host, Instant::now());

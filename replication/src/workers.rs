@@ -1,21 +1,21 @@
-//! The worker pool: threads that execute what a scheduler lets begin.
+//! The worker pool: threads that execute the commands that a parallelizer releases.
 //!
 //! ```text
-//! submit(batch) --> [ cheap, and nothing under way: executed at once, in the caller's thread ] --+
-//!        |                                                                                       v
-//!        +--> scheduler --> worker: take several units, execute, complete them --> join: done, in order of the batches
-//!                 ^                                  |
-//!                 +---------- one lock --------------+
+//! submit(batch) --> [ cheap, and nothing in flight: executed inline on the caller's thread ] -------+
+//!        |                                                                                          v
+//!        +--> parallelizer --> worker: take several units, execute, complete them --> join: results in batch order
+//!                  ^                                    |
+//!                  +----------- one lock ---------------+
 //! ```
 //!
-//! The caller is one of the workers: it has nothing else to do in `join`, and is awake already.
+//! The caller is one of the workers, because it is already awake and has nothing else to do in `join`.
 //!
-//! Waking a thread takes longer than executing tens of cheap commands. So where commands take little time, as measured over the last
-//! ones, and few of them come together, `submit` executes a batch itself, one command after the other, if no other is under way.
-//! Nothing is scheduled then, as nothing could run beside it.
+//! Waking a thread takes longer than executing tens of cheap commands. If recent commands were cheap, few arrive
+//! together and no other batch is in flight, `submit` therefore executes the batch inline and sequentially, bypassing
+//! the parallelizer.
 //!
-//! A command that meets a full disk is not complete, and what conflicts with it waits; the rest goes on. It is tried again
-//! when the pool's owner says so. Every other fault stops the pool, and so does a panic.
+//! A command that hits a full disk stays incomplete. Commands that conflict with it wait, and the others continue. It
+//! is retried when the pool's owner asks. Any other fault, or a panic, stops the pool.
 
 mod hub;
 mod pin;
@@ -36,22 +36,22 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 
-/// How a pool works.
+/// The settings of a pool.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How many execute, the pool's owner among them; if that is all, `submit` executes everything.
+    /// The number of workers, including the pool's owner. With 1, `submit` executes everything inline.
     pub workers: usize,
-    /// What they execute by.
+    /// The parallelizer to use.
     pub scheduler: Kind,
-    /// Whether each thread stays on one processor.
+    /// Whether to pin each thread to one CPU.
     pub pin: bool,
-    /// Where a command takes less time than this on average, in nanoseconds, `submit` executes batches itself as long as
-    /// none is under way, unless many commands come together.
+    /// If commands take less than this on average, in nanoseconds, `submit` executes batches inline, unless a batch is
+    /// in flight or many commands arrive together.
     pub inline_below_ns: u64,
 }
 
-/// Commands that take less than this, in nanoseconds, are executed where they are submitted: a batch of fifty of them takes
-/// no longer than waking some threads and being woken by them.
+/// Default cost threshold for inline execution, in nanoseconds per command. A batch of fifty such commands takes no
+/// longer than waking a few threads and being woken by them.
 const INLINE_BELOW_NS: u64 = 2_000;
 
 impl Default for Options {
@@ -60,41 +60,42 @@ impl Default for Options {
     }
 }
 
-/// A batch that is to be executed.
+/// A batch to execute.
 #[derive(Debug)]
 pub struct Work {
-    /// Its place in the order.
+    /// The batch's position in the replicated log.
     pub instance: Instance,
-    /// Its time, monotonic over instances, in milliseconds since 1970.
+    /// The batch's time in milliseconds since 1970, monotonic across instances.
     pub time_ms: u64,
-    /// Its commands.
+    /// The batch's commands.
     pub commands: Vec<LocalCommand>,
-    /// Whether somebody waits for their replies. Else long ones are not kept: those of all batches of a turn are there at once.
+    /// Whether a client is waiting for the replies. If not, long replies are dropped, because the replies of all
+    /// batches in a time slice are held at once.
     pub is_awaited: bool,
 }
 
-/// A batch that is executed.
+/// An executed batch.
 #[derive(Debug)]
 pub struct Done {
-    /// Its place in the order.
+    /// The batch's position in the replicated log.
     pub instance: Instance,
-    /// The replies to its commands, in their order.
+    /// One reply per command, in order.
     pub replies: Vec<Reply>,
 }
 
-/// A batch in the pool's hands.
+/// A batch that has been handed to the workers.
 #[derive(Debug)]
 struct Batch {
     work: Work,
-    /// The index in its revision of each command, where some have none of their own.
+    /// Each command's revision index, if the batch has local reads, which have no revision of their own.
     indexes: Option<Vec<u16>>,
-    /// A place for each command's reply; one that has it was executed.
+    /// One slot per command; a command with a reply has been executed.
     replies: Vec<OnceLock<Reply>>,
     room: ReplyRoom,
 }
 
 impl Batch {
-    /// A batch of whose commands the first ones were executed, with these replies.
+    /// Creates a batch whose first commands have already been executed, with the replies in `executed`.
     fn new(work: Work, executed: Vec<Reply>) -> Batch {
         let mut replies: Vec<OnceLock<Reply>> = executed.into_iter().map(OnceLock::from).collect();
         replies.resize_with(work.commands.len(), OnceLock::new);
@@ -102,7 +103,7 @@ impl Batch {
         Batch { room: ReplyRoom::new(work.is_awaited), work, indexes, replies }
     }
 
-    /// Executes a command, unless it was executed.
+    /// Executes a command unless it has already been executed.
     fn execute(&self, number: usize, executor: &dyn Executor) -> Result<(), Fault> {
         if self.replies[number].get().is_some() {
             return Ok(());
@@ -123,8 +124,8 @@ impl Batch {
     }
 }
 
-/// The indexes in their revisions of a batch's commands: those of the payload count, local reads see what the ones before them
-/// wrote ([`execute_in_order`]).
+/// Returns each command's revision index. Only payload commands advance the index; local reads see the writes before
+/// them (see [`execute_in_order`]).
 fn revision_indexes(commands: &[LocalCommand]) -> Vec<u16> {
     let mut index = 0_u16;
     let next = |local: &LocalCommand| {
@@ -135,12 +136,13 @@ fn revision_indexes(commands: &[LocalCommand]) -> Vec<u16> {
     commands.iter().map(next).collect()
 }
 
-/// What handing over to workers and being woken by them costs, in nanoseconds: they must save more.
+/// The fixed cost of dispatching to workers and being woken by them, in nanoseconds. Parallel execution must save more.
 const HAND_OVER_NS: u64 = 50_000;
-/// The same for each command.
+/// The additional dispatch cost per command, in nanoseconds.
 const HAND_OVER_COMMAND_NS: u64 = 100;
 
-/// The average over the last commands of what one takes, in nanoseconds, with these among them; 0 where there were none yet.
+/// Updates the moving average (EWMA) of the cost per command, in nanoseconds, with a new sample. 0 means no samples
+/// yet.
 fn learn_cost(cost_ns: u64, elapsed_ns: u64, commands: usize) -> u64 {
     let sample_ns = elapsed_ns.checked_div(commands as u64);
     match (sample_ns, cost_ns) {
@@ -150,50 +152,49 @@ fn learn_cost(cost_ns: u64, elapsed_ns: u64, commands: usize) -> u64 {
     }
 }
 
-/// Most times as many commands as one thread that a pool is given at a time.
+/// Maximum factor by which a pool's time slice holds more commands than a single thread's.
 const MAX_BREADTH: u64 = 8;
-/// What a command of a turn of 512 takes, in nanoseconds, if that is about half a millisecond.
+/// The cost per command, in nanoseconds, at which a time slice of 512 commands takes about half a millisecond.
 const TURN_COMMAND_NS: u64 = 1_000;
 
-/// How many times as many commands as one thread workers are best given at a time, if a turn of theirs took so long for each of its commands on
-/// average: as many as keep them busy for half a millisecond, or half of that. What handing over costs is little then, and nobody waits long
-/// for his reply.
+/// Returns the factor by which the workers' time slice should hold more commands than a single thread's, given the
+/// average wall time per command in recent slices. The target slice is 0.25 to 0.5 ms: long enough to amortize
+/// dispatch, and short enough that no client waits long for a reply.
 pub fn breadth(turn_cost_ns: u64) -> usize {
     let times = TURN_COMMAND_NS.checked_div(turn_cost_ns).unwrap_or(1).clamp(1, MAX_BREADTH);
-    // A power of two, so that several turns are no more than the longest one.
+    // Round down to a power of two, so that several slices add up to no more than the longest one.
     1 << times.ilog2()
 }
 
-/// Of so many batches that `submit` executes, the time of one is taken.
+/// One in this many inline batches is timed.
 const SAMPLE_INTERVAL: u64 = 8;
 
-/// Threads that execute batches; dropping it waits for what they are at, and drops what has not begun.
+/// Threads that execute batches. Dropping the pool waits for running commands and discards those that have not started.
 pub struct Pool {
     hub: Arc<Hub>,
     threads: Vec<JoinHandle<()>>,
     executor: Arc<dyn Executor + Send + Sync>,
-    /// What `submit` executed; all of it comes before what the hub has.
+    /// Batches executed inline. They all precede the batches in the hub.
     executed: VecDeque<Done>,
-    /// Batches that the hub has.
+    /// The number of batches in the hub, the shared work queue.
     in_hub: usize,
     turns: Arc<Turns>,
     handed_over: u64,
-    /// Filled again for each batch.
+    /// A buffer that is reused for each batch.
     footprints: Footprints,
-    /// Does what it can of admitting a batch before the lock is taken.
+    /// Computes a batch's dependencies before the lock is taken.
     finder: Option<Finder>,
     inline_below_ns: u64,
     cost_ns: u64,
-    /// What a command took of the last turns that workers executed, on average over them, in nanoseconds: the less, the more of them run side by
-    /// side.
+    /// Average wall time per command in recent parallel time slices, in nanoseconds. It falls as parallelism rises.
     turn_cost_ns: u64,
-    /// When workers were given the first batch of this turn, and the commands that they have got since.
+    /// When the workers received the first batch of this time slice, and the commands submitted since.
     turn_begin_ns: u64,
     turn_commands: usize,
-    /// Commands that come one after the other now, as far as that was said.
+    /// The number of commands announced for this time slice.
     expected: usize,
     inline_batches: u64,
-    /// A fault ended what `submit` executed.
+    /// Inline execution hit a fatal fault.
     has_failed: bool,
 }
 
@@ -239,13 +240,13 @@ impl Pool {
         Ok(pool)
     }
 
-    /// So many commands are handed in now, one batch after the other: cheap ones, too, are worth several workers if there are
-    /// enough of them.
+    /// Announces how many commands are about to be submitted. Even cheap commands are worth several workers if there
+    /// are enough of them.
     pub fn announce(&mut self, commands: usize) {
         self.expected = commands;
     }
 
-    /// Whether workers save more of the time that these commands take than it costs to wake them.
+    /// Returns whether parallel execution would save more time than waking the workers costs.
     fn is_worth_workers(&self) -> bool {
         let threads = self.threads.len() as u64;
         let saved_ns =
@@ -253,15 +254,15 @@ impl Pool {
         self.cost_ns >= self.inline_below_ns || self.inline_below_ns < u64::MAX && saved_ns > HAND_OVER_NS
     }
 
-    /// How many times as many commands as one thread it is best given before it is waited for all of them.
+    /// Returns the factor by which a time slice should hold more commands than it would for a single thread.
     pub fn breadth(&self) -> usize {
         breadth(self.turn_cost_ns)
     }
 
-    /// Hands in the next batch of the order; `hash` is that of its keys.
+    /// Submits the next batch of the log. `hash` is the key hash function.
     ///
     /// # Panics
-    /// If its instance is not after that of the one before.
+    /// If the batch's instance is not after the previous batch's.
     pub fn submit(&mut self, work: Work, hash: impl Fn(&[u8]) -> KeyHash) {
         if self.in_hub > 0 || self.has_failed || self.is_worth_workers() {
             return self.hand_over(Batch::new(work, Vec::new()), hash);
@@ -269,7 +270,7 @@ impl Pool {
         let mut replies = Vec::new();
         match self.execute(&work, &mut replies) {
             Ok(()) => self.executed.push_back(Done { instance: work.instance, replies }),
-            // Workers meet it, or not, by themselves.
+            // Let the workers retry the rest; they stall if the fault persists.
             Err(fault) if fault.is_transient() => self.hand_over(Batch::new(work, replies), hash),
             Err(fault) => {
                 self.has_failed = true;
@@ -294,7 +295,7 @@ impl Pool {
         self.hub.submit(batch, &self.footprints);
     }
 
-    /// Executes a batch in this thread.
+    /// Executes a batch inline.
     fn execute(&mut self, work: &Work, replies: &mut Vec<Reply>) -> Result<(), Fault> {
         let Work { instance, time_ms, commands, is_awaited } = work;
         let view = executor::Work { instance: *instance, time_ms: *time_ms, commands };
@@ -312,11 +313,13 @@ impl Pool {
         Ok(())
     }
 
-    /// Works along until all that was handed in is executed, or what is left waits for a fault to pass: says what that fault is then, and
-    /// nobody changes anything until [`retry`](Pool::retry). Adds what is done, in the order of the batches: those up to the first one that is not.
+    /// Works alongside the threads until all submitted batches are executed or the remainder is blocked on a transient
+    /// fault. In that case, returns the fault's text, and no worker changes anything until [`retry`](Pool::retry).
+    ///
+    /// Appends finished batches to `done` in order, stopping at the first unfinished one.
     ///
     /// # Errors
-    /// The fault that stopped the pool: nothing is executed any more. What was done before is added all the same.
+    /// The fault that stopped the pool, which executes nothing more. Batches finished earlier are still appended.
     pub fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
         done.extend(self.executed.drain(..));
         if self.in_hub == 0 && !self.has_failed {
@@ -336,22 +339,22 @@ impl Pool {
         Ok(self.hub.stalled())
     }
 
-    /// Tries again what met a fault that may have passed.
+    /// Retries the commands that hit a transient fault.
     pub fn retry(&mut self) {
         self.hub.retry();
     }
 
-    /// Batches that are handed in and not drained.
+    /// Returns the number of batches submitted but not yet returned by `join`.
     pub fn in_flight(&self) -> usize {
         self.executed.len() + self.in_hub
     }
 
-    /// Batches that workers got since the start; the others were executed where they were submitted.
+    /// Returns the number of batches dispatched to workers since startup. All others were executed inline.
     pub fn handed_over(&self) -> u64 {
         self.handed_over
     }
 
-    /// When workers execute, for those who read meanwhile.
+    /// Returns the tracker that tells concurrent readers when workers are executing.
     pub fn turns(&self) -> Arc<Turns> {
         Arc::clone(&self.turns)
     }
@@ -361,7 +364,7 @@ impl Drop for Pool {
     fn drop(&mut self) {
         self.hub.close();
         for thread in self.threads.drain(..) {
-            // It catches what its commands panic with; what else it panicked with was printed.
+            // Workers catch panics from commands, and any other panic has already been printed.
             drop(thread.join());
         }
     }

@@ -1,4 +1,5 @@
-//! A process that has no more file descriptors: sessions live, and nothing spins. On its own, as the limit is the process's.
+//! Tests that a process without free file descriptors does not busy-loop and recovers afterwards. This is a separate
+//! test binary because the limit applies to the whole process.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use skink_replication::paxos::ReplicaId;
@@ -9,7 +10,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For what surely comes.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn replica(number: u8) -> ReplicaId {
@@ -21,7 +22,7 @@ fn bind(number: u8) -> Transport {
     Transport::bind(TransportOptions::new(replica(number), listen, Arc::new(rand::random::<u64>))).unwrap()
 }
 
-/// Polls both until one of them says something like this.
+/// Polls both transports until one returns a matching event.
 fn until(transports: &mut [Transport; 2], is_meant: impl Fn(&TransportEvent) -> bool) {
     let started = Instant::now();
     let mut events = Vec::new();
@@ -34,12 +35,12 @@ fn until(transports: &mut [Transport; 2], is_meant: impl Fn(&TransportEvent) -> 
 }
 
 #[test]
-fn a_listener_without_descriptors_waits() {
+fn listener_backs_off_without_descriptors() {
     let mut transports = [bind(1), bind(2)];
     let first = transports[0].local_address().unwrap();
     transports[0].set_peers(BTreeMap::from([(replica(2), "127.0.0.1:1".into())]));
     transports[1].set_peers(BTreeMap::from([(replica(1), first.to_string())]));
-    // The connection waits at the listener before the descriptors are gone.
+    // Queue a connection at the listener before using up the descriptors.
     let stranger = TcpStream::connect(first).unwrap();
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let few = rustix::process::Rlimit { current: Some(256), maximum: limit.maximum };
@@ -59,8 +60,8 @@ fn a_listener_without_descriptors_waits() {
         polls += 1;
     }
     assert!(polls < 50, "{polls} polls in half a second");
-    assert!(events.is_empty(), "told once: {events:?}");
-    // There are some again: who waited is accepted, and sessions open.
+    assert!(events.is_empty(), "reported once: {events:?}");
+    // Once descriptors are free again, connections are accepted and sessions open.
     drop((held, stranger));
     for transport in &mut transports {
         transport.open_sessions(Agreement::new(b"same", "the same"), 1);

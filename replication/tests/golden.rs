@@ -1,7 +1,7 @@
-//! Payloads, ordering frames and the handshake between replicas as version 1 has them, byte for byte.
+//! Checks the version 1 encodings of payloads and of the replica handshake, byte for byte.
 //!
-//! After a deliberate change, `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written` writes the
-//! fixtures anew. Of what is compressed only the reading is tested: another version of zstd may compress otherwise.
+//! After a deliberate change, `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written` regenerates the
+//! fixtures. Compressed data is only checked for decoding, because another zstd version may compress differently.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-/// The fixture; `bytes` become it where that is asked for.
+/// Reads a fixture, first replacing it with `bytes` if regeneration is requested.
 fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
     if std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
         fs::create_dir_all(path("")).unwrap();
@@ -30,7 +30,7 @@ fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
     fs::read(path(name)).unwrap()
 }
 
-/// Every command, and every variant inside commands, at least once.
+/// Returns every command, and every variant within a command, at least once.
 fn commands() -> Vec<Command> {
     let key = || Bytes::from_static(b"key");
     let keys = || vec![Bytes::from_static(b"key"), Bytes::from_static(b"\x00\xff")];
@@ -90,7 +90,7 @@ fn encode(commands: &[Command]) -> (Content, Bytes) {
 }
 
 #[test]
-fn a_plain_payload_is_written_and_read_as_ever() {
+fn plain_payload_is_written_and_read_unchanged() {
     let (_, payload) = encode(&commands());
     assert_eq!(payload[0], 0, "short payloads are not compressed");
     let golden = fixture("payload-plain.bin", &payload);
@@ -99,7 +99,7 @@ fn a_plain_payload_is_written_and_read_as_ever() {
 }
 
 #[test]
-fn a_compressed_payload_is_written_once_and_read_as_ever() {
+fn compressed_payload_written_earlier_still_decodes() {
     let many = vec![Command::Append { key: "key".into(), bytes: vec![b'x'; 100].into() }; 40];
     let (_, payload) = encode(&many);
     assert_eq!(payload[0], 1);
@@ -107,7 +107,7 @@ fn a_compressed_payload_is_written_once_and_read_as_ever() {
 }
 
 #[test]
-fn a_handshake_is_written_and_read_as_ever() {
+fn handshake_is_written_and_read_unchanged() {
     let [hello, challenge, claim, welcome] = fuzzing::conversation();
     let messages = [&hello, &challenge, &claim, &welcome, &fuzzing::refusal("a reason")];
     let frames: Vec<u8> = messages.iter().flat_map(|message| fuzzing::frame(message)).collect();

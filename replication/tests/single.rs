@@ -1,6 +1,7 @@
-//! A single replica as a server runs it, on a simulated disk: power cuts and syncs that fail, at moments drawn from seeds.
+//! Tests a standalone replica, as a server runs it, on a simulated disk with seeded power cuts and sync failures.
 //!
-//! What was acknowledged is there after any of them, what was refused is not, and a fault stops the replica at once.
+//! After any fault, acknowledged writes are present and refused writes are absent. A fault stops the replica
+//! immediately.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 #[path = "single/gate.rs"]
@@ -26,10 +27,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// For what surely comes.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 const MAX_FILE_LEN: usize = 4 << 20;
-/// Says how many batches were executed.
+/// The key that holds the number of executed batches.
 const COUNT: &str = "count";
 
 fn root() -> &'static Path {
@@ -51,7 +52,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// The batch with this number: a key of its own, and the count.
+/// Builds batch `number`, which writes its own key and the count.
 fn batch(replica: &Replica, number: u64) -> LocalBatch {
     let put = |key: String, value: String| LocalCommand {
         command: Command::Put(Put::new(PutMode::Upsert, key, value)),
@@ -64,7 +65,7 @@ fn batch(replica: &Replica, number: u64) -> LocalBatch {
     LocalBatch { proxy: 1, time_ms: engine.environment().clock.now_ms(), commands, content, payload }
 }
 
-/// What came of batches, by number.
+/// The outcome of each batch, by number.
 type Outcomes = Arc<Mutex<BTreeMap<u64, BatchOutcome>>>;
 
 fn submit(replica: &Replica, number: u64, outcomes: &Outcomes) {
@@ -72,19 +73,19 @@ fn submit(replica: &Replica, number: u64, outcomes: &Outcomes) {
     let reply = Box::new(move |outcome| {
         outcomes.lock().insert(number, outcome);
     });
-    // Executed by the replica's thread, or by this one if that does nothing.
+    // Alternate between executing on this thread (if the replica is idle) and on the replica thread.
     match number.is_multiple_of(2) {
         true => replica.submit_and_help(batch(replica, number), reply),
         false => replica.submit(batch(replica, number), reply),
     }
 }
 
-/// How many batches the state has: the first ones, whole, and nothing of others.
+/// Returns the number of batches in the state, after checking that they form a complete prefix.
 fn executed(replica: &Replica) -> u64 {
     let context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 10_000 };
     let all = Command::ReadRange(RangeQuery::new(Range::all(), 100_000));
     let Ok(Reply::Entries { entries, .. }) = replica.engine().execute(&all, context) else {
-        panic!("it can't be read")
+        panic!("cannot read the state")
     };
     let mut values: BTreeMap<String, String> = entries
         .iter()
@@ -108,8 +109,8 @@ fn faults(random: &mut StdRng) -> Faults {
     }
 }
 
-/// A process from its start to its end, by a fault or in order, and a power cut. `is_there` is how many batches the state
-/// has; answers with how many it must have, and how many it can have after that.
+/// Runs one process lifetime, ending in a fault or a graceful shutdown, followed by a power cut. `is_there` is the
+/// number of batches in the state before. Returns the minimum and maximum number afterwards.
 fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there: u64) -> (u64, u64) {
     let outcomes = Outcomes::default();
     let mut left = None;
@@ -131,32 +132,30 @@ fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there
                 replica.checkpoint(Box::new(|_| ()));
             }
             if random.random_bool(0.7) {
-                until("there is no answer, nor an end", || outcomes.lock().contains_key(&submitted) || is_stopped());
+                until("neither a reply nor a stop", || outcomes.lock().contains_key(&submitted) || is_stopped());
             }
         }
-        until("there is no answer, nor an end", || {
-            outcomes.lock().len() as u64 == submitted - is_there || is_stopped()
-        });
+        until("neither a reply nor a stop", || outcomes.lock().len() as u64 == submitted - is_there || is_stopped());
         let mut is_in_order = false;
         let all_acknowledged = outcomes.lock().values().filter(|it| it.is_ok()).count() as u64 == submitted - is_there;
         if all_acknowledged && random.random_bool(0.7) {
             is_in_order = true;
             replica.stop();
         } else if all_acknowledged {
-            // As a kill does: handles are dead, and the replica stops on its own.
+            // Simulate a kill: file handles fail, and the replica stops on its own.
             disk.kill();
             submitted += 1;
             submit(&replica, submitted, &outcomes);
         }
-        until("it does not stop", is_stopped);
+        until("the replica does not stop", is_stopped);
         let result = replica.wait();
-        assert!(all_acknowledged || result.is_err(), "what stopped it is told");
-        // The last that a stop in order does is to remove what is of no use: the power may go then, and nobody is told. All
-        // that was executed is in a checkpoint by then.
+        assert!(all_acknowledged || result.is_err(), "the fault is reported");
+        // A graceful shutdown ends by removing obsolete files, and a power cut during that step goes unreported. By
+        // then, everything executed is in a checkpoint.
         assert!(disk.is_powered() || result.is_err() || is_in_order);
         if is_in_order && result.is_ok() {
             let executed = replica.statistics().instance.load(Ordering::Relaxed);
-            assert_eq!(replica.last_checkpoint().get(), executed, "a stop in order leaves a checkpoint");
+            assert_eq!(replica.last_checkpoint().get(), executed, "a graceful shutdown leaves a checkpoint");
             left = replica.engine().kept_checkpoints().pop();
         }
         assert!(result.as_ref().err().is_none_or(|fault| matches!(fault, Fault::Io { .. })), "{result:?}");
@@ -176,7 +175,7 @@ fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there
     (acknowledged.next_back().unwrap_or(is_there), refused.map_or(submitted, |first| first - 1))
 }
 
-/// Three lives on one disk, each checked by a start; after how many of them something that had no answer was not there.
+/// Runs three lifetimes on one disk and checks each with a restart. Returns how many of them lost an unanswered batch.
 fn lives(seed: u64) -> u64 {
     let mut random = StdRng::seed_from_u64(seed);
     let (environment, disk, _) = environment(seed, MAX_FILE_LEN);
@@ -186,7 +185,7 @@ fn lives(seed: u64) -> u64 {
         let replica = start(&environment).unwrap();
         until("it is not up to date", || replica.is_current());
         is_there = executed(&replica);
-        assert!((least..=most).contains(&is_there), "seed {seed}: {is_there} are there of {least} to {most}");
+        assert!((least..=most).contains(&is_there), "seed {seed}: {is_there} batches, expected {least} to {most}");
         lost += u64::from(is_there < most);
         replica.stop();
         replica.wait().unwrap();
@@ -197,8 +196,8 @@ fn lives(seed: u64) -> u64 {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_any_fault_and_what_was_refused_is_not() {
-    // Most of a life is waiting.
+fn faults_keep_acknowledged_and_drop_refused_writes() {
+    // A run spends most of its time waiting, so use several threads.
     const THREADS: usize = 6;
     let lost = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -208,17 +207,17 @@ fn what_was_acknowledged_is_there_after_any_fault_and_what_was_refused_is_not() 
         }
     });
     let lost = lost.into_inner();
-    assert!(lost > 20, "the faults took nothing away: {lost}");
+    assert!(lost > 20, "the faults lost too few unanswered batches: {lost}");
 }
 
 #[test]
-fn who_asks_an_idle_replica_does_the_work_itself() {
+fn caller_executes_batch_when_replica_is_idle() {
     let (environment, _, _) = environment(1, MAX_FILE_LEN);
     let replica = start(&environment).unwrap();
     until("it is not up to date", || replica.is_current());
     let (here, mut number) = (std::thread::current().id(), 0);
-    // The replica's own thread may be at work for a moment: then that one answers.
-    until("others always answer", || {
+    // The replica thread may be briefly busy and answer instead, so retry.
+    until("another thread always answers", || {
         number += 1;
         let answered_by = Arc::new(Mutex::new(None));
         let answer = Arc::clone(&answered_by);
@@ -227,13 +226,13 @@ fn who_asks_an_idle_replica_does_the_work_itself() {
             Box::new(move |outcome| *answer.lock() = outcome.ok().map(|_| std::thread::current().id())),
         );
         let is_answered_here = *answered_by.lock() == Some(here);
-        until("nobody answers", || answered_by.lock().is_some());
+        until("no reply", || answered_by.lock().is_some());
         is_answered_here
     });
     assert_eq!(executed(&replica), number);
 }
 
-/// Submits the next batch whenever one is answered, from within: so the replica always finds one.
+/// Submits the next batch from each reply callback, so that the replica always has work.
 fn submit_for_ever(replica: &Arc<Replica>, next: &Arc<AtomicU64>) {
     let (weak, again) = (Arc::downgrade(replica), Arc::clone(next));
     let reply = move |outcome: BatchOutcome| {
@@ -245,7 +244,7 @@ fn submit_for_ever(replica: &Arc<Replica>, next: &Arc<AtomicU64>) {
 }
 
 #[test]
-fn a_checkpoint_that_fails_stops_a_replica_under_load() {
+fn failed_checkpoint_stops_replica_under_load() {
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);
     let disk = gate::failing_checkpoints(&disk);
     let replica = Arc::new(start(&Environment { disk, ..environment }).unwrap());
@@ -253,14 +252,14 @@ fn a_checkpoint_that_fails_stops_a_replica_under_load() {
     let next = Arc::new(AtomicU64::new(0));
     (0..20).for_each(|_| submit_for_ever(&replica, &next));
     replica.checkpoint(Box::new(|_| ()));
-    until("it goes on", || replica.has_stopped());
+    until("the replica keeps running", || replica.has_stopped());
     let fault = replica.wait().unwrap_err();
     assert!(matches!(fault, Fault::Io { action: "syncing", .. }), "{fault}");
     assert!(next.load(Ordering::Relaxed) > 20, "there was load");
 }
 
 #[test]
-fn after_a_failed_log_write_all_is_refused_while_the_background_thread_is_busy() {
+fn wal_failure_refuses_writes_despite_busy_background() {
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);
     let (gated, gate) = Gate::closed(&disk);
     let replica = start(&Environment { disk: gated, ..environment }).unwrap();
@@ -272,17 +271,17 @@ fn after_a_failed_log_write_all_is_refused_while_the_background_thread_is_busy()
     let checkpoint = Arc::new(Mutex::new(None));
     let made = Arc::clone(&checkpoint);
     replica.checkpoint(Box::new(move |result| *made.lock() = Some(result)));
-    until("no checkpoint is begun", || replica.statistics().instance.load(Ordering::Relaxed) == 2);
+    until("no checkpoint starts", || replica.statistics().instance.load(Ordering::Relaxed) == 2);
     disk.set_faults(Faults { syncs_until_failure: Some(0), ..Faults::default() });
     let mut number = 1;
-    until("what is handed in waits for ever", || {
+    until("submitted batches are never refused", || {
         number += 1;
         submit(&replica, number, &outcomes);
         outcomes.lock().get(&number) == Some(&Err(WriteError::Refused(Refusal::ShuttingDown)))
     });
     assert_eq!(outcomes.lock().values().filter(|outcome| outcome.is_ok()).count(), 1);
     assert!(gate.is_closed() && !replica.has_stopped());
-    // What it had not begun it does not begin, though it could now.
+    // The queued checkpoint is cancelled instead of started.
     until("the checkpoint has no outcome", || checkpoint.lock().is_some());
     assert!(checkpoint.lock().as_ref().is_some_and(Result::is_err), "{checkpoint:?}");
     disk.set_faults(Faults::default());
@@ -290,9 +289,10 @@ fn after_a_failed_log_write_all_is_refused_while_the_background_thread_is_busy()
     assert!(matches!(replica.wait().unwrap_err(), Fault::Io { .. }));
 }
 
-/// The log lies there for as long as the server is down. Without a seal, damage of its last write would pass for a torn one.
+/// The WAL stays on disk for as long as the server is down. Without a seal, corruption of its last write would look
+/// like a torn write.
 #[test]
-fn a_stop_right_behind_a_write_seals_the_log() {
+fn shutdown_right_after_write_seals_wal() {
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);
     let replica = start(&environment).unwrap();
     until("it is not up to date", || replica.is_current());
@@ -309,9 +309,9 @@ fn a_stop_right_behind_a_write_seals_the_log() {
     assert!(!verify(&environment, root()).unwrap().is_clean());
 }
 
-/// To look for expired keys in a segment takes the room of its copy.
+/// Scanning a segment for expired keys needs the disk space to copy it from the backup.
 #[test]
-fn a_full_disk_does_not_stop_a_restore_on_demand_of_keys_that_expire() {
+fn lazy_restore_with_expiring_keys_survives_full_disk() {
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);
     let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 10_000, identity: None };
     let (engine, opened) = Engine::open(environment.clone(), Path::new("/first"), options).unwrap();
@@ -330,7 +330,7 @@ fn a_full_disk_does_not_stop_a_restore_on_demand_of_keys_that_expire() {
     let replica = start(&environment).unwrap();
     std::thread::sleep(Duration::from_millis(500));
     disk.set_faults(Faults::default());
-    until("it is never copied", || replica.has_stopped() || replica.engine().lent_count() == 0);
+    until("the backup is never copied", || replica.has_stopped() || replica.engine().lent_count() == 0);
     replica.stop();
     replica.wait().unwrap();
 }

@@ -1,5 +1,5 @@
-//! Replicas that are brought to another release one after the other, while the others serve. A release that there isn't yet speaks
-//! what the present one does under other numbers.
+//! Tests rolling upgrades: replicas switch releases one at a time while the others serve. Future releases are simulated
+//! by the current protocol under other version numbers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use skink_engine::command::{Command, Put, PutMode, Reply};
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// For what surely comes; a test that waits so long has failed.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Cluster {
@@ -46,7 +46,7 @@ fn options(own: ReplicaId, addresses: &BTreeMap<ReplicaId, String>, versions: Wi
 }
 
 impl Cluster {
-    /// Three replicas of a release.
+    /// Starts three replicas that support `versions`.
     fn new(versions: WireVersions) -> Cluster {
         let folder = tempfile::tempdir().unwrap();
         let listeners = [1, 2, 3].map(|number| (id(number), TcpListener::bind("127.0.0.1:0").unwrap()));
@@ -54,7 +54,7 @@ impl Cluster {
             listeners.iter().map(|(own, listener)| (*own, listener.local_addr().unwrap().to_string())).collect();
         drop(listeners);
         let mut cluster = Cluster { folder, addresses, replicas: BTreeMap::new(), written: 0 };
-        // A new cluster begins when all are there.
+        // Start them concurrently, because a new cluster forms only when all members are up.
         let starts: Vec<_> = cluster
             .addresses
             .keys()
@@ -78,14 +78,14 @@ impl Cluster {
         replica.wait().unwrap();
     }
 
-    /// Starts it as one of another release.
+    /// Starts a replica as the release that supports `versions`.
     fn start(&mut self, number: u8, versions: WireVersions) {
         let own = id(number);
         let replica = Replica::start(Environment::real(), &self.root(own), options(own, &self.addresses, versions));
         self.replicas.insert(own, replica.unwrap());
     }
 
-    /// Has a command executed through a replica, asking again until it is taken: a leader may have to be found.
+    /// Executes a command through a replica, retrying while a leader is being elected.
     fn execute(&self, number: u8, command: &Command) -> Reply {
         let (replica, started) = (&self.replicas[&id(number)], Instant::now());
         loop {
@@ -107,7 +107,7 @@ impl Cluster {
         self.execute(number, &Command::Put(Put::new(PutMode::Upsert, key, "value")));
     }
 
-    /// Waits until a replica sees all others serve, and has all that was written.
+    /// Waits until a replica sees all others serving and has caught up.
     fn until_up_to_date(&self, number: u8) {
         let started = Instant::now();
         loop {
@@ -128,7 +128,7 @@ const SECOND: WireVersions = WireVersions::new(1, 2);
 const THIRD: WireVersions = WireVersions::new(2, 3);
 
 impl Cluster {
-    /// Followers first, as the book has it; whoever is left leads meanwhile.
+    /// Upgrades the followers first and the leader last, as the documentation recommends.
     fn bring_to(&mut self, versions: WireVersions) {
         let leader = self.replicas[&id(1)].status().leader.unwrap().get();
         let followers = (1..=3).filter(|number| *number != leader);
@@ -137,7 +137,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a replica, and starts it as one of another release; the others are written to meanwhile, and it afterwards.
+    /// Restarts a replica as another release. Writes go to the others while it is down, and to the replica afterwards.
     fn replace_program(&mut self, number: u8, versions: WireVersions) {
         let others: Vec<u8> = (1..=3).filter(|other| *other != number).collect();
         self.stop(number);
@@ -155,7 +155,7 @@ impl Cluster {
 }
 
 #[test]
-fn replicas_are_brought_to_the_next_release_one_by_one_and_back_and_to_the_one_after() {
+fn rolling_upgrade_rollback_and_second_upgrade() {
     let mut cluster = Cluster::new(FIRST);
     (1..=3).for_each(|number| cluster.write(number));
     (1..=3).for_each(|number| cluster.until_up_to_date(number));
@@ -163,7 +163,7 @@ fn replicas_are_brought_to_the_next_release_one_by_one_and_back_and_to_the_one_a
     cluster.replace_program(2, FIRST);
     cluster.replace_program(2, SECOND);
     cluster.check();
-    // It does not speak version 1: so the others have come to version 2.
+    // The third release lacks version 1, so this step shows that the others now use version 2.
     cluster.bring_to(THIRD);
     cluster.check();
 }

@@ -22,7 +22,7 @@ pub(crate) struct ConnectionCounts {
     pub(crate) open: usize,
     /// New connections that were refused at the limit, since the start.
     pub(crate) refused: u64,
-    /// Unauthenticated connections that were closed to make room, since the start.
+    /// Unauthenticated connections that were evicted at the limit, since the start.
     pub(crate) evicted: u64,
 }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn evicts_the_oldest_unauthenticated_connection_of_the_busiest_source() {
+    fn evicts_oldest_unauthenticated_connection_of_busiest_source() {
         let admission = Admission::new(4, true);
         let slots = [1, 2, 2, 2].map(|last| admission.admit(source(last)).unwrap());
         slots[1].mark_authenticated();

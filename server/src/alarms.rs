@@ -60,7 +60,7 @@ mod tests {
     use super::{Alarm, Alarms, Duration, EXPIRY_WARNING, NotAfter, check_certificate};
 
     #[test]
-    fn a_certificate_is_valid_then_expiring_then_expired() {
+    fn certificate_is_valid_then_expiring_then_expired() {
         let (alarms, second) = (Alarms::default(), Duration::from_secs(1));
         let end = Duration::from_secs(2_000_000_000);
         let active_at = |now| {

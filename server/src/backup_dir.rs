@@ -91,7 +91,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_default_is_beside_the_data_directory() {
+    fn default_is_next_to_data_directory() {
         for data in ["/var/lib/skink", "/var/lib/skink/", "/var/lib/skink/."] {
             assert_eq!(default_for(Path::new(data)), Path::new("/var/lib/skink-backups"));
         }

@@ -9,35 +9,35 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// What a server is started with.
+/// The settings that a server starts with.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
-    /// The data directory; made where there is none.
+    /// The data directory; created if it does not exist.
     pub data: PathBuf,
     /// The folder below which `BACKUP TO` writes; see [`ServerConfig::effective_backup_dir`].
     pub backup_dir: Option<PathBuf>,
-    /// Where clients connect.
+    /// The address to listen on for clients.
     pub listen: SocketAddr,
-    /// What a new data directory is made with.
+    /// Engine options, used when creating a data directory.
     pub engine: EngineOptions,
-    /// How the replica works; its `engine` is replaced by the one above.
+    /// Replica options; their `engine` field is overridden by the one above.
     pub replica: ReplicaOptions,
-    /// Threads that serve connections; 0 for as many as suit the machine.
+    /// Number of threads that serve connections; 0 derives it from the CPU count.
     pub io_threads: usize,
-    /// Connections at the same time.
+    /// Maximum number of concurrent client connections.
     pub max_connections: usize,
-    /// A file with passwords of clients, one in each line; without one, clients need none and must be on this machine.
+    /// A file of client passwords, one per line. Without it, only local clients are accepted and they need no password.
     pub password_file: Option<PathBuf>,
-    /// With it clients may use TLS, and those of other machines must.
+    /// Enables TLS, which is then optional for local clients and required for remote ones.
     pub certificate: Option<Certificate>,
-    /// Where metrics and health are told over HTTP.
+    /// The address of the HTTP endpoint for metrics and health checks.
     pub metrics_listen: Option<SocketAddr>,
     /// The number of log lines that the process has dropped, for `INFO` and metrics.
     pub log_lines_dropped: Arc<AtomicU64>,
 }
 
 impl ServerConfig {
-    /// The defaults for this data directory and address.
+    /// Returns the default configuration for this data directory and address.
     pub fn new(data: PathBuf, listen: SocketAddr) -> ServerConfig {
         ServerConfig {
             data,
@@ -59,13 +59,14 @@ impl ServerConfig {
         self.backup_dir.as_deref().map_or_else(|| backup_dir::default_for(&self.data), backup_dir::absolute)
     }
 
-    /// How many threads execute commands where nobody says it: as many as connections leave cores, the thread that orders among them.
+    /// Returns the default number of execution threads, including the ordering thread: the cores not used by IO
+    /// threads, or 0 if fewer than two remain.
     pub fn default_workers(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         workers_for(cores, self.effective_io_threads())
     }
 
-    /// Threads that serve connections: half of the cores, as ordering and execution need the others.
+    /// Returns the number of IO threads. The default is half of the cores, leaving the rest for ordering and execution.
     pub fn effective_io_threads(&self) -> usize {
         match self.io_threads {
             0 => std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 16)),
@@ -86,7 +87,7 @@ mod tests {
     use super::workers_for;
 
     #[test]
-    fn there_are_workers_where_several_are_worth_it() {
+    fn workers_need_at_least_two_spare_cores() {
         let workers =
             [(1, 1), (2, 1), (3, 1), (4, 2), (8, 4), (8, 7), (128, 16)].map(|(cores, io)| workers_for(cores, io));
         assert_eq!(workers, [0, 0, 2, 2, 4, 0, 64]);

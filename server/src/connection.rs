@@ -1,15 +1,15 @@
-//! One client's connection: bytes in, requests, replies in their order, bytes out.
+//! A client connection: decodes requests, dispatches them and writes the replies in request order.
 //!
 //! ```text
-//! socket -> input -> decoder -> request --read of keys, nothing waiting--> engine --> output -> socket
-//!                                  |      (of several replicas: proxy --> pass --^)   |
+//! socket -> input -> decoder -> request --key read, nothing pending------> engine --> output -> socket
+//!                                  |      (clustered: proxy --> read barrier --^)     |
 //!                                  |----write, or read behind a write----> proxy --> mailbox --^
-//!                                  '----over a range, a checkpoint-------> operation ---------^
+//!                                  '----range read, checkpoint-----------> operation ---------^
 //! ```
 //!
-//! Commands of a connection take effect in its order. `waiting` holds what was asked and not answered yet; while it is
-//! not empty, reads go through the proxy behind the writes. What needs more than one key's segment waits until
-//! nothing is waiting. A connection that asks faster than it reads is not read from: memory is bounded.
+//! The commands of a connection take effect in the order they were sent. `waiting` holds the unanswered requests; while
+//! it contains a write, reads go through the proxy behind that write. Requests that span the whole state wait until the
+//! queue is empty. To bound memory, the server stops reading from a client that sends faster than it reads.
 
 mod absent;
 mod backup;
@@ -42,29 +42,29 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use tokio::time::Sleep;
 
-/// Requests without an answer after which a connection is not read from.
+/// Number of unanswered requests at which the server stops reading from a connection.
 const MAX_WAITING: usize = 2048;
-/// Requests that are taken before other connections get their turn.
+/// Number of requests to start before yielding to other connections.
 const MAX_BURST: usize = 128;
 
-/// A place in the order of replies.
+/// An entry in the connection's reply queue.
 enum Waiting {
-    /// The mailbox' next reply, in this shape; so many bytes for the request and the reply, about.
+    /// A command in the replicated log, with its reply shape and the approximate bytes of request and reply.
     Ordered(Shape, usize, Access),
-    /// A read, to be executed when the mailbox' next pass comes, and its bytes.
+    /// A read that executes when the mailbox delivers its pass, with its size in bytes.
     Read(Command, Shape, usize, Freshness),
-    /// Something that was answered at once, behind something that was not.
+    /// An encoded reply that is queued behind an unanswered request.
     Ready(Bytes),
 }
 
-/// Which state will do for a read.
+/// How recent the state must be for a read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Freshness {
-    /// One that has all that was acknowledged, which others must be asked for.
+    /// Must include all acknowledged writes, which requires a round trip to the other replicas.
     Asked,
-    /// The same; this replica's always has.
+    /// Must include all acknowledged writes, which this replica's state always does.
     Present,
-    /// Any.
+    /// May be stale.
     Stale,
 }
 
@@ -75,40 +75,40 @@ pub(crate) struct Connection {
     slot: Rc<Slot>,
     decoder: RequestDecoder,
     input: BytesMut,
-    /// Bytes of the memory that it is in, at most: a short rest keeps all of it.
+    /// Upper bound on the bytes of the allocation behind `input`. Even a short remainder keeps all of it alive.
     input_memory: usize,
-    /// What of it counts for its thread.
+    /// Input bytes charged to the IO thread's budget.
     long_input: usize,
     output: BytesMut,
-    /// What of it counts for its thread.
+    /// Output bytes charged to the IO thread's budget.
     long_output: usize,
-    /// It waits until others have read their replies.
+    /// Whether the connection is blocked until other clients read their replies.
     lacks_room: bool,
     mailbox: Rc<Mailbox>,
     waiting: VecDeque<Waiting>,
-    /// How many of them are commands that go through the order, or behind such.
+    /// Number of entries in `waiting` that go through the replicated log.
     waiting_ordered: usize,
-    /// Bytes of what waits.
+    /// Total bytes of the entries in `waiting`.
     waiting_bytes: usize,
-    /// Bytes that values may have become longer by writes that wait, or did when last something waited.
+    /// Bytes by which writes may have grown values since `waiting` was last empty.
     waiting_growth: u64,
-    /// The same, by one of them.
+    /// The largest such growth by a single write.
     most_growth: u64,
-    /// Statements of a text that are still to begin.
+    /// Statements of a multi-statement request that have not started yet.
     script: VecDeque<(Command, Shape)>,
-    /// About the bytes that they take, until the last one has begun.
+    /// Approximate bytes held by `script`; charged until its last statement starts.
     script_bytes: usize,
     /// A request that must not begin before all waiting ones are answered.
     held: Option<Request>,
     operation: Option<Operation>,
     session: Session,
-    /// Until when the client must have said who it is.
+    /// The deadline for the client to authenticate.
     deadline: Option<Pin<Box<Sleep>>>,
     /// The delay of a throttled `AUTH`. Until it ends, no reply is sent and no request begins.
     auth_delay: Option<Pin<Box<Sleep>>>,
     version: ProtocolVersion,
     is_closing: bool,
-    /// It closes because of what the client sent, who may still be sending.
+    /// Whether the connection is closing because of invalid input. The client may still be sending.
     is_refused: bool,
 }
 
@@ -123,12 +123,12 @@ impl Drop for Connection {
 
 /// Why a connection ends.
 enum End {
-    /// The client closed it, or it broke.
+    /// The client closed the connection, or it failed.
     Closed,
 }
 
 impl Connection {
-    /// The connection with this number.
+    /// Creates a connection with the given client ID.
     pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, id: u64) -> Connection {
         let is_known = context.server.passwords.is_none();
         Connection {
@@ -161,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// Serves the client until one of the two has enough.
+    /// Serves the client until either side closes the connection.
     pub(crate) async fn run(mut self) {
         loop {
             self.answer_waiting();
@@ -172,7 +172,7 @@ impl Connection {
                 self.mailbox.release_views();
             }
             let (mut burst, end) = (0, self.output.len() + MAX_OUTPUT);
-            // After some of them replies go out, and others come in.
+            // Limit the burst so that replies are sent and new ones collected in between.
             while burst < MAX_BURST && self.output.len() < end && self.can_begin() && self.begin_next() {
                 burst += 1;
             }
@@ -187,7 +187,7 @@ impl Connection {
             let has_more = burst == MAX_BURST || self.output.len() >= end;
             let was_hindered = !self.can_begin();
             if self.output.len() >= MAX_OUTPUT {
-                // Other connections have their turn between two parts of long replies, and may make room for what has not begun here.
+                // Yield between chunks of large replies. Other connections may free reply memory that this one needs.
                 self.lacks_room = !self.has_room_for_replies();
                 tokio::task::yield_now().await;
             }
@@ -211,7 +211,7 @@ impl Connection {
         may_begin && (self.held.is_none() || self.waiting.is_empty())
     }
 
-    /// Begins the next request that is complete; answers `false` where there is none.
+    /// Starts the next complete request. Returns `false` if there is none.
     fn begin_next(&mut self) -> bool {
         if let Some(request) = self.held.take() {
             self.begin(request);
@@ -228,7 +228,7 @@ impl Connection {
             Ok(Some(mut arguments)) => {
                 self.shrink_input();
                 if self.session.queued.is_some() {
-                    // What is kept must not keep all that was read with it.
+                    // Copy, so that queued arguments do not pin the whole input buffer.
                     arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
                 }
                 self.context.server.requests.fetch_add(1, Ordering::Relaxed);
@@ -254,7 +254,7 @@ impl Connection {
         }
     }
 
-    /// Writes a reply at its place.
+    /// Writes a reply, or queues it behind earlier unanswered requests.
     fn reply(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         if self.waiting.is_empty() {
             write(&mut ReplyWriter::new(&mut self.output, self.version));
@@ -270,7 +270,7 @@ impl Connection {
         self.reply(|writer| writer.ok());
     }
 
-    /// Moves answers from the mailbox to the output, as far as they come in order and the client takes them.
+    /// Moves replies from the mailbox to the output, in request order and within the output limits.
     fn answer_waiting(&mut self) {
         let end = self.output.len() + MAX_OUTPUT;
         while self.output.len() < end && self.has_room_for_replies() && self.operation.is_none() {
@@ -316,7 +316,7 @@ impl Connection {
                 (Some(Waiting::Read(..)), Some(Delivery::Pass(Err(refusal)))) => {
                     ReplyWriter::new(&mut self.output, self.version).error(refusal_text(&refusal));
                 }
-                _ => unreachable!("what is delivered is in the order of what waits"),
+                _ => unreachable!("deliveries arrive in request order"),
             }
             self.waiting_bytes -= bytes;
         }
@@ -325,16 +325,16 @@ impl Connection {
         }
     }
 
-    /// Ready when something happened: bytes moved, a reply came, an operation ended.
+    /// Returns `Ready` when bytes were transferred, a reply arrived or an operation finished.
     fn poll_events(&mut self, context: &mut Context<'_>, has_more: bool, was_hindered: bool) -> Poll<Result<(), End>> {
         if self.is_late(context) {
             return Poll::Ready(Err(End::Closed));
         }
         let has_room = self.has_room_for_replies();
-        // Others may have read their replies, or have taken the room meanwhile.
+        // Other connections may have freed or used reply memory in the meantime.
         let mut happened = std::mem::take(&mut self.lacks_room) && has_room;
         if !has_room {
-            // Views that come later are released, too.
+            // Register for wake-ups so that views delivered later are released too.
             self.mailbox.listen(context);
             self.mailbox.release_views();
         }
@@ -370,14 +370,14 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
         if !self.can_begin() {
-            // What is left to wait for has its waker; a client that only sends is not listened to.
+            // All other events have a waker registered. Do not read from the socket: this is the backpressure.
             self.lacks_room = !self.has_room_for_replies();
             if self.lacks_room {
                 self.context.without_room.borrow_mut().push(context.waker().clone());
             }
             return Poll::Pending;
         }
-        // Whole requests may wait in the input, which the end of the stream would cut off.
+        // Process buffered requests before reading again, or an end of stream would discard them.
         if was_hindered { Poll::Ready(Ok(())) } else { self.poll_read(context) }
     }
 
@@ -391,7 +391,7 @@ impl Connection {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Err(_)) => Poll::Ready(Err(End::Closed)),
             Poll::Ready(Ok(0)) => {
-                // All complete requests have begun, or nothing would be read: what is left is to answer them.
+                // The socket is read only after all complete requests have started, so only their replies remain.
                 self.is_closing = true;
                 Poll::Ready(Ok(()))
             }
@@ -399,7 +399,7 @@ impl Connection {
         }
     }
 
-    /// Writes the next reply, of a read beside the order.
+    /// Writes the reply to a local read, which bypassed the replicated log.
     fn write_read(&mut self, result: Result<Reply, Fault>, shape: &Shape) {
         let before = self.output.len();
         let result = result.map(|reply| encode_reply(&reply, shape, self.version, &mut self.output));
@@ -407,7 +407,7 @@ impl Connection {
         self.bound_reply(before, NOT_READ);
     }
 
-    /// Writes the next reply, of what went through the order.
+    /// Writes the reply to a command that went through the replicated log.
     fn write_ordered(&mut self, result: Result<Reply, WriteError>, shape: &Shape, access: Access) {
         let reply_lost = if access == Access::Write { REPLY_LOST } else { NOT_READ };
         let error = match result {
@@ -426,7 +426,7 @@ impl Connection {
         ReplyWriter::new(&mut self.output, self.version).error(error);
     }
 
-    /// A fault as a client sees it: the file and offset are for the administrator, and tell nothing secret.
+    /// Formats a fault as an error reply. The file and offset help the administrator and reveal nothing secret.
     fn fault_text(&self, fault: &Fault) -> String {
         match fault {
             Fault::Full { .. } => format!("DISKFULL {fault}"),
@@ -462,7 +462,7 @@ impl Connection {
     }
 }
 
-/// What a command and its arguments may take in all: they must fit a batch.
+/// Returns the maximum size of a command with its arguments, in bytes. It must fit in one batch.
 fn max_request_len(context: &ThreadContext) -> usize {
     context.server.replica.max_batch_len()
 }

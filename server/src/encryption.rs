@@ -1,4 +1,4 @@
-//! TLS for clients: the server's certificate, which may be renewed while it runs.
+//! TLS for client connections. The certificate can be renewed without a restart.
 
 use crate::watched::Watched;
 use std::path::PathBuf;
@@ -14,48 +14,48 @@ use x509_cert::der::Decode;
 /// The end of a certificate's validity.
 pub(crate) type NotAfter = x509_cert::der::DateTime;
 
-/// What a server proves with who it is, in files in the format PEM.
+/// The PEM files of the server's TLS certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// The certificate, and behind it those of the authorities between it and one that clients trust.
+    /// The server certificate, followed by any intermediate certificates.
     pub chain: PathBuf,
     /// Its private key; may be the same file.
     pub key: PathBuf,
 }
 
-/// Why there is no TLS.
+/// An error in loading the TLS certificate.
 #[derive(Debug, Error)]
 pub enum CertificateError {
-    /// A file can't be read, or does not hold what it should.
+    /// A file is unreadable or does not contain the expected item.
     #[error(
         "can't read the {what} in {path}: {source}; --tls-cert names the file with the certificate, --tls-key that with its key"
     )]
     Unreadable {
-        /// What should be in it.
+        /// The expected item: the certificate or the private key.
         what: &'static str,
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         source: pem::Error,
     },
-    /// They can't be used.
+    /// The certificate and key are invalid or do not match.
     #[error("the certificate in {} can't be used with the private key in {}: {source}", .files.chain.display(), .files.key.display())]
     Unusable {
-        /// Which files.
+        /// The paths of the files.
         files: Certificate,
-        /// What is wrong.
+        /// The underlying error.
         source: rustls::Error,
     },
 }
 
-/// What was read from the certificate's files.
+/// The parsed contents of the certificate files.
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
     not_after: Option<NotAfter>,
 }
 
-/// The configuration of TLS that is right now.
+/// The current TLS configuration, reloaded when its files change.
 #[derive(Debug)]
 pub(crate) struct Encryption(Watched<Loaded, CertificateError>);
 
@@ -63,12 +63,12 @@ impl Encryption {
     /// Reads the certificate.
     ///
     /// # Errors
-    /// It can't be used.
+    /// The certificate or key is unreadable or invalid.
     pub(crate) fn open(files: Certificate) -> Result<Encryption, CertificateError> {
         Watched::open(vec![files.chain, files.key], read).map(Encryption)
     }
 
-    /// For the next connection.
+    /// Returns the configuration to use for a new connection.
     pub(crate) fn get(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.0.get().config)
     }
@@ -84,11 +84,8 @@ impl Encryption {
     }
 }
 
-/// What TLS is made with, for servers and clients.
-#[expect(
-    deprecated,
-    reason = "aws-lc has key exchange that resists quantum computers, and takes a minute to build: decision 0027"
-)]
+/// Returns the TLS crypto provider for servers and clients.
+#[expect(deprecated, reason = "aws-lc offers post-quantum key exchange, but adds a minute to the build")]
 pub fn cryptography() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -126,7 +123,7 @@ mod tests {
     use crate::watched::replace;
 
     #[test]
-    fn a_certificate_needs_its_own_key() {
+    fn certificate_requires_matching_key() {
         let folder = tempfile::tempdir().unwrap();
         let files = Certificate { chain: folder.path().join("chain"), key: folder.path().join("key") };
         assert!(matches!(
@@ -145,7 +142,7 @@ mod tests {
         assert!(matches!(Encryption::open(files.clone()), Err(CertificateError::Unusable { .. })));
         replace(&files.key, &made.signing_key.serialize_pem());
         let encryption = Encryption::open(files.clone()).unwrap();
-        // The certificate comes first, its key a moment later: until then the old ones count.
+        // The certificate is replaced before its key. The old pair stays in use until both match.
         let before = encryption.get();
         replace(&files.chain, &other.cert.pem());
         assert!(std::sync::Arc::ptr_eq(&before, &encryption.get()));

@@ -1,10 +1,10 @@
-//! Metrics and health over HTTP, for programs that watch over servers.
+//! HTTP endpoint for metrics and health checks.
 //!
 //! | path | answers |
 //! | --- | --- |
 //! | `/metrics` | 200 with [`metrics`]; 503 before the replica has started |
-//! | `/ready` | 200 while requests are taken and answered here, else 503 |
-//! | `/live` | 200 as long as the process is there |
+//! | `/ready` | 200 while this replica serves requests, otherwise 503 |
+//! | `/live` | 200 while the process is running |
 
 use crate::information;
 use crate::io_thread::ServerContext;
@@ -28,17 +28,17 @@ use tokio::sync::oneshot;
 
 /// Connections at the same time. A new one evicts the oldest, so that idle sockets cannot keep a health check waiting.
 pub(crate) const MAX_CONNECTIONS: usize = 64;
-/// How long one may take, from its beginning to its end.
+/// Timeout for a whole connection.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long it may say nothing, or only a part of its question: who does so takes the place of somebody else.
+/// Timeout for the request header. An idle client occupies a slot that others may need.
 const HEAD_PATIENCE: Duration = Duration::from_secs(1);
-/// After an error in accepting, which mostly is too many open files.
+/// Back-off after an accept error, which usually means too many open files.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What there is to tell, once there is.
+/// The server to report on; set once it has started.
 type Server = Arc<OnceLock<Arc<ServerContext>>>;
 
-/// Answers those who watch, until it is closed.
+/// The thread that serves the HTTP endpoint.
 pub(crate) struct Monitor {
     server: Server,
     stop: oneshot::Sender<()>,
@@ -46,10 +46,10 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// Begins to answer, though nothing may have started yet.
+    /// Starts serving. The replica need not have started yet.
     ///
     /// # Errors
-    /// The address can't be listened on, or the system gives no thread.
+    /// Binding the address or spawning the thread fails.
     pub(crate) fn open(address: SocketAddr) -> io::Result<Monitor> {
         let listener = TcpListener::bind(address)?;
         rustix::net::listen(&listener, crate::server::BACKLOG)?;
@@ -62,7 +62,7 @@ impl Monitor {
         let serve = move || {
             let local = tokio::task::LocalSet::new();
             if let Err(error) = local.block_on(&runtime, serve(listener, told, stopped)) {
-                tracing::error!(%error, "there are no metrics over HTTP");
+                tracing::error!(%error, "metrics endpoint failed");
             }
         };
         let thread = std::thread::Builder::new().name("skink-metrics".into()).spawn(serve)?;
@@ -70,16 +70,16 @@ impl Monitor {
         Ok(Monitor { server, stop, thread })
     }
 
-    /// From now on there is something to tell.
+    /// Attaches the started server, so that its metrics and readiness are reported.
     pub(crate) fn tell(&self, server: &Arc<ServerContext>) {
         self.server.get_or_init(|| Arc::clone(server));
     }
 
-    /// Ends it.
+    /// Stops the endpoint and joins its thread.
     pub(crate) fn close(self) {
         let _ = self.stop.send(());
         if self.thread.join().is_err() {
-            tracing::error!("the thread for metrics panicked");
+            tracing::error!("metrics thread panicked");
         }
     }
 }
@@ -110,7 +110,7 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
                 let mut server = http1::Builder::new();
                 server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE);
                 let connection = server.serve_connection(TokioIo::new(stream), answer);
-                // Whoever breaks off has what it wanted.
+                // Disconnects and timeouts need no handling.
                 let _ = tokio::time::timeout(PATIENCE, connection).await;
             }));
         }
@@ -125,11 +125,11 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
 fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> Response<Full<Bytes>> {
     let (status, text) = match (path, server) {
         _ if method != Method::GET && method != Method::HEAD => {
-            (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are known here\n".to_string())
+            (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_string())
         }
-        ("/live", _) => (StatusCode::OK, "the process is there\n".to_string()),
+        ("/live", _) => (StatusCode::OK, "alive\n".to_string()),
         ("/ready" | "/metrics", None) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; its log says why\n".to_string())
+            (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; see its log\n".to_string())
         }
         ("/ready", Some(server)) if information::is_ready(server) => (StatusCode::OK, "ready\n".to_string()),
         ("/ready", Some(server)) if information::is_corrupt(server) => {
@@ -140,7 +140,7 @@ fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> R
             (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {state}\n"))
         }
         ("/metrics", Some(server)) => (StatusCode::OK, metrics::text(server)),
-        _ => (StatusCode::NOT_FOUND, "there are /metrics, /ready and /live\n".to_string()),
+        _ => (StatusCode::NOT_FOUND, "not found; use /metrics, /ready or /live\n".to_string()),
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;

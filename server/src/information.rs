@@ -1,4 +1,4 @@
-//! What the server tells of itself: INFO, CONFIG GET, SHOW, EXPLAIN.
+//! Introspection commands: `INFO`, `CONFIG GET`, `SHOW` and `EXPLAIN`.
 
 mod recovery;
 mod replication;
@@ -23,12 +23,12 @@ pub(crate) const REDIS_VERSION: &str = "7.0.0";
 /// The version of Skink.
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A replica that does nothing for so long serves nobody.
+/// A replica that stalls for this long is reported as not ready.
 const STANDSTILL: Duration = Duration::from_secs(1);
 
 type Fields = Vec<(&'static str, String)>;
 
-/// Whether requests are taken and answered here.
+/// Returns whether this replica is serving requests.
 pub(crate) fn is_ready(server: &ServerContext) -> bool {
     let is_ready = server.replica.statistics().is_ready.load(Ordering::Relaxed);
     is_ready && server.replica.stands_still_for() < STANDSTILL && !is_corrupt(server)
@@ -68,7 +68,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             vec![
                 ("connected_clients", server.admission.counts().open.to_string()),
                 ("maxclients", server.config.max_connections.to_string()),
-                // No command waits for others' commands.
+                // There are no blocking commands.
                 ("blocked_clients", "0".to_string()),
             ],
         ),
@@ -76,7 +76,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         (
             "Persistence",
             vec![
-                // Requests are answered, or wait, while the replica catches up: a client need not.
+                // A recovering replica serves or queues requests, so clients need not wait for loading to end.
                 ("loading", "0".to_string()),
                 ("async_loading", u8::from(is_loading).to_string()),
                 ("ready", u8::from(is_ready(server)).to_string()),
@@ -141,7 +141,8 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     all
 }
 
-/// The time of the last checkpoint in seconds since 1970; before the first one, that of the start, as Redis has it.
+/// Returns the Unix time of the last checkpoint in seconds. Before the first one it returns the start time, as Redis
+/// does.
 pub(crate) fn last_save(server: &ServerContext) -> u64 {
     match server.replica.statistics().last_checkpoint_ms.load(Ordering::Relaxed) / 1000 {
         0 => (SystemTime::now() - server.started.elapsed()).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
@@ -149,7 +150,7 @@ pub(crate) fn last_save(server: &ServerContext) -> u64 {
     }
 }
 
-/// Bytes of resident memory, without the pages of mapped files, which the system takes back when it needs them, and with them.
+/// Returns resident memory in bytes: first without, then with the reclaimable pages of mapped files.
 pub(crate) fn resident_memory() -> (u64, u64) {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name: &str| {
@@ -196,7 +197,7 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
     text
 }
 
-/// Settings by their names; those that Redis' tools ask for have Redis' names.
+/// Returns the settings by name. Those that Redis tools query use the Redis names.
 fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
     let config = &server.config;
     let file = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
@@ -245,7 +246,7 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
 /// The reply to CONFIG GET.
 pub(crate) fn config(server: &ServerContext, patterns: &[Bytes]) -> Frame {
     let (mut others, mut matching) = (settings(server), Vec::new());
-    // One at a time: made ready, a pattern takes many times its length.
+    // Compile one pattern at a time: a matcher is many times larger than its pattern.
     for pattern in patterns {
         let matcher = Pattern::Glob(pattern.to_ascii_lowercase().into()).matcher();
         matching.extend(others.extract_if(.., |(name, _)| matcher.matches(name.as_bytes())));
@@ -254,7 +255,7 @@ pub(crate) fn config(server: &ServerContext, patterns: &[Bytes]) -> Frame {
     Frame::Map(matching.into_iter().map(|(name, value)| (Frame::bulk(name), Frame::bulk(value.into_bytes()))).collect())
 }
 
-/// The rows of SHOW; the first has the columns' names.
+/// Returns the rows of `SHOW`. The first row holds the column names.
 pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>> {
     let pairs = |fields: Vec<(&str, String)>| {
         let rows = fields.into_iter().map(|(name, value)| vec![name.to_string(), value]);
@@ -301,7 +302,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
     }
 }
 
-/// What a command would touch and wait for.
+/// Returns the `EXPLAIN` lines: the keys that a command accesses and what it would wait for.
 pub(crate) fn explain(server: &ServerContext, command: &Command, reads_stale: bool) -> Vec<String> {
     let engine = server.replica.engine();
     let mut lines = Vec::new();
@@ -320,9 +321,9 @@ pub(crate) fn explain(server: &ServerContext, command: &Command, reads_stale: bo
         lines.push("every segment, at one point between two batches".to_string());
     }
     let course = if !command.is_read_only() {
-        "ordered: one log write with what gathers meanwhile, then executed"
+        "ordered: one log write, batched with concurrent commands, then executed"
     } else if reads_stale {
-        "read-only: from this replica's state at once, which may be behind that of others"
+        "read-only: from this replica's state at once, which may be stale"
     } else {
         "read-only: not ordered; waits for this connection's earlier writes"
     };

@@ -22,44 +22,44 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// Time for the last replies to be written when the server stops.
 const LAST_REPLIES: Duration = Duration::from_millis(50);
-/// Reads over many keys that go on at a time. Each has a thread and makes a reply of up to tens of megabytes; and it may keep a file of
-/// every segment mapped.
+/// Maximum number of concurrent range reads. Each uses a thread, builds a reply of up to tens of megabytes, and may
+/// keep one file of every segment mapped.
 pub const MAX_RANGE_READS: usize = 4;
 
-/// What all connections of the server share.
+/// State shared by all connections of the server.
 pub struct ServerContext {
     /// The replica.
     pub replica: Arc<Replica>,
-    /// What the server was started with.
+    /// The server's configuration.
     pub config: ServerConfig,
-    /// Where clients connect.
+    /// The address that the server listens on for clients.
     pub address: std::net::SocketAddr,
     /// When the process started to serve.
     pub started: Instant,
     /// The connection limit and its counters.
     pub admission: Arc<Admission>,
-    /// Connections ever.
+    /// Number of connections accepted since the start.
     pub connections_total: AtomicU64,
-    /// Requests, errors of the protocol included.
+    /// Number of requests received, including invalid ones.
     pub requests: AtomicU64,
-    /// What became of commands that go through the order.
+    /// Metrics for commands that go through the replicated log.
     pub commands: Arc<Commands>,
     /// Passwords of clients, if they need one.
     pub passwords: Option<Passwords>,
     /// TLS, if there is a certificate.
     pub encryption: Option<Encryption>,
-    /// When it was last told that a client could not be served.
+    /// Rate limiter for log lines about failed client connections.
     pub troubles: Seldom,
-    /// Whoever asks for a checkpoint with `BGSAVE` holds it until that is done. It says whether the last one failed.
+    /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.
     pub saving: Arc<AtomicBool>,
-    /// Places for reads over many keys.
+    /// Permits for range reads.
     pub range_reads: Arc<Semaphore>,
     /// Permits for running backups.
     pub backups: Arc<Semaphore>,
 }
 
 impl ServerContext {
-    /// Begins a checkpoint that nobody waits for, unless a hundred such requests are open: each takes memory. Whether it did.
+    /// Starts a background checkpoint. Returns `false` if 100 are already pending, since each uses memory.
     pub fn save_in_background(&self) -> bool {
         if Arc::strong_count(&self.saving) > 100 {
             return false;
@@ -68,27 +68,27 @@ impl ServerContext {
         self.replica.checkpoint(Box::new(move |result| {
             saving.store(result.is_err(), Ordering::Relaxed);
             if let Err(why) = result {
-                tracing::warn!("the checkpoint that BGSAVE began failed: {why}");
+                tracing::warn!("BGSAVE checkpoint failed: {why}");
             }
         }));
         true
     }
 }
 
-/// How long a stop waits for what connections have begun on other threads. A backup can take many minutes, and nobody would hear of its end.
+/// How long shutdown waits for blocking tasks. A backup can take many minutes, and its client is gone by then.
 const LAST_WORK: Duration = Duration::from_secs(2);
 
-/// What the connections of one IO thread share.
+/// State shared by the connections of one IO thread.
 pub struct ThreadContext {
-    /// What all share.
+    /// The server-wide state.
     pub server: Arc<ServerContext>,
     /// The thread's proxy.
     pub proxy: Rc<Proxy>,
-    /// Bytes of buffers for requests that are longer than usual, and not complete.
+    /// Bytes held by large incomplete requests.
     pub long_input: Cell<usize>,
-    /// The same of replies that clients have not read.
+    /// Bytes held by large unread replies.
     pub long_output: Cell<usize>,
-    /// Connections that wait until there is room for more of them.
+    /// Connections that are waiting for reply memory.
     pub without_room: RefCell<Vec<Waker>>,
 }
 
@@ -97,7 +97,7 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            tracing::error!(%error, "an event loop can't be started");
+            tracing::error!(%error, "cannot start an event loop");
             return;
         }
     };
@@ -129,7 +129,7 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
                 }
             });
         }
-        // The server stops: replies that are on their way get out.
+        // The server is stopping; give in-flight replies time to be sent.
         tokio::time::sleep(LAST_REPLIES).await;
     });
     drop(local);
@@ -141,7 +141,7 @@ async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id
     let client = socket.peer_addr();
     match Socket::open(socket, &context.server).await {
         Ok(socket) => Connection::new(context, socket, slot, id).run().await,
-        // Whoever only looks whether the port is open.
+        // A port probe, such as a TCP health check.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
         Err(error) if context.server.troubles.may_tell() => {
             let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());

@@ -1,4 +1,4 @@
-//! The server of Skink: what stands between clients and the ordered commands.
+//! The Skink server: accepts client connections and submits their commands to the replica.
 
 mod admission;
 mod alarms;

@@ -24,22 +24,22 @@ const BASE_MEMORY: u64 = 512 << 20;
 const SERVER_MEMORY: u64 = 1 << 30;
 const MEMORY_PER_IO_THREAD: u64 = 512 << 20;
 
-/// Descriptors that the process' table has room for from its start.
+/// Size to which the file descriptor table is grown at startup.
 const TABLE: u64 = 4096;
 
-/// Makes room for the files that a server is going to open. Call it while the process has one thread: later, each time that Linux doubles
-/// the table, whoever opens a file waits until all processors have passed a quiescent state, for milliseconds.
+/// Pre-sizes the file descriptor table. Call it while the process is single-threaded: later, each time Linux doubles
+/// the table, the thread that opens a file blocks for milliseconds until all CPUs pass a quiescent state.
 pub fn reserve_descriptors() {
     let last = raise_limit().map_or(TABLE, |limit| limit.min(TABLE)).saturating_sub(1);
     // The table keeps its size when the copy is closed. A failure costs only time.
     let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last as i32);
 }
 
-/// How many files the process may have open from now on; `None` is no limit.
+/// Raises the soft open file limit to the hard limit and returns the result; `None` means unlimited.
 fn raise_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    // It may have been lowered for a reason that forbids it; then it stays.
+    // If raising the limit is not permitted, keep the current one.
     if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current }
 }
 

@@ -1,4 +1,4 @@
-//! What a server tells those who watch over it, in the text format of Prometheus (version 0.0.4).
+//! Metrics in the Prometheus text format (version 0.0.4).
 
 use crate::information;
 use crate::io_thread::ServerContext;
@@ -8,22 +8,22 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Upper ends of the histogram's buckets, in microseconds.
+/// Upper bounds of the histogram buckets, in microseconds.
 const BUCKETS: [u64; 16] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     5_000_000, 10_000_000,
 ];
 
-/// How long something took, each time.
+/// A latency histogram.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// How often it took no longer than that, and longer than the bucket before; the last one has no end.
+    /// Non-cumulative count per bucket. The last bucket is unbounded.
     buckets: [AtomicU64; BUCKETS.len() + 1],
     sum_us: AtomicU64,
 }
 
 impl Histogram {
-    /// Notes that it took so long, `count` times.
+    /// Records `count` observations of `duration`.
     pub(crate) fn note(&self, duration: Duration, count: u64) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         if let Some(bucket) = self.buckets.get(BUCKETS.partition_point(|end| *end < us)) {
@@ -33,7 +33,7 @@ impl Histogram {
     }
 }
 
-/// The text as far as it is written.
+/// A metrics page being written.
 #[derive(Default)]
 struct Page(String);
 
@@ -42,13 +42,13 @@ impl Page {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    /// A number that goes up and down.
+    /// Writes a gauge.
     fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, "gauge", help);
         let _ = writeln!(self.0, "{name} {value}");
     }
 
-    /// A number that only grows.
+    /// Writes a counter.
     fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, "counter", help);
         let _ = writeln!(self.0, "{name} {value}");
@@ -67,16 +67,16 @@ impl Page {
     }
 }
 
-/// What became of commands that go through the order.
+/// Metrics for commands that go through the replicated log.
 #[derive(Debug, Default)]
 pub(crate) struct Commands {
-    /// How long clients waited for those that were executed.
+    /// Client latency of executed commands.
     pub(crate) times: Histogram,
     refused: AtomicU64,
 }
 
 impl Commands {
-    /// So many were answered with an error of the server; some of them may be executed all the same.
+    /// Counts commands that were answered with a server error. Some of them may still execute.
     pub(crate) fn refuse(&self, count: usize) {
         self.refused.fetch_add(count as u64, Ordering::Relaxed);
     }
@@ -114,40 +114,40 @@ fn health(page: &mut Page, server: &ServerContext) {
 fn clients(page: &mut Page, server: &ServerContext) {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let ready = u8::from(information::is_ready(server));
-    page.gauge("skink_ready", "1 while requests are taken and answered here.", ready);
+    page.gauge("skink_ready", "1 while this replica serves requests.", ready);
     let connections = server.admission.counts();
-    page.gauge("skink_clients", "Connections of clients.", connections.open);
-    page.gauge("skink_max_clients", "Most connections of clients.", server.config.max_connections);
-    page.counter("skink_connections_total", "Connections of clients, ever.", count(&server.connections_total));
-    page.counter("skink_connections_refused_total", "Connections for which there was no room.", connections.refused);
+    page.gauge("skink_clients", "Open client connections.", connections.open);
+    page.gauge("skink_max_clients", "Maximum client connections.", server.config.max_connections);
+    page.counter("skink_connections_total", "Client connections accepted.", count(&server.connections_total));
+    page.counter("skink_connections_refused_total", "Connections refused at the limit.", connections.refused);
     page.counter(
         "skink_connections_evicted_total",
-        "Unauthenticated connections closed to make room.",
+        "Unauthenticated connections evicted at the limit.",
         connections.evicted,
     );
     let refused = server.passwords.as_ref().map_or(0, |passwords| passwords.refused());
     page.counter("skink_wrong_passwords_total", "Wrong passwords that clients sent.", refused);
-    page.counter("skink_requests_total", "Requests of clients.", count(&server.requests));
-    let help = "How long clients waited for commands that go through the order, those that were refused left out.";
+    page.counter("skink_requests_total", "Client requests received.", count(&server.requests));
+    let help = "Client latency of commands that go through the replicated log, excluding refused ones.";
     page.histogram("skink_command_seconds", help, &server.commands.times);
-    let help = "Commands that the server refused, as without a majority or room on the disk.";
+    let help = "Commands refused, for example for lack of a quorum or of disk space.";
     page.counter("skink_commands_refused_total", help, count(&server.commands.refused));
 }
 
 fn cluster(page: &mut Page, server: &ServerContext) {
     let status = server.replica.status();
-    page.head("skink_info", "gauge", "The program's version, and which replica this is.");
+    page.head("skink_info", "gauge", "The Skink version and the replica ID.");
     let version = information::SKINK_VERSION;
     let _ = writeln!(page.0, "skink_info{{version=\"{version}\",replica=\"{}\"}} 1", status.own);
     let own = status.own();
     let is_up_to_date = own.is_some_and(|own| own.condition == Condition::Serving);
-    page.gauge("skink_up_to_date", "1 while nothing is left of what this replica missed.", u8::from(is_up_to_date));
+    page.gauge("skink_up_to_date", "1 while this replica is caught up.", u8::from(is_up_to_date));
     let at_work = own.filter(|own| !matches!(own.condition, Condition::Stalled | Condition::Stopped));
     let leads = at_work.is_some_and(|own| matches!(own.role, Role::Leader | Role::Single));
-    page.gauge("skink_leader", "1 at the replica that leads.", u8::from(leads));
+    page.gauge("skink_leader", "1 while this replica is the leader.", u8::from(leads));
     let others: Vec<_> = status.replicas.iter().filter(|other| other.replica != status.own).collect();
     if !others.is_empty() {
-        page.head("skink_reaches", "gauge", "Whether this replica has a connection with another one.");
+        page.head("skink_reaches", "gauge", "1 while this replica is connected to the given peer.");
     }
     for other in others {
         let is_reached = !matches!(other.condition, Condition::Unreachable | Condition::Stopped);
@@ -165,42 +165,38 @@ fn cluster(page: &mut Page, server: &ServerContext) {
 fn work(page: &mut Page, server: &ServerContext) {
     let statistics = server.replica.statistics();
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    page.counter("skink_commands_total", "Commands executed in the order.", count(&statistics.commands));
+    page.counter("skink_commands_total", "Commands executed from the replicated log.", count(&statistics.commands));
     page.counter("skink_batches_total", "Batches executed.", count(&statistics.batches));
-    page.counter("skink_log_writes_total", "Writes to the log, a sync each.", count(&statistics.cycles));
-    let help = "Time for which this replica led and held writes back, as one had too much to execute.";
+    page.counter("skink_log_writes_total", "WAL writes, each with one sync.", count(&statistics.cycles));
+    let help = "Time this replica, as leader, throttled writes because a replica lagged in execution.";
     page.counter("skink_flow_control_seconds_total", help, seconds(1000 * count(&statistics.flow_control_ms)));
     page.counter("skink_checkpoints_total", "Checkpoints taken.", count(&statistics.checkpoints));
     let since_1970 = count(&statistics.last_checkpoint_ms) / 1000;
     page.gauge(
         "skink_last_checkpoint_timestamp_seconds",
-        "When the last one was taken; 0 before the first.",
+        "Time of the last checkpoint; 0 before the first.",
         since_1970,
     );
 }
 
 fn state(page: &mut Page, server: &ServerContext) {
     let engine = server.replica.engine();
-    page.gauge("skink_keys", "Keys, with those that have expired and were not removed yet.", engine.key_count());
-    page.gauge("skink_live_bytes", "Bytes of records of keys that exist.", engine.live_bytes());
+    page.gauge("skink_keys", "Keys, including expired keys not yet removed.", engine.key_count());
+    page.gauge("skink_live_bytes", "Bytes of live records.", engine.live_bytes());
     page.gauge(
         "skink_unwritten_bytes",
-        "Bytes of segments that are not written back yet; the log has them.",
+        "Dirty segment bytes not yet written back; they are durable in the WAL.",
         engine.unwritten_bytes(),
     );
     page.gauge("skink_segments", "Segments.", engine.segment_count());
-    page.gauge("skink_segments_installed", "Segments that were read since the start.", engine.installed_count());
+    page.gauge("skink_segments_installed", "Segments installed since the start.", engine.installed_count());
     page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", engine.lent_count());
     let refuses = u8::from(server.replica.admit(false).is_err());
-    page.gauge(
-        "skink_writes_refused_for_disk_space",
-        "1 while writes are refused for want of room on the disk.",
-        refuses,
-    );
+    page.gauge("skink_writes_refused_for_disk_space", "1 while writes are refused for lack of disk space.", refuses);
     let waits = u8::from(server.replica.is_stalled());
-    page.gauge("skink_writes_wait_for_disk_space", "1 while accepted commands wait for room on the disk.", waits);
+    page.gauge("skink_writes_wait_for_disk_space", "1 while accepted commands wait for disk space.", waits);
     if let Ok(free) = engine.environment().disk.free_bytes(&server.config.data) {
-        page.gauge("skink_disk_free_bytes", "Free space where the data directory is.", free);
+        page.gauge("skink_disk_free_bytes", "Free space on the data directory's file system.", free);
     }
     let memory = information::resident_memory();
     page.gauge("skink_memory_bytes", "Resident memory, without mapped files.", memory.0);
@@ -216,7 +212,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_histogram_counts_what_took_no_longer_than_each_end() {
+    fn histogram_buckets_are_cumulative_and_inclusive() {
         let histogram = Histogram::default();
         histogram.note(Duration::from_micros(100), 3);
         histogram.note(Duration::from_micros(101), 1);

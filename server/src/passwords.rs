@@ -1,7 +1,8 @@
-//! Passwords of clients, from a file with one in each line: any of them is right, so that they can be changed one client after the other.
+//! Client passwords, read from a file with one per line. Any of them is accepted, so passwords can be rotated one
+//! client at a time.
 //!
-//! They are kept as they are, as the cluster's secret is, and not as slow hashes: who can read the file can read the data
-//! beside it, and a check that takes long is one with which strangers hold up the clients (`docs/decisions/0027-clients-from-elsewhere.md`).
+//! Like the cluster secret, they are stored in plain text rather than as slow hashes. A user who can read the file can
+//! also read the data, and a slow check would let unauthenticated clients delay everyone else.
 
 use crate::auth_throttle::AuthThrottle;
 use crate::redis::{Credentials, WRONG_PASSWORD};
@@ -20,23 +21,23 @@ use thiserror::Error;
 
 /// Shortest password, in bytes. Throttling slows a guesser down but never blocks it.
 const MIN_LEN: usize = 16;
-/// Longest one, in bytes: what a client may send before it is known.
+/// Maximum password length in bytes, which is the most that an unauthenticated client may send.
 const MAX_LEN: usize = 1024;
-/// Longest file, in bytes.
+/// Maximum file size in bytes.
 const MAX_FILE_LEN: u64 = 64 << 10;
 
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. \
                            Are you sure your configuration is correct?";
 
-/// Why there are no passwords.
+/// An error in loading the password file.
 #[derive(Debug, Error)]
 pub enum PasswordError {
     /// The file can't be read.
-    #[error("can't read the passwords of clients in {path}: {source}")]
+    #[error("can't read the password file {path}: {source}")]
     Unreadable {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// A password is too short or too long.
@@ -45,32 +46,32 @@ pub enum PasswordError {
          head -c 32 /dev/urandom | base64 >> {path}"
     )]
     WrongLength {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// How long it is without blanks at its ends.
+        /// The password's length in bytes, without surrounding whitespace.
         len: usize,
     },
-    /// There is none.
+    /// The file contains no password.
     #[error("{path} holds no password; make one with: head -c 32 /dev/urandom | base64 > {path}")]
     Empty {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
     },
 }
 
-/// The passwords that are right now.
+/// The currently valid passwords.
 #[derive(Debug)]
 pub(crate) struct Passwords {
     file: Watched<Lines, PasswordError>,
-    /// How often one was wrong.
+    /// Number of failed authentication attempts.
     refused: AtomicU64,
     told: Seldom,
     throttle: AuthThrottle,
 }
 
-/// What no log shows.
+/// The passwords, redacted in `Debug` output.
 struct Lines(Vec<Vec<u8>>);
 
 impl std::fmt::Debug for Lines {
@@ -80,10 +81,10 @@ impl std::fmt::Debug for Lines {
 }
 
 impl Passwords {
-    /// Reads them.
+    /// Loads the password file.
     ///
     /// # Errors
-    /// The file can't be read, or a password in it can't be one.
+    /// The file is unreadable, empty, or contains a password of invalid length.
     pub(crate) fn open(path: PathBuf) -> Result<Passwords, PasswordError> {
         let file = Watched::open(vec![path], |paths| paths.first().map_or(Ok(Lines(Vec::new())), read))?;
         Ok(Passwords {
@@ -99,7 +100,7 @@ impl Passwords {
         self.file.reload();
     }
 
-    /// How many wrong ones came.
+    /// Returns the number of failed authentication attempts.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
@@ -110,7 +111,7 @@ impl Passwords {
     }
 
     fn accept(&self, password: &[u8]) -> bool {
-        // All are looked at, whichever is right.
+        // Compare with every password, so that timing does not reveal which one matched.
         let lines = self.file.get();
         lines.0.iter().fold(false, |found, line| found | bool::from(line.as_slice().ct_eq(password)))
     }
@@ -124,8 +125,8 @@ impl Passwords {
     }
 }
 
-/// The answer to a client that says who it is, OK if that is right. As in Redis, the one user is `default`, and without passwords it
-/// may send any.
+/// Returns the reply to an authentication attempt. As in Redis, the only user is `default`, and if no passwords are
+/// configured it may send any password.
 pub(crate) fn answer(passwords: Option<&Passwords>, credentials: &Credentials, client: Option<IpAddr>) -> Frame {
     let is_user = credentials.user.as_deref().is_none_or(|user| user == b"default");
     match passwords {
@@ -171,14 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn without_passwords_the_default_user_needs_none() {
+    fn default_user_needs_no_password_if_none_configured() {
         assert_eq!(answer(None, &who(Some("default"), "any"), None), Frame::OK);
         assert_eq!(answer(None, &who(Some("ann"), "any"), None), Frame::error(WRONG_PASSWORD));
         assert_eq!(answer(None, &who(None, "any"), None), Frame::error(NO_PASSWORD));
     }
 
     #[test]
-    fn each_line_is_right_for_the_default_user_until_it_is_gone() {
+    fn each_line_is_valid_until_removed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("passwords");
         std::fs::write(&path, format!("{FIRST}\n\n  {SECOND}\r\n")).unwrap();
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_password_is_refused_with_its_line() {
+    fn invalid_password_file_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("passwords");
         assert!(matches!(Passwords::open(path.clone()), Err(PasswordError::Unreadable { .. })));

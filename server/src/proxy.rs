@@ -4,12 +4,13 @@
 //! connections --submit--> pending --flush--> batch --> replica ... --> outcome --> mailboxes of the connections
 //! ```
 //!
-//! Reads of a replica among others go out in the same way, not as commands but as a question: each is executed at its
-//! connection when the state of what it touches is here as new as everything that was acknowledged when it was asked. One
-//! that waits for old commands keeps back no other, but those behind it on its own connection.
+//! In a cluster, reads are batched the same way, but as a read barrier (a `Question`) instead of as commands. Each read
+//! executes once the local state of its keys includes every write acknowledged before the read arrived. A read that
+//! waits for old commands delays only the later requests on its own connection.
 //!
-//! A batch goes out as soon as the pipeline has room: when idle one command is a batch, under load what gathered
-//! while earlier batches were under way. All of it belongs to one thread, so nothing is locked.
+//! A batch is sent as soon as the pipeline has a free slot. When idle, a batch is a single command; under load it holds
+//! the commands that arrived while earlier batches were in flight. All state belongs to one thread, so there are no
+//! locks.
 
 mod askers;
 mod at_once;
@@ -40,47 +41,47 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
 
-/// How often commands that wait for a slot look whether those before them are parked.
+/// How often commands waiting for a slot check whether the batches ahead of them are parked.
 const LOOK_FOR_SLOTS: Duration = Duration::from_millis(3);
-/// Commands in a batch, at most.
+/// Maximum number of commands in a batch.
 const MAX_BATCH_COMMANDS: usize = 16_384;
-/// Bytes of commands in a batch after which no more are taken. With several of them under way, one is sent while another one is
-/// written and a third executed.
+/// Size in bytes at which a batch is closed. With several batches in flight, one is sent while another is written and a
+/// third is executed.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
-/// Bytes of a batch's payload, at most, that the IO thread writes to the log itself.
+/// Maximum payload, in bytes, that the IO thread writes to the WAL itself.
 const MAX_OWN_WRITE: usize = 64 << 10;
 
-/// Bytes of requests and of their replies that wait after which a connection is not read from.
+/// Bytes of pending requests and their replies at which the server stops reading from a connection.
 pub(crate) const MAX_CONNECTION_BYTES: usize = 4 << 20;
-/// The same bytes for all connections of an IO thread: beyond it each has one request under way.
+/// The same limit for all connections of an IO thread. Beyond it, each connection may have one request in flight.
 pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
 
-/// What a connection waits for.
+/// A result delivered to a connection's mailbox.
 pub enum Delivery {
-    /// The reply to a command; unless it is short, it counts until it is taken.
+    /// The reply to a command. A large reply is charged to the memory budget until it is taken.
     Reply(Result<Reply, WriteError>, Option<Held>),
     /// A read may be executed now, as long as the view is kept.
     Pass(Result<View, Refusal>),
-    /// A read was executed, or met a key whose expiry is in doubt; so much is held until it is taken.
+    /// The result of a read (`None` if a key's expiry is in doubt), and the memory charged until it is taken.
     Read(Result<Option<Reply>, Fault>, Held),
-    /// A read could have been executed, but its reply had no room: with [`Proxy::ask_again`] it keeps its place.
+    /// A read was ready, but there was no memory for its reply. [`Proxy::ask_again`] retries it in the same position.
     Again,
 }
 
 /// Replies for one connection, in the order of its commands.
 #[derive(Default)]
 pub struct Mailbox {
-    /// Each has a place from the beginning, as they come in any order.
+    /// One slot per request, reserved on submission because replies arrive in any order.
     replies: RefCell<VecDeque<Option<Delivery>>>,
     reads: ReadQueue,
-    /// How many were taken.
+    /// Tracks how many replies the connection has taken.
     taker: Arc<Taker>,
     waker: Cell<Option<Waker>>,
 }
 
 impl Mailbox {
-    /// The next reply, if it is there.
+    /// Takes the next reply, if it has arrived.
     pub fn take(&self) -> Option<Delivery> {
         let mut replies = self.replies.borrow_mut();
         if let Some(Some(Delivery::Again)) = replies.front() {
@@ -96,25 +97,25 @@ impl Mailbox {
         next
     }
 
-    /// What may be read now is asked for again later: nobody keeps a view while a client takes its time.
+    /// Releases the views of ready reads and marks them for retry, so that a slow client does not hold a view.
     pub fn release_views(&self) {
         let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(View::Held(_)))));
         self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Again));
     }
 
-    /// A time that the order had reached before what is asked for next, in milliseconds since 1970.
+    /// Returns an ordered time that the log reached before the next request, in milliseconds since the Unix epoch.
     pub fn settled_ms(&self) -> u64 {
         self.taker.settled_ms.load(Ordering::Relaxed)
     }
 
-    /// All reads that have passed are asked for again.
+    /// Marks all reads that have passed the barrier for retry.
     pub fn void_reads(&self) {
         let has_passed =
             |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(_)) | Delivery::Read(..)));
         self.replies.borrow_mut().iter_mut().filter(has_passed).for_each(|next| *next = Some(Delivery::Again));
     }
 
-    /// How many of the next reads must be asked for again; they have no reply from now on.
+    /// Clears the retry marks at the head of the queue and returns their number.
     fn take_again(&self) -> usize {
         let mut replies = self.replies.borrow_mut();
         let count = replies.iter().take_while(|next| matches!(next, Some(Delivery::Again))).count();
@@ -126,7 +127,7 @@ impl Mailbox {
         self.taker.taken.load(Ordering::Relaxed)
     }
 
-    /// Ready when the next reply is there.
+    /// Returns `Ready` once the next reply has arrived.
     pub fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.replies.borrow().front().is_some_and(Option::is_some) {
             return Poll::Ready(());
@@ -135,20 +136,20 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Something that comes wakes whoever asks, be it the next reply or not.
+    /// Registers the caller's waker for any delivery, not only the next reply.
     pub fn listen(&self, context: &mut Context<'_>) {
         let waker = self.waker.take().filter(|waker| waker.will_wake(context.waker()));
         self.waker.set(Some(waker.unwrap_or_else(|| context.waker().clone())));
     }
 
-    /// A place for a reply, behind those that are there.
+    /// Reserves a reply slot at the end of the queue and returns its position.
     fn reserve(&self) -> u64 {
         let mut replies = self.replies.borrow_mut();
         replies.push_back(None);
         self.taken() + replies.len() as u64 - 1
     }
 
-    /// Puts a reply in its place.
+    /// Stores a reply in its slot and wakes the connection.
     fn fill(&self, place: u64, reply: Delivery) {
         let at = place.checked_sub(self.taken()).and_then(|at| usize::try_from(at).ok());
         let mut replies = self.replies.borrow_mut();
@@ -166,51 +167,51 @@ impl Mailbox {
     }
 }
 
-/// A batch that was handed in.
+/// A batch that was submitted to the replica.
 struct InFlight {
-    /// Who gets the replies, one for each command, and at which place.
+    /// The mailbox and position for each command's reply.
     owners: Vec<(Rc<Mailbox>, u64)>,
-    /// What its connections count for it.
+    /// Bytes charged to the connections.
     bytes: usize,
     payload_bytes: usize,
-    /// When the first of its commands came.
+    /// Arrival time of the first command.
     since: Instant,
-    /// When the last one did.
+    /// Arrival time of the last command.
     until: Instant,
 }
 
-/// A command that is in no batch yet.
+/// A command that is not in a batch yet.
 struct Pending {
     local: LocalCommand,
     owner: Rc<Mailbox>,
-    /// Where its reply goes in the mailbox.
+    /// The position of its reply in the mailbox.
     place: u64,
     bytes: usize,
-    /// When it came, or a little before.
+    /// Its arrival time, or slightly earlier.
     since: Instant,
 }
 
-/// What came of something that was handed in.
+/// A result from the replica.
 pub enum Outcome {
-    /// Of the batch with this number.
+    /// The outcome of the batch with this number.
     Batch(u64, BatchOutcome),
-    /// Of reads of the question with this number; those that had to be executed at once, by their numbers.
+    /// Reads released from the read batch with this number, and the replies of units that the callback executed.
     Reads(u64, Passes, Result<View, Refusal>, Vec<UnitReplies>),
 }
 
 #[derive(Default)]
 struct State {
     pending: VecDeque<Pending>,
-    /// What their connections count for them.
+    /// Bytes charged to the connections for `pending`.
     pending_bytes: usize,
     reads: Reads,
-    /// Bytes of all that was submitted and has no reply yet.
+    /// Bytes of all submitted requests that have no reply yet.
     bytes: usize,
-    /// Batches that have no outcome yet, by their numbers.
+    /// Batches without an outcome, by number.
     in_flight: BTreeMap<u64, InFlight>,
     last_batch: u64,
     encoder: BatchEncoder,
-    /// When the first command came since batches went out last.
+    /// Arrival time of the first command since the last flush.
     turn: Option<Instant>,
 }
 
@@ -218,11 +219,11 @@ struct State {
 pub struct Proxy {
     id: u32,
     replica: Arc<Replica>,
-    /// What fits the log; no command is longer.
+    /// The largest batch that fits the WAL, in bytes. No command is larger.
     max_batch_len: usize,
     share: Share,
     state: RefCell<State>,
-    /// Bytes of replies that wait: of reads that were executed at once, and of commands.
+    /// Bytes of buffered replies, from commands and from reads executed in the barrier's callback.
     held: Arc<AtomicUsize>,
     has_pending: Notify,
     outcomes: mpsc::UnboundedSender<Outcome>,
@@ -231,7 +232,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The proxy with this number, one of so many, and the channel on which outcomes of its batches come; for [`Proxy::run`].
+    /// Creates proxy `id` of `proxies`. Also returns the outcome channel to pass to [`Proxy::run`].
     pub fn new(
         id: u32,
         proxies: usize,
@@ -247,19 +248,19 @@ impl Proxy {
         (Rc::new(proxy), receiver)
     }
 
-    /// A connection had a request, or several at once, and waits for a write or not.
+    /// Records that a connection started one or more requests, and whether it is waiting for a write.
     pub fn heard(&self, connection: u64, waits_for_write: bool) {
         let mut askers = self.askers.get();
         askers.note(connection, waits_for_write);
         self.askers.set(askers);
     }
 
-    /// Takes a command of a connection. `is_ordered` is false for reads that only have to come after the connection's
-    /// earlier writes. `bytes` is what it and its reply take, about.
+    /// Queues a connection's command. `is_ordered` is false for a read that only has to follow the connection's earlier
+    /// writes. `bytes` is the approximate size of the command and its reply.
     pub fn submit(&self, command: Command, is_ordered: bool, bytes: usize, mailbox: &Rc<Mailbox>) {
         let mut state = self.state.borrow_mut();
         let local = LocalCommand { command, is_ordered };
-        // One look at the clock is enough for all that come in a turn of the thread.
+        // Read the clock once for all commands that arrive before the next flush.
         let since = state.turn.get_or_insert_with(Instant::now);
         let pending = Pending { local, owner: Rc::clone(mailbox), place: mailbox.reserve(), bytes, since: *since };
         state.pending.push_back(pending);
@@ -272,12 +273,12 @@ impl Proxy {
         }
     }
 
-    /// Bytes of what was submitted and has no reply yet, and of replies that wait.
+    /// Returns the bytes of unanswered requests plus buffered replies.
     pub fn bytes(&self) -> usize {
         self.state.borrow().bytes + self.held.load(Ordering::Relaxed)
     }
 
-    /// Whether another batch may go out now.
+    /// Returns whether another batch may be sent now.
     fn has_room(&self, state: &State) -> bool {
         let parked = self.replica.statistics().parked_batches.load(Ordering::Relaxed) as usize;
         let bytes = state.in_flight.values().map(|batch| batch.bytes).sum();
@@ -286,13 +287,13 @@ impl Proxy {
         self.share.has_room(under_way, parked, state.pending_bytes >= MAX_BATCH_BYTES)
     }
 
-    /// Whether commands wait for a slot that may be free without any outcome.
+    /// Returns whether commands are waiting for a slot that may be freed by parking, which produces no outcome.
     fn may_be_parked(&self) -> bool {
         self.replica.is_among_others() && !self.state.borrow().pending.is_empty()
     }
 
     fn flush(&self) {
-        // What it can't do now must not pile up, to be done when nobody wants it any more.
+        // Requests must not pile up at a stalled replica, only to execute after their clients have given up.
         self.give_up_if_it_stands_still();
         self.flush_reads();
         let mut state = self.state.borrow_mut();
@@ -303,7 +304,7 @@ impl Proxy {
             let (mut len, mut bytes) = (0, 0);
             let since = state.pending.front().map_or_else(Instant::now, |first| first.since);
             let mut until = since;
-            // Both bound it: a batch fits the log, and its replies are all there at once.
+            // Two limits apply: the batch must fit the WAL, and all its replies are in memory at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
                 let next_len = state.pending.front().map_or(0, |next| next.local.command.size());
                 if !commands.is_empty() && len + next_len > self.max_batch_len {
@@ -322,7 +323,7 @@ impl Proxy {
             let time_ms = engine.environment().clock.now_ms();
             state.last_batch += 1;
             let number = state.last_batch;
-            // Nobody has anything to do for this thread until the batch is executed.
+            // Execute inline if this thread has nothing else to do until the batch completes.
             let helps = commands.len() <= self.askers.get().commands_at_once()
                 && state.in_flight.is_empty()
                 && commands.iter().any(|local| local.is_ordered)
@@ -346,8 +347,8 @@ impl Proxy {
         }
     }
 
-    /// Takes a batch's outcome. Outcomes come in any order: at a replica that comes back, one batch waits for old commands and the next one
-    /// doesn't.
+    /// Delivers a batch's outcome. Outcomes arrive in any order: on a recovering replica, one batch may wait for old
+    /// commands while the next does not.
     fn complete(&self, number: u64, outcome: BatchOutcome) {
         let state = &mut *self.state.borrow_mut();
         let Some(InFlight { owners, bytes, since, .. }) = state.in_flight.remove(&number) else { return };
@@ -368,7 +369,7 @@ impl Proxy {
         }
     }
 
-    /// Sends batches and hands out replies, until the thread ends.
+    /// Sends batches and delivers replies until the thread ends.
     pub async fn run(self: Rc<Self>, mut outcomes: mpsc::UnboundedReceiver<Outcome>) {
         let mut looks = tokio::time::interval(standstill::LOOK);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -380,7 +381,7 @@ impl Proxy {
                     while let Ok(outcome) = outcomes.try_recv() {
                         self.take_outcome(outcome);
                     }
-                    // Connections whose replies came get to send their next commands first.
+                    // Let the connections that just got replies submit their next commands before flushing.
                     tokio::task::yield_now().await;
                 }
                 () = self.has_pending.notified() => {}

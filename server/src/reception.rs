@@ -1,5 +1,5 @@
-//! Before a replica with an empty data directory can serve: it waits for the other members of its cluster, and clients that
-//! come earlier are told so, in place of waiting for an answer.
+//! The bootstrap listener. A replica with an empty data directory waits for the other cluster members before it can
+//! serve; clients that connect during that time get an error instead of hanging.
 
 use crate::socket::HANDSHAKE;
 use parking_lot::{Condvar, Mutex};
@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A start that takes no longer makes clients wait, as its answer is worth more to them.
+/// How long clients are left waiting first, so that a quick start serves them instead of rejecting them.
 const HEAD_START: Duration = Duration::from_millis(500);
-/// Between two looks at whether somebody has come.
+/// Interval at which the listener is polled.
 const STEP: Duration = Duration::from_millis(20);
-/// How long a client may take to send its request and to read the answer.
+/// Timeout for reading a client's request and writing the reply.
 const PATIENCE: Duration = Duration::from_millis(200);
-const ANSWER: &[u8] =
-    b"-CLUSTERDOWN this replica waits for the other members of its cluster, and its log says for which; the \
+const ANSWER: &[u8] = b"-CLUSTERDOWN this replica is waiting for the other members of its cluster (see its log); the \
     request was not executed, try again later\r\n";
 
 #[derive(Default)]
@@ -26,7 +25,7 @@ struct Door {
 }
 
 impl Door {
-    /// Waits for so long at most; whether it is closed.
+    /// Waits up to `time` for the door to close, and returns whether it is closed.
     fn wait(&self, time: Duration) -> bool {
         let mut is_closed = self.is_closed.lock();
         if !*is_closed && time > Duration::ZERO {
@@ -36,7 +35,7 @@ impl Door {
     }
 }
 
-/// Answers who connects, until it is closed.
+/// A thread that rejects clients with an error until it is closed.
 pub(crate) struct Reception {
     door: Arc<Door>,
     thread: JoinHandle<()>,
@@ -50,23 +49,23 @@ impl Reception {
         Ok(Reception { door, thread: builder.spawn(move || receive(&listener, &theirs))? })
     }
 
-    /// From now on, who connects is served.
+    /// Stops rejecting clients, so that the server can accept them.
     pub(crate) fn close(self) {
         *self.door.is_closed.lock() = true;
         self.door.closes.notify_all();
-        // A client that is being answered has its time.
+        // Let the reply in progress finish.
         if self.thread.join().is_err() {
-            tracing::error!("the thread that answers clients before the start panicked");
+            tracing::error!("bootstrap listener thread panicked");
         }
     }
 }
 
 fn receive(listener: &TcpListener, door: &Door) {
-    // Both descriptors share this.
+    // The non-blocking flag is shared with the server's descriptor, so it is restored below.
     if door.wait(HEAD_START) || listener.set_nonblocking(true).is_err() {
         return;
     }
-    // One client at a time, so that the start waits for no more than that.
+    // Handle one client at a time, so that startup waits for at most one.
     let mut pause = Duration::ZERO;
     while !door.wait(pause) {
         pause = match listener.accept() {
@@ -84,10 +83,10 @@ fn answer(mut client: TcpStream) -> io::Result<()> {
     client.set_nonblocking(false)?;
     client.set_read_timeout(Some(PATIENCE))?;
     client.set_write_timeout(Some(PATIENCE))?;
-    // A connection that is closed with something unread loses the answer; one that says nothing gets it, too.
+    // Read first: closing with unread input resets the connection and loses the reply. Silent clients get it too.
     let mut request = [0; 4096];
     let len = client.read(&mut request).unwrap_or(0);
-    // Who wants TLS can't read it.
+    // A TLS client cannot read a plaintext reply.
     if len == 0 || request.first() != Some(&HANDSHAKE) {
         client.write_all(ANSWER)?;
     }
@@ -102,7 +101,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     #[test]
-    fn who_comes_too_early_is_told_so_and_then_others_are_served() {
+    fn rejects_early_clients_until_closed() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connect = || TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let reception = Reception::open(&listener).unwrap();
@@ -115,9 +114,9 @@ mod tests {
         }
         reception.close();
         let _client = connect();
-        // It waits for clients as it did before.
+        // The listener is blocking again.
         listener.accept().unwrap();
-        // Closed at once, it answers nobody.
+        // If closed immediately, it rejects no client.
         Reception::open(&listener).unwrap().close();
     }
 }

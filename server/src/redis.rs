@@ -1,5 +1,5 @@
-//! The commands of Redis' protocol, Skink's own among them: from arguments to a [`Request`], and from the
-//! engine's [`Reply`](skink_engine::command::Reply) to bytes. Nothing here does IO or keeps state.
+//! Redis commands and Skink's extensions: parses arguments into a [`Request`] and encodes the engine's
+//! [`Reply`](skink_engine::command::Reply). This module does no IO and keeps no state.
 //!
 //! ```text
 //! arguments -> find (table) -> CommandSpec::parse (a family) -> Request::Execute(command, shape) -> the engine
@@ -7,8 +7,8 @@
 //! reply of the engine, shape -> encode_reply -> bytes
 //! ```
 //!
-//! One table ([`table`]) says all there is to know of each command; look-up, arity, `COMMAND` and `HELP` come
-//! from it. Its rows stand beside the code that parses them, one file per family.
+//! A single table ([`table`]) describes every command and drives lookup, arity checks, `COMMAND` and `HELP`. Its rows
+//! are defined next to their parsers, in one file per command family.
 
 pub mod catalog;
 pub mod table;
@@ -43,13 +43,13 @@ pub use transactions::transaction;
 
 use crate::resp::Arguments;
 
-/// What a request's arguments ask for.
+/// Parses a request's arguments.
 ///
-/// A connection that first wants to know which command it is (before authentication, or after `MULTI`) calls
-/// [`find`] and then [`CommandSpec::parse`], which is the same.
+/// A caller that must identify the command first (before authentication, or inside `MULTI`) can call [`find`] and then
+/// [`CommandSpec::parse`], which is equivalent.
 ///
 /// # Errors
-/// There is no such command, or it does not take these arguments; the error's text is the reply.
+/// The command is unknown or its arguments are invalid. The error's text is the reply.
 pub fn parse(arguments: Arguments) -> Result<Request, RequestError> {
     find(&arguments)?.parse(arguments)
 }

@@ -1,4 +1,4 @@
-//! RESP, the protocol of Redis: bytes to requests, replies to bytes. Nothing here does IO or knows a command.
+//! RESP, the Redis wire protocol: request decoding and reply encoding. This module does no IO and knows no commands.
 
 mod integer;
 mod reply;

@@ -1,17 +1,17 @@
-//! Lines that strangers could fill the log with.
+//! A rate limiter for log lines that unauthenticated clients can trigger.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// Time between two of them.
+/// Minimum interval between two lines.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// When something was last told.
+/// A log rate limiter. Holds the time of the last line.
 #[derive(Debug, Default)]
 pub(crate) struct Seldom(Mutex<Option<Instant>>);
 
 impl Seldom {
-    /// Whether it may be told again; then it is.
+    /// Returns whether a line may be logged now, and if so starts a new interval.
     pub(crate) fn may_tell(&self) -> bool {
         let mut told = self.0.lock();
         let is_due = told.is_none_or(|told| told.elapsed() >= PAUSE);
@@ -27,7 +27,7 @@ mod tests {
     use super::Seldom;
 
     #[test]
-    fn the_first_line_is_told_and_the_next_one_is_not() {
+    fn second_line_is_suppressed() {
         let seldom = Seldom::default();
         assert_eq!([(); 3].map(|()| seldom.may_tell()), [true, false, false]);
     }

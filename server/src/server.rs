@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::sync::mpsc;
 
-/// Connections that may wait to be accepted; the system may allow fewer.
+/// The listen backlog; the system may cap it.
 pub(crate) const BACKLOG: i32 = 1024;
-/// How long a client says nothing before the system asks whether its machine is still there.
+/// Idle time before TCP keepalive probes start.
 const SILENCE: Duration = Duration::from_secs(300);
 
 /// Why a server could not be started.
@@ -40,12 +40,12 @@ pub enum StartError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The address is reachable from other machines.
     #[error(
-        "{0} is reachable from other machines, and there are no passwords of clients: name a file with some, or listen on 127.0.0.1 or [::1]"
+        "{0} is reachable from other machines, but no client passwords are set: configure a password file, or listen on 127.0.0.1 or [::1]"
     )]
     NotLoopback(SocketAddr),
     /// Passwords of clients can't be used.
@@ -54,12 +54,12 @@ pub enum StartError {
     /// The certificate can't be used.
     #[error(transparent)]
     Certificate(#[from] Box<CertificateError>),
-    /// Metrics can't be told.
+    /// The metrics address can't be listened on.
     #[error("can't listen on {address} for metrics: {source}")]
     Metrics {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// A thread can't be started.
@@ -69,14 +69,14 @@ pub enum StartError {
 
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "another process listens there: stop it, or name another --listen address",
-        io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: name a higher one",
+        io::ErrorKind::AddrInUse => "another process listens there: stop it, or choose another --listen address",
+        io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: choose a higher one",
         io::ErrorKind::AddrNotAvailable => "this machine does not have that address",
-        _ => "name another --listen address",
+        _ => "choose another --listen address",
     }
 }
 
-/// A server that runs.
+/// A running server.
 pub struct RunningServer {
     address: SocketAddr,
     listener: Arc<TcpListener>,
@@ -86,14 +86,14 @@ pub struct RunningServer {
     monitor: Option<Monitor>,
 }
 
-/// Asks a server to stop in order.
+/// A handle that requests a graceful shutdown.
 #[derive(Clone)]
 pub struct Stopper {
     replica: Arc<Replica>,
 }
 
 impl Stopper {
-    /// What clients have sent is executed and answered, a last checkpoint is taken.
+    /// Starts a graceful shutdown: submitted commands are executed and answered, and a final checkpoint is taken.
     pub fn stop(&self) {
         self.replica.stop();
     }
@@ -130,7 +130,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     }
     let listen_error = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).map_err(listen_error)?;
-    // So many may wait to be accepted; the standard library asks for 128.
+    // Raise the backlog from the standard library's 128.
     rustix::net::listen(&listener, BACKLOG).map_err(|error| listen_error(error.into()))?;
     let address = listener.local_addr().map_err(listen_error)?;
     let monitor = config
@@ -194,7 +194,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         move || accept(&listener, &context, &must_stop, &senders)
     };
     let builder = std::thread::Builder::new().name("skink-accept".into());
-    // It is not joined: it ends with the process, or when it is woken after a stop.
+    // The acceptor is not joined: it ends with the process, or when it is woken after a stop.
     builder.spawn(acceptor).map_err(StartError::Thread)?;
     Ok(RunningServer { address, listener, context, must_stop, threads, monitor })
 }
@@ -218,14 +218,14 @@ fn accept(
                     continue;
                 };
                 if let Err(error) = prepare(&socket) {
-                    tracing::debug!(%error, %peer, "a connection broke at once");
+                    tracing::debug!(%error, %peer, "cannot set up an accepted connection");
                     continue;
                 }
                 let _ = senders[next % senders.len()].send((socket, slot));
                 next += 1;
             }
             Err(error) => {
-                // Mostly too many open files: waiting lets connections end.
+                // Usually too many open files; back off so that other connections can close.
                 tracing::warn!(%error, "can't accept a connection");
                 std::thread::sleep(std::time::Duration::from_millis(50));
             }
@@ -233,7 +233,7 @@ fn accept(
     }
 }
 
-/// A client whose machine is gone without a word is found out, so that its place is free for others.
+/// Sets socket options. TCP keepalive detects clients whose machine has vanished, which frees their slots.
 fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     socket.set_nonblocking(true)?;
@@ -242,12 +242,12 @@ fn prepare(socket: &TcpStream) -> io::Result<()> {
 }
 
 impl RunningServer {
-    /// Where clients connect.
+    /// Returns the address that the server listens on for clients.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What asks it to stop; can be sent to other threads.
+    /// Returns a shutdown handle, which can be sent to other threads.
     pub fn stopper(&self) -> Stopper {
         Stopper { replica: Arc::clone(&self.context.replica) }
     }
@@ -257,19 +257,20 @@ impl RunningServer {
         Reloader { context: Arc::clone(&self.context) }
     }
 
-    /// The replica.
+    /// Returns the replica.
     pub fn replica(&self) -> &Arc<Replica> {
         &self.context.replica
     }
 
-    /// Waits until it has stopped.
+    /// Blocks until the server has stopped.
     ///
     /// # Errors
-    /// The fault that stopped it.
+    /// Returns the fault that stopped the server, if any.
     pub fn wait(self) -> Result<(), Fault> {
         let result = self.context.replica.wait();
         self.must_stop.store(true, Ordering::Release);
-        // The acceptor waits in accept; woken, it lets the IO threads end. A connection does that too, but the machine may have lost the address.
+        // Wake the acceptor so that it lets the IO threads end. Connecting is only the fallback, because the machine
+        // may have lost the address.
         if SockRef::from(self.listener.as_ref()).shutdown(Shutdown::Read).is_err() {
             let _ = TcpStream::connect(self.address);
         }

@@ -1,9 +1,9 @@
-//! A client's socket, encrypted or not: the first byte tells what the client wants.
+//! A client socket, plain or TLS. The first byte received selects the mode.
 //!
 //! ```text
 //! 0x16, a TLS record ---------------------> handshake -> Encrypted
 //! any other byte, from this machine ------> Plain
-//!                 from another machine ---> an error and the end, where there is a certificate; else Plain
+//!                 from another machine ---> error and close if there is a certificate; else Plain
 //! ```
 
 use crate::io_thread::ServerContext;
@@ -22,10 +22,10 @@ use tokio_rustls::server::TlsStream;
 pub(crate) const HANDSHAKE: u8 = 0x16;
 /// How long a handshake may take.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// Bytes that are taken and dropped behind a request that can't be answered, and for how long.
+/// Limits on the bytes and the time spent discarding input after a rejected request.
 const LINGER_LEN: u64 = 1 << 30;
 const LINGER_TIME: Duration = Duration::from_secs(2);
-const NEEDS_TLS: &[u8] = b"-ERR this server takes clients of other machines with TLS alone\r\n";
+const NEEDS_TLS: &[u8] = b"-ERR this server requires TLS for remote clients\r\n";
 
 enum Stream {
     Plain(TcpStream),
@@ -35,20 +35,20 @@ enum Stream {
 /// A client's socket.
 pub(crate) struct Socket {
     stream: Stream,
-    /// Where the client is.
+    /// The client's IP address.
     pub(crate) client: Option<IpAddr>,
-    /// Some of what was sent is not on its way yet.
+    /// Whether sent data is still buffered and needs a flush.
     holds_back: bool,
 }
 
 impl Socket {
-    /// Takes over an accepted socket, when the client has begun to talk.
+    /// Wraps an accepted socket. With a certificate, waits for the client's first byte to select the mode.
     ///
     /// # Errors
-    /// It ends before, the handshake fails, or the client must use TLS and does not.
+    /// The client disconnects first, the handshake fails, or the client does not use TLS where it is required.
     pub(crate) async fn open(socket: std::net::TcpStream, server: &ServerContext) -> io::Result<Socket> {
         let client = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
-        // Who uses the machine's own name has its address.
+        // A local client that connects by host name has the machine's own address, not a loopback one.
         let own = socket.local_addr().ok().map(|address| address.ip().to_canonical());
         let is_local = client.is_some_and(|client| client.is_loopback() || Some(client) == own);
         let socket = TcpStream::from_std(socket)?;
@@ -72,10 +72,10 @@ impl Socket {
         }
         plain.write_all(NEEDS_TLS).await?;
         plain.linger().await;
-        Err(io::Error::other("clients of other machines must use TLS"))
+        Err(io::Error::other("remote clients must use TLS"))
     }
 
-    /// Sends what it can of these bytes. Ready if any went, or the last ones that it had held back.
+    /// Sends as much of `bytes` as possible. Returns `Ready` if any were sent or buffered data was fully flushed.
     pub(crate) fn poll_send(&mut self, context: &mut Context<'_>, bytes: &mut BytesMut) -> Poll<io::Result<()>> {
         let mut has_moved = false;
         while !bytes.is_empty() {
@@ -98,15 +98,15 @@ impl Socket {
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    /// Whether something that was sent must still be brought on its way, by [`Socket::poll_send`].
+    /// Returns whether buffered data must still be flushed by [`Socket::poll_send`].
     pub(crate) fn holds_back(&self) -> bool {
         self.holds_back
     }
 
-    /// Closes the connection as the client expects it.
+    /// Closes the connection, with a TLS close notification if it is encrypted.
     pub(crate) async fn close(&mut self) {
         if let Stream::Encrypted(stream) = &mut self.stream {
-            // However it ends, the connection does.
+            // The connection closes even if this fails.
             let _ = tokio::time::timeout(LINGER_TIME, stream.shutdown()).await;
         }
     }

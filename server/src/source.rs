@@ -21,7 +21,7 @@ mod tests {
     use super::Source;
 
     #[test]
-    fn addresses_of_one_party_are_one_source() {
+    fn addresses_of_one_party_share_a_source() {
         let same = |a: &str, b: &str| Source::of(a.parse().unwrap()) == Source::of(b.parse().unwrap());
         assert!(same("127.0.0.1", "127.9.9.9") && same("127.0.0.1", "::1"));
         assert!(same("2001:db8::1", "2001:db8::ffff:2") && same("10.0.0.1", "::ffff:10.0.0.1"));

@@ -1,10 +1,10 @@
-//! The statement language: what admins write, turned into commands.
+//! The statement language: parses the text that administrators write into commands.
 //!
 //! ```text
 //! CREATE 'user:1' = 'Ann' [EXPIRE 60s];                     durations: 500ms 60s 5m 2h 7d
 //! READ 'user:1' [, 'user:2' ...];
 //! READ WHERE <keys> [LIMIT 10];                             in key order
-//! READ STALE ..;                                            at once, from this replica's state, which may be behind
+//! READ STALE ..;                                            from this replica's possibly stale state
 //! COUNT [WHERE <keys>];
 //! UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
 //! UPSERT 'user:1' = 'Bob' [EXPIRE ..] [IF ..];
@@ -47,14 +47,14 @@ use skink_engine::command::{Command, DEFAULT_MAX_VALUE_LEN};
 use std::path::PathBuf;
 use token::Tokens;
 
-/// How much a text may ask for.
+/// Size limits for a statement text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest text, in bytes.
+    /// Maximum text length, in bytes.
     pub max_text_len: usize,
-    /// Most statements in a text.
+    /// Maximum number of statements in a text.
     pub max_statements: usize,
-    /// Longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub max_value_len: usize,
 }
 
@@ -71,18 +71,18 @@ pub enum Statement {
     Command {
         /// The command.
         command: Command,
-        /// Which statement it was, which says how its reply is shown.
+        /// The kind of statement, which determines the format of its reply.
         kind: StatementKind,
-        /// Whether a read may be answered from what this replica has, though others may have newer: `READ STALE`.
+        /// Whether a read may be served from the possibly stale local state (`READ STALE`).
         is_stale: bool,
     },
     /// `BEGIN`: the statements up to `COMMIT` are one transaction.
     Begin,
     /// `COMMIT`.
     Commit,
-    /// `ROLLBACK`: nothing since `BEGIN` happens.
+    /// `ROLLBACK`: discards the statements since `BEGIN`.
     Rollback,
-    /// `EXPLAIN`, of a [`Statement::Command`] always.
+    /// `EXPLAIN`; the inner statement is always a [`Statement::Command`].
     Explain(Box<Statement>),
     /// `SHOW`.
     Show(ShowTopic),
@@ -94,7 +94,7 @@ pub enum Statement {
     Release,
     /// `BACKUP TO`.
     Backup {
-        /// Where to; neither empty nor with a zero byte in it.
+        /// The target folder; not empty and without NUL bytes.
         folder: PathBuf,
     },
 }
@@ -102,32 +102,32 @@ pub enum Statement {
 /// Which statement a command was written as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StatementKind {
-    /// `CREATE`: answered with a revision.
+    /// `CREATE`: returns a revision.
     Create,
-    /// `READ` of one key: with a value or nothing.
+    /// `READ` of one key: returns a value or null.
     Read,
-    /// `READ` of several keys: with values or nothings, in the keys' order.
+    /// `READ` of several keys: returns a value or null for each, in the order given.
     ReadMany,
-    /// `READ WHERE`: with entries.
+    /// `READ WHERE`: returns entries.
     ReadWhere,
-    /// `COUNT`, with or without `WHERE`: with a number.
+    /// `COUNT`, with or without `WHERE`: returns a number.
     Count,
-    /// `UPDATE`: with a revision.
+    /// `UPDATE`: returns a revision.
     Update,
-    /// `UPSERT`: with a revision.
+    /// `UPSERT`: returns a revision.
     Upsert,
-    /// `DELETE`: with the number of keys that there were.
+    /// `DELETE`: returns the number of keys deleted.
     Delete,
-    /// `INCREMENT`: with the sum.
+    /// `INCREMENT`: returns the new value.
     Increment,
-    /// `BEGIN` to `COMMIT`: with a reply for each.
+    /// `BEGIN` to `COMMIT`: returns one reply per statement.
     Transaction(Vec<StatementKind>),
 }
 
-/// What `SHOW` shows.
+/// A topic of `SHOW`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShowTopic {
-    /// This replica, at a glance.
+    /// A summary of this replica's status.
     Status,
     /// All replicas.
     Replicas,
@@ -137,9 +137,9 @@ pub enum ShowTopic {
     Segments,
     /// The checkpoints that are kept.
     Checkpoints,
-    /// How a recovery goes on.
+    /// Recovery progress.
     Recovery,
-    /// The configuration in force.
+    /// The effective configuration.
     Config,
 }
 
@@ -155,7 +155,7 @@ impl ShowTopic {
         ShowTopic::Config,
     ];
 
-    /// Its keyword.
+    /// Returns the topic's keyword.
     pub fn keyword(self) -> &'static str {
         match self {
             ShowTopic::Status => "STATUS",
@@ -172,7 +172,7 @@ impl ShowTopic {
 /// Parses statements, separated by `;`. [`Statement::Begin`] and [`Statement::Commit`] stay as they are: see [`group`](fn@group).
 ///
 /// # Errors
-/// The first thing that is wrong, with its place.
+/// Returns the first error, with its position.
 pub fn parse(text: &[u8], limits: Limits) -> Result<Vec<Statement>, StatementError> {
     let located = located(text, limits).map_err(|failure| failure.into_error(text))?;
     Ok(located.into_iter().map(|located| located.statement).collect())
@@ -181,7 +181,7 @@ pub fn parse(text: &[u8], limits: Limits) -> Result<Vec<Statement>, StatementErr
 /// Parses a whole text, in which every `BEGIN` has its `COMMIT` or `ROLLBACK`: [`parse`] and [`group`](fn@group) in one.
 ///
 /// # Errors
-/// The first thing that is wrong, with its place.
+/// Returns the first error, with its position.
 pub fn parse_script(text: &[u8], limits: Limits) -> Result<Vec<Statement>, StatementError> {
     let located = located(text, limits).map_err(|failure| failure.into_error(text))?;
     let (offsets, statements): (Vec<usize>, Vec<Statement>) =

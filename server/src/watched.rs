@@ -1,4 +1,4 @@
-//! What is read from files that may change while the server runs: passwords are changed, certificates renewed.
+//! Hot reloading of files that may change while the server runs, such as passwords and certificates.
 
 use parking_lot::Mutex;
 use std::error::Error;
@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Time after which files that could not be read are tried again, though they are as they were: what was wrong may have been something else.
+/// Delay before a failed load is retried even if the files are unchanged, since the cause may have been transient.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// What tells that a file is not the one that was read, or that other users may read it; `None` where there is none.
+/// File metadata that changes with the file's contents or permissions; `None` if the file is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
-/// The newest value that files gave.
+/// A value loaded from files and reloaded when they change.
 #[derive(Debug)]
 pub(crate) struct Watched<T, E> {
     paths: Vec<PathBuf>,
@@ -24,9 +24,9 @@ pub(crate) struct Watched<T, E> {
 #[derive(Debug)]
 struct Present<T> {
     value: Arc<T>,
-    /// Of the files when they were last read.
+    /// The files' stamps at the last load attempt.
     stamps: Vec<Stamp>,
-    /// When that failed.
+    /// The time of the last attempt, if it failed.
     failed: Option<Instant>,
 }
 
@@ -34,15 +34,15 @@ impl<T, E: Error> Watched<T, E> {
     /// Reads the files.
     ///
     /// # Errors
-    /// Those of reading them.
+    /// Returns the errors of `read`.
     pub(crate) fn open(paths: Vec<PathBuf>, read: fn(&[PathBuf]) -> Result<T, E>) -> Result<Watched<T, E>, E> {
-        // Before they are read: what changes meanwhile is read again.
+        // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(read(&paths)?);
         Ok(Watched { paths, read, present: Mutex::new(Present { value, stamps, failed: None }) })
     }
 
-    /// What the files say now, or said last when they were right.
+    /// Returns the current value, reloading changed files. If they are invalid, returns the last valid value.
     pub(crate) fn get(&self) -> Arc<T> {
         let mut present = self.present.lock();
         let have_changed = stamps(&self.paths) != present.stamps;
@@ -84,7 +84,7 @@ fn stamps(paths: &[PathBuf]) -> Vec<Stamp> {
     paths.iter().map(stamp).collect()
 }
 
-/// Puts a file in the place of another one, as a program does that renews it.
+/// Replaces a file by renaming, as a certificate renewal tool does.
 #[cfg(test)]
 pub(crate) fn replace(path: &std::path::Path, text: &str) {
     let new = path.with_extension("new");
@@ -99,7 +99,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn what_changes_is_read_again_and_what_is_wrong_changes_nothing() {
+    fn reloads_valid_changes_and_ignores_invalid_ones() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         let replace = |text: &str| replace(&path, text);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_is_tried_again() {
+    fn failed_load_is_retried() {
         static IS_BROKEN: AtomicBool = AtomicBool::new(false);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
@@ -137,7 +137,7 @@ mod tests {
         while *watched.get() != "2" {
             std::thread::sleep(super::TRY_AGAIN / 10);
         }
-        // Another owner or mode makes it another file, too.
+        // A change of owner or mode also triggers a reload.
         let before = watched.get();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();
         assert!(!std::sync::Arc::ptr_eq(&before, &watched.get()));

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line definition. The doc comments of the clap items are the `--help` text.
 
 use crate::client::{AccessArguments, DEFAULT_ADDRESS};
 use crate::settings::{AddressError, NewMember, PeerAddress, Settings};
@@ -8,134 +8,138 @@ use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-/// Skink, a durable key-value database that speaks the protocol of Redis.
+/// Skink, a durable, replicated key-value database that speaks the Redis protocol.
 #[derive(Debug, Parser)]
 #[command(name = "skink", version, propagate_version = true)]
 pub struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// The subcommands of `skink`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a server on a data directory, until SIGINT or SIGTERM.
+    /// Run a server on a data directory until SIGINT or SIGTERM.
     Serve(Box<ServeArguments>),
-    /// Talk to a server, in statements or commands of Redis.
+    /// Run statements and Redis commands, interactively or from a script.
     Shell(ShellArguments),
-    /// Check every checksum of a data directory or a backup.
+    /// Verify every checksum in a data directory or backup.
     Verify(VerifyArguments),
-    /// Look into a data directory.
+    /// Inspect the contents of a data directory.
     Inspect(InspectArguments),
-    /// Make a data directory from a backup, or from a surviving replica.
+    /// Create a data directory from a backup or a surviving replica.
     Restore(RestoreArguments),
-    /// Show how the replicas of a cluster stand.
+    /// Show the state of each replica and any active alarms.
     Status(StatusArguments),
-    /// Let replicas of a cluster come in, go, or come back without their disk.
+    /// Add, remove or replace a replica of a cluster.
     Replica(ReplicaArguments),
-    /// Load three replicas, kill one of them and then another, and check that nothing is lost.
+    /// Run three replicas under load, kill two of them in turn, and check that no write is lost.
     Demo(DemoArguments),
 }
 
-/// `skink serve`.
+/// Arguments of `skink serve`.
 #[derive(Debug, Args)]
 pub struct ServeArguments {
-    /// A file with settings, in TOML; a flag wins over the file
+    /// TOML configuration file; flags override its settings
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// End when stdin does: whoever started it is gone then
+    /// Exit when stdin is closed, which means that the parent process has exited
     #[arg(long, hide = true)]
     pub end_with_stdin: bool,
-    /// The settings.
+    /// Settings that can also be given in the configuration file.
     #[command(flatten)]
     pub settings: Settings,
 }
 
-/// `skink shell`.
+/// Arguments of `skink shell`.
 #[derive(Debug, Args)]
 pub struct ShellArguments {
-    /// Start a server on this data directory, for this shell alone.
+    /// Start a private server on this data directory for the duration of the shell.
     #[arg(long, value_name = "DIR", conflicts_with = "connect")]
     pub data: Option<PathBuf>,
-    /// The server to talk to.
+    /// Address of the server.
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
     pub connect: String,
-    /// Who it is.
+    /// Password and TLS options.
     #[command(flatten)]
     pub access: AccessArguments,
-    /// Run this text and exit: with 0 if all of it worked, with 1 at the first error.
+    /// Run TEXT and exit with status 0, or with status 1 at the first error.
     #[arg(short = 'c', long = "command", value_name = "TEXT", allow_hyphen_values = true)]
     pub text: Option<OsString>,
 }
 
-/// `skink status`.
+/// Arguments of `skink status`.
 #[derive(Debug, Args)]
 pub struct StatusArguments {
-    /// Servers of the cluster; the first that answers is asked.
+    /// Addresses of the cluster's servers, tried in order.
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', default_value = DEFAULT_ADDRESS, value_parser = server_address)]
     pub connect: Vec<String>,
-    /// Who asks.
+    /// Password and TLS options.
     #[command(flatten)]
     pub access: AccessArguments,
-    /// Look again and again, until Ctrl-C.
+    /// Refresh the status until Ctrl-C.
     #[arg(long)]
     pub watch: bool,
-    /// Time between two looks.
+    /// Refresh interval for --watch, in milliseconds.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(50..=3_600_000))]
     pub interval_ms: u32,
 }
 
-/// `skink verify`.
+/// Arguments of `skink verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArguments {
-    /// A data directory, or a backup.
+    /// The data directory or backup to verify.
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
 }
 
-/// `skink inspect`.
+/// Arguments of `skink inspect`.
 #[derive(Debug, Args)]
 pub struct InspectArguments {
-    /// What to look at.
+    /// The structure to inspect.
     #[command(subcommand)]
     pub command: InspectCommand,
 }
 
-/// What to look at.
+/// The subcommands of `skink inspect`.
 #[derive(Debug, Subcommand)]
 pub enum InspectCommand {
-    /// The dependency log: which keys the batches touch that the newest checkpoint doesn't have.
+    /// Show the dependency log: the keys accessed by each batch after the latest checkpoint.
     Deplog {
-        /// A data directory.
+        /// The data directory to inspect.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// Batches to show, the oldest ones first; 0 for the sums alone.
+        /// Number of batches to list, oldest first; 0 prints only the summary.
         #[arg(long, value_name = "N", default_value_t = 20)]
         limit: usize,
     },
 }
 
-/// `skink restore`.
+/// Arguments of `skink restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
-    /// A backup or checkpoint folder; the output of another restore; or, with --force-new-cluster, a survivor's data directory
+    /// A backup, a checkpoint, the output of another restore or, with --force-new-cluster, a surviving replica's data
+    /// directory
     #[arg(value_name = "SOURCE")]
     pub source: PathBuf,
-    /// The data directory to make; an empty folder, or none.
+    /// The data directory to create; it must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// Length of a log file, in MiB [default: that of a source directory; else 64, or what the longest value needs]
+    /// Size of each WAL file, in MiB [default: that of the source data directory; otherwise 64, or enough for the
+    /// largest value]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub log_file_mb: Option<u32>,
-    /// Copy nothing now: the server reads from the backup, and copies it while it answers. The backup must stay until then
+    /// Restore lazily: the server reads from the backup and copies it in the background. Keep the backup until the copy
+    /// is complete
     #[arg(long, conflicts_with_all = ["force_new_cluster", "reset_clock"])]
     pub on_demand: bool,
-    /// Recover a stopped replica or single server: its checkpoint and everything that its log has accepted since. Run this on one survivor,
-    /// and restore the other replicas from the result
+    /// Recover a stopped replica or standalone server from its checkpoint and every later write in its WAL. Run this on
+    /// one surviving replica, then restore the others from the result
     #[arg(long)]
     pub force_new_cluster: bool,
-    /// If the survivor has a gap, a corrupt log or an unfinished hand-off, keep what comes before it and drop the rest
+    /// If the surviving replica has a gap, a corrupt WAL or an unfinished hand-off, keep the writes before that point
+    /// and drop the rest
     #[arg(long, requires = "force_new_cluster")]
     pub accept_data_loss: bool,
     /// Advance revisions by N steps of 4,000,000,000 batches, so that stale conditional writes fail. Use 2 when you restore a backup for the
@@ -150,41 +154,41 @@ pub struct RestoreArguments {
     pub shift_deadlines: Option<Option<i64>>,
 }
 
-/// `skink replica`.
+/// Arguments of `skink replica`.
 #[derive(Debug, Args)]
 pub struct ReplicaArguments {
-    /// What to do.
+    /// The membership operation.
     #[command(subcommand)]
     pub command: ReplicaCommand,
-    /// Any server of the cluster.
+    /// Address of any server in the cluster.
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
     pub connect: String,
-    /// Who says so.
+    /// Password and TLS options.
     #[command(flatten)]
     pub access: AccessArguments,
 }
 
-/// What becomes of a replica.
+/// The subcommands of `skink replica`.
 #[derive(Debug, Subcommand)]
 pub enum ReplicaCommand {
-    /// Add a replica that was started with an empty data directory, and wait until it serves.
+    /// Add a replica that starts with an empty data directory, and wait until it is serving.
     Add {
-        /// Its number, and where the others reach it.
+        /// The replica's number and the address at which its peers reach it.
         #[arg(value_name = "N=HOST:PORT")]
         member: NewMember,
-        /// Don't wait.
+        /// Exit without waiting for the replica to start serving.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Let a replica go.
+    /// Remove a replica from the cluster.
     Remove {
-        /// Its number.
+        /// The replica's number.
         #[arg(value_name = "N", value_parser = replica_number)]
         replica: ReplicaId,
     },
-    /// Wait for a replica that comes back with an empty folder, as its disk is lost.
+    /// Wait for a replica that lost its disk to rejoin with an empty data directory.
     Replace {
-        /// Its number.
+        /// The replica's number.
         #[arg(value_name = "N", value_parser = replica_number)]
         replica: ReplicaId,
     },
@@ -192,16 +196,16 @@ pub enum ReplicaCommand {
 
 fn replica_number(text: &str) -> Result<ReplicaId, String> {
     let number = text.parse().ok().and_then(ReplicaId::new);
-    number.ok_or_else(|| format!("replicas' numbers are from 1 to {}", ReplicaId::MAX))
+    number.ok_or_else(|| format!("expected a replica number from 1 to {}", ReplicaId::MAX))
 }
 
-/// `skink demo`.
+/// Arguments of `skink demo`.
 #[derive(Debug, Args)]
 pub struct DemoArguments {
-    /// One server in place of three replicas.
+    /// Run one standalone server instead of three replicas.
     #[arg(long)]
     pub single: bool,
-    /// Keys that are written.
+    /// Number of keys to write.
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(16..=10_000_000))]
     pub keys: u32,
     /// Seconds of load before each kill.
@@ -209,7 +213,7 @@ pub struct DemoArguments {
     pub seconds: u32,
 }
 
-/// A host and a port; whether there is such a host is seen later.
+/// Checks the `HOST:PORT` syntax without resolving the host.
 fn server_address(text: &str) -> Result<String, AddressError> {
     text.trim().parse().map(|address: PeerAddress| address.to_string())
 }
@@ -226,12 +230,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn serve_takes_its_options() {
+    fn serve_parses_options() {
         let line = "skink serve --data d --listen localhost:0 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                     --checkpoint-log-mb 32 --checkpoint-seconds 9 --io-threads 2 --log debug";
         let Ok(Command::Serve(serve)) = parsed(line) else { panic!("not parsed") };
@@ -242,27 +246,27 @@ mod tests {
     }
 
     #[test]
-    fn serve_needs_a_data_directory_or_a_file_that_may_name_one() {
+    fn serve_requires_data_or_config() {
         assert_eq!(parsed("skink serve").unwrap_err().kind(), ErrorKind::MissingRequiredArgument);
         assert!(matches!(parsed("skink serve --config f"), Ok(Command::Serve(_))));
     }
 
     #[test]
-    fn a_wrong_member_is_a_wrong_command_line() {
+    fn invalid_member_is_usage_error() {
         let error = parsed("skink serve --data d --replica 1 --cluster 1=a:1,2=b").unwrap_err();
         assert!(error.to_string().contains("replica 2: `b` has no port"), "{error}");
         assert_eq!(error.exit_code(), 2);
     }
 
     #[test]
-    fn a_shell_has_one_server() {
+    fn shell_data_conflicts_with_connect() {
         assert!(matches!(parsed("skink shell -c PING"), Ok(Command::Shell(_))));
         let error = parsed("skink shell --data d --connect h:1").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ArgumentConflict);
     }
 
     #[test]
-    fn status_asks_one_server_or_several() {
+    fn status_accepts_multiple_addresses() {
         let Ok(Command::Status(status)) = parsed("skink status") else { panic!("not parsed") };
         assert_eq!(
             (status.connect, status.watch, status.interval_ms),
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_needs_to_be_told_from_where_and_to_where() {
+    fn restore_requires_source_and_target() {
         let Ok(Command::Restore(restore)) = parsed("skink restore b --data d --log-file-mb 8") else {
             panic!("not parsed")
         };
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_come_and_go_by_their_numbers() {
+    fn replica_subcommands_validate_arguments() {
         let Ok(Command::Replica(replica)) = parsed("skink replica add 4=h:7380 --connect i:1") else {
             panic!("not parsed")
         };
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_within_reason() {
+    fn out_of_range_numbers_are_rejected() {
         for line in
             ["serve --data d --segments 0", "serve --data d --max-value-mb 4096", "demo --keys 3", "demo --seconds 0"]
         {

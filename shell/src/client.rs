@@ -1,7 +1,7 @@
-//! A client of one server: requests out, replies in, over one connection, with time limits.
+//! A blocking RESP client: one connection to one server, with timeouts.
 //!
-//! After an error the framing, or whether the server executed the request, is not known: the connection is not
-//! used again. What the server answers with, its errors included, is a [`Reply`].
+//! After a connection error the client knows neither the framing state nor whether the server executed the request, so
+//! it never reuses the connection. Error replies from the server are ordinary [`Reply`] values.
 
 mod access;
 mod decode;
@@ -20,18 +20,18 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 use stream::Stream;
 
-/// Where a server listens unless it is told otherwise.
+/// The default listen address of a server.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:7379";
 
-/// Messages that nobody asked for which may come before a reply; more are no protocol but a flood.
+/// Maximum number of push messages to skip before a reply; more count as a protocol error.
 const MAX_PUSHES: usize = 10_000;
 
-/// How long to wait.
+/// Timeouts of a client.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeouts {
-    /// For the connection.
+    /// Timeout for establishing the TCP connection.
     pub connect: Duration,
-    /// For the next byte of an answer, and for room to send.
+    /// Timeout for each socket read or write.
     pub silence: Duration,
 }
 
@@ -41,7 +41,7 @@ impl Default for Timeouts {
     }
 }
 
-/// A connection to a server, which speaks RESP3.
+/// A RESP3 connection to a server.
 #[derive(Debug)]
 pub struct Client {
     address: String,
@@ -51,18 +51,18 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to `HOST:PORT` and agrees on the protocol.
+    /// Connects to `HOST:PORT` without a password or TLS, and negotiates RESP3.
     ///
     /// # Errors
-    /// Nothing listens there, or what does is no server of this protocol.
+    /// Fails if the address is unreachable or the peer does not speak RESP3.
     pub fn connect(address: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
         Client::connect_as(&Access::default(), address, timeouts)
     }
 
-    /// The same with a server that others can reach.
+    /// Connects like [`Client::connect`], using the password and TLS settings in `access`.
     ///
     /// # Errors
-    /// Besides, it does not take the password, or is not known by its certificate.
+    /// Also fails if the server rejects the password or its certificate is not trusted.
     pub fn connect_as(access: &Access, address: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
         let stream = open(address, timeouts.connect)?;
         let unusable = |source| ClientError::Unreachable { address: address.to_string(), source };
@@ -89,7 +89,7 @@ impl Client {
     /// Sends a request and waits for its reply.
     ///
     /// # Errors
-    /// The connection fails; it is of no use then. An error of the server's is a reply.
+    /// Fails if the connection does, which makes the client unusable. A server error is returned as a reply.
     pub fn request(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
         if self.broken {
             return Err(ClientError::Closed { address: self.address.clone() });
@@ -105,7 +105,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// What a server said that closed the connection before it had read all of a request: why it did.
+    /// Reads the error reply, if any, that the server sent before closing the connection in the middle of a request.
     fn last_word(&mut self) -> Option<Reply> {
         self.stream.get_ref().socket().set_nonblocking(true).ok()?;
         let reply = Decoder::new(&mut self.stream, ReplyLimits::default()).reply().ok()?;
@@ -121,11 +121,11 @@ impl Client {
                 Err(source) => return Err(ClientError::Garbled { address: self.address.clone(), source }),
             }
         }
-        let source = DecodeError::Malformed("only messages that nobody asked for");
+        let source = DecodeError::Malformed("only push messages");
         Err(ClientError::Garbled { address: self.address.clone(), source })
     }
 
-    /// What it means that sending or receiving failed.
+    /// Classifies a send or receive error.
     fn lost(&self, source: std::io::Error) -> ClientError {
         let address = self.address.clone();
         match source.kind() {
@@ -141,10 +141,10 @@ impl Client {
     }
 }
 
-/// Connects to the first address of the host that answers.
+/// Resolves `address` and connects to the first result that accepts the connection.
 fn open(address: &str, timeout: Duration) -> Result<TcpStream, ClientError> {
     let unknown = |source| ClientError::UnknownHost { address: address.to_string(), source };
-    let mut failure = std::io::Error::new(ErrorKind::NotFound, "the name stands for no address");
+    let mut failure = std::io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
     for candidate in address.to_socket_addrs().map_err(unknown)? {
         match TcpStream::connect_timeout(&candidate, timeout) {
             Ok(stream) => return Ok(stream),
@@ -158,7 +158,7 @@ fn open(address: &str, timeout: Duration) -> Result<TcpStream, ClientError> {
     })
 }
 
-/// A request on the wire: an array of strings.
+/// Encodes a request as a RESP array of bulk strings.
 fn encode(arguments: &[&[u8]]) -> Vec<u8> {
     let len: usize = arguments.iter().map(|argument| argument.len() + 32).sum();
     let mut request = Vec::with_capacity(32 + len);
@@ -181,7 +181,7 @@ mod tests {
 
     const SHORT: Timeouts = Timeouts { connect: Duration::from_secs(5), silence: Duration::from_millis(200) };
 
-    /// A server that answers each read with the next of these, and then closes after `silence`.
+    /// Starts a server that responds to each read with the next of `answers`, then closes after `silence`.
     fn scripted(answers: &'static [&'static [u8]], silence: Duration) -> (String, JoinHandle<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_come_in_order_and_pushes_are_passed_over() {
+    fn push_messages_are_skipped() {
         let (address, server) = scripted(&[b"%0\r\n", b">1\r\n+x\r\n+PONG\r\n"], Duration::ZERO);
         let mut client = Client::connect(&address, SHORT).unwrap();
         assert_eq!(client.request(&[b"PING"]).unwrap(), Reply::Status("PONG".to_string()));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_failed_is_not_used_again() {
+    fn failed_connection_is_not_reused() {
         let (address, server) = scripted(&[b"%0\r\n", b"$3\r\nab"], Duration::ZERO);
         let mut client = Client::connect(&address, SHORT).unwrap();
         assert!(matches!(client.request(&[b"GET", b"k"]), Err(ClientError::Closed { .. })));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn why_a_server_does_not_read_a_request_to_its_end_is_told() {
+    fn error_reply_to_oversized_request_is_returned() {
         let (address, server) = scripted(&[b"%0\r\n", b"-ERR too long\r\n"], Duration::ZERO);
         let mut client = Client::connect(&address, SHORT).unwrap();
         let reply = client.request(&[b"SET", b"k", &vec![b'x'; 32 << 20]]).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_garbage_and_refusals_are_told_apart() {
+    fn timeout_garbage_and_refusal_are_distinct_errors() {
         let (address, server) = scripted(&[b"%0\r\n", b""], Duration::from_millis(600));
         let mut client = Client::connect(&address, SHORT).unwrap();
         assert!(matches!(client.request(&[b"GET", b"k"]), Err(ClientError::Silent { .. })));
@@ -246,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_listening_says_how_to_start_a_server() {
+    fn refused_connection_suggests_starting_server() {
         let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let error = Client::connect(&free, SHORT).unwrap_err();
         let expected =
-            format!("nothing listens on {free}; start a server with: skink serve --data DIR --listen {free}");
+            format!("no server is listening on {free}; start one with: skink serve --data DIR --listen {free}");
         assert_eq!(error.to_string(), expected);
     }
 }

@@ -1,12 +1,13 @@
-//! `skink demo`: what is promised, in half a minute, with servers of its own.
+//! `skink demo`: demonstrates durability and recovery in about half a minute.
 //!
 //! ```text
 //! three replicas (demo/cluster.rs), or one server with --single (demo/single.rs)
-//!   load from many clients -> kill -9 -> start again: first correct answer, caught up -> every acknowledged write is there, or exit 1
+//!   concurrent writes -> kill -9 -> restart: first correct reply, caught up -> check every acknowledged write, or exit
+//!   1
 //! ```
 //!
-//! The servers are this program in other processes, on a temporary folder and free ports: what the demo sees is what
-//! any client sees. The servers end with the demo, however it ends; and unless it is killed, the folder goes.
+//! The servers are child processes that use a temporary directory and free ports, so the demo sees what any client
+//! would see. They exit whenever the demo does, and the directory is removed unless the demo is killed.
 
 mod check;
 mod cluster;
@@ -35,7 +36,7 @@ const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), silence: 
 /// Runs the demo.
 ///
 /// # Errors
-/// Something acknowledged is lost, or the demo can't be run.
+/// Fails if an acknowledged write is lost or the demo cannot run.
 pub fn run(arguments: &DemoArguments) -> Result<ExitCode, DemoError> {
     let signal = Arc::new(AtomicUsize::new(0));
     for number in [SIGHUP, SIGINT, SIGTERM] {
@@ -50,7 +51,7 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode, DemoError> {
     };
     match played {
         Err(error) => match u8::try_from(signal.load(Ordering::Relaxed)) {
-            // A signal from the terminal goes to the servers, too: their end is no failure then.
+            // A signal from the terminal also reaches the servers, so their exit is not a failure.
             Ok(number) if number > 0 => Ok(ExitCode::from(128 + number)),
             _ => Err(DemoError::Failed { log: server::log_ends(folder.path()), source: Box::new(error) }),
         },
@@ -58,17 +59,17 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode, DemoError> {
     }
 }
 
-/// The keys of one of so many clients: each key has one client.
+/// Returns the keys owned by `client`. Every key belongs to exactly one of the `clients`.
 fn client_keys(client: u32, clients: u32, keys: u32) -> std::iter::StepBy<std::ops::Range<u32>> {
     (client..keys).step_by(clients as usize)
 }
 
-/// Whether the error says that the server will answer a little later.
+/// Returns whether an error reply is transient, so that the request can be retried shortly.
 fn is_not_ready(error: &str) -> bool {
     ["LOADING", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| error.starts_with(code))
 }
 
-/// Whether the error says that a write took too long, and has happened or may yet.
+/// Returns whether an error reply means that a write timed out with an unknown outcome.
 fn is_late(error: &str) -> bool {
     error.starts_with("UNCERTAIN")
 }
@@ -80,7 +81,7 @@ fn verify(name: &str, data: &Path) -> Result<(), DemoError> {
     }
     let (files, frames) = (found.segment_files, found.log_frames);
     let read = bytes(found.segment_bytes);
-    step(name, &format!("clean: {files} segment files ({read}), {frames} frames in the log"));
+    step(name, &format!("clean: {files} segment files ({read}), {frames} WAL frames"));
     Ok(())
 }
 
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_recovers_is_waited_for() {
+    fn transient_errors_are_recognized() {
         assert!(is_not_ready("TRYAGAIN the key is being recovered"));
         assert!(is_not_ready("CLUSTERDOWN no majority"));
         assert!(!is_not_ready("ERR unknown command") && !is_late("ERR unknown command"));

@@ -1,4 +1,4 @@
-//! `skink inspect`: what is in a data directory, for people who want to know.
+//! `skink inspect`: prints the internal structures of a data directory.
 
 use crate::cli::{InspectArguments, InspectCommand};
 use crate::verify::bytes;
@@ -10,25 +10,25 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use thiserror::Error;
 
-/// Bits of the paper's larger bitmap.
+/// Size of the larger bitmap in the paper, in bits.
 const BITMAP_BITS: u64 = 1_000_000;
-/// Digests that are shown of those that most batches touch.
+/// Number of most-accessed key digests to show.
 const BUSIEST: usize = 5;
-/// Digests of a batch that are shown.
+/// Number of key digests to show per batch.
 const SHOWN_KEYS: usize = 6;
 
-/// Why nothing can be shown.
+/// An error in reading the data directory.
 #[derive(Debug, Error)]
-#[error("can't look into {folder}")]
+#[error("cannot inspect {folder}")]
 pub struct InspectError {
     folder: String,
     source: Fault,
 }
 
-/// Shows what was asked for on stdout.
+/// Prints the requested structure on stdout.
 ///
 /// # Errors
-/// The folder is no data directory, is damaged, or can't be read.
+/// Fails if the path is not a data directory, or is corrupt or unreadable.
 pub fn run(arguments: &InspectArguments) -> Result<ExitCode, InspectError> {
     let InspectCommand::Deplog { folder, limit } = &arguments.command;
     let found = DependencyLog::read(&Environment::real(), folder)
@@ -49,13 +49,13 @@ fn text(found: &DependencyLog, limit: usize) -> String {
         ("newest checkpoint", found.checkpoint.to_string()),
         ("last instance in the log", last.to_string()),
         ("old batches", found.batches.len().to_string()),
-        ("  of which touch everything", count(|touched| *touched == Touched::Everything).to_string()),
-        ("  of which touch nothing", count(|touched| *touched == Touched::Nothing).to_string()),
+        ("  that access all keys", count(|touched| *touched == Touched::Everything).to_string()),
+        ("  that access no keys", count(|touched| *touched == Touched::Nothing).to_string()),
         ("payloads", bytes(payloads)),
-        ("keys, told apart by digests", found.touches.len().to_string()),
-        ("headers, with these digests", bytes(headers)),
+        ("distinct key digests", found.touches.len().to_string()),
+        ("headers, with key digests", bytes(headers)),
         ("as bitmaps of 1,000,000 bits", bytes(bitmaps)),
-        ("touched by most batches", if busiest.is_empty() { "none".to_string() } else { busiest.join(", ") }),
+        ("most accessed digests", if busiest.is_empty() { "none".to_string() } else { busiest.join(", ") }),
     ];
     let mut text = String::new();
     for (name, value) in lines {
@@ -63,13 +63,13 @@ fn text(found: &DependencyLog, limit: usize) -> String {
         let _ = writeln!(text, "{name:<30} {value}");
     }
     if !holes.is_empty() {
-        let _ = writeln!(text, "{:<30} {}", "left to another replica", holes.join(", "));
+        let _ = writeln!(text, "{:<30} {}", "missing from this log", holes.join(", "));
     }
     for batch in found.batches.iter().take(limit) {
         let _ = writeln!(text, "{}", row(batch));
     }
     if limit > 0 && found.batches.len() > limit {
-        let _ = writeln!(text, "({} more; --limit shows them)", found.batches.len() - limit);
+        let _ = writeln!(text, "({} more; raise --limit to list them)", found.batches.len() - limit);
     }
     text
 }
@@ -95,7 +95,7 @@ mod tests {
     use std::collections::HashMap;
 
     #[test]
-    fn what_is_there_is_summed_up_and_shown_up_to_a_limit() {
+    fn summary_and_batches_respect_limit() {
         let at = |instance| Instance::new(instance).unwrap();
         let batch = |instance, touched| OldBatch { instance: at(instance), touched, payload_len: 2048, header_len: 40 };
         let batches = vec![
@@ -114,12 +114,12 @@ mod tests {
             "00000abc (7), 00000001 (1), 00000002 (1)",
             "           8     2.0 KiB  00000001 00000002 00000003 00000004 00000005 00000006 and 2 more\n",
             "           9     2.0 KiB  everything\n",
-            "(1 more; --limit shows them)\n",
+            "(1 more; raise --limit to list them)\n",
         ] {
             assert!(shown.contains(part), "{part:?} in\n{shown}");
         }
-        assert_eq!(text(&found, 0).lines().count(), 10, "the sums alone");
+        assert_eq!(text(&found, 0).lines().count(), 10, "only the summary");
         let with_hole = DependencyLog { checkpoint: at(4), ..found };
-        assert!(text(&with_hole, 0).ends_with("left to another replica        5 to 7\n"));
+        assert!(text(&with_hole, 0).ends_with("missing from this log          5 to 7\n"));
     }
 }

@@ -1,4 +1,4 @@
-//! An area of the terminal that is painted again and again, below lines that stay.
+//! A repaintable area at the bottom of the terminal, below the permanent output.
 
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthChar;
@@ -6,40 +6,40 @@ use unicode_width::UnicodeWidthChar;
 /// Columns and rows.
 type Size = (usize, usize);
 
-/// The area, and where it is.
+/// A repaintable area and the output it is drawn on.
 #[derive(Debug)]
 pub struct LiveArea<W> {
     out: W,
-    /// How large the terminal is now, if it says so.
+    /// Returns the current terminal size, if known.
     size: fn() -> Option<Size>,
-    /// Lines of it that are shown now.
+    /// Number of lines currently painted.
     shown_lines: usize,
 }
 
 impl<W: Write> LiveArea<W> {
-    /// An area at the end of what was written.
+    /// Creates an empty area after the existing output.
     pub fn new(out: W) -> LiveArea<W> {
         LiveArea { out, size: size_of_terminal, shown_lines: 0 }
     }
 
-    /// Shows this text, which ends with a line end, in place of what was shown. What the terminal has no room for is left out: lines that go on in the next
-    /// one, and those that were scrolled away, could not be removed.
+    /// Replaces the area with `text`, which must end with a newline. The text is clipped to the terminal, because
+    /// wrapped or scrolled lines could not be erased.
     ///
     /// # Errors
-    /// The output fails.
+    /// Fails if the write fails.
     pub fn paint(&mut self, text: &str) -> io::Result<()> {
         let erase = self.erase();
         let text = (self.size)().map_or_else(|| text.to_owned(), |size| fitted(text, size));
         self.shown_lines = text.lines().count();
-        // In one piece, or the terminal flickers.
+        // A single write avoids flicker.
         self.out.write_all(format!("{erase}{text}").as_bytes())?;
         self.out.flush()
     }
 
-    /// Writes lines that stay, where the area was; it is below them when it is painted next.
+    /// Erases the area and prints `text` permanently. The next paint appears below it.
     ///
     /// # Errors
-    /// The output fails.
+    /// Fails if the write fails.
     pub fn say(&mut self, text: &str) -> io::Result<()> {
         let erase = self.erase();
         self.shown_lines = 0;
@@ -47,7 +47,7 @@ impl<W: Write> LiveArea<W> {
         self.out.flush()
     }
 
-    /// What removes the area: up so many lines, to the left, and clear all that follows.
+    /// Returns the escape sequence that erases the area: cursor up, carriage return, clear to the end of the screen.
     fn erase(&self) -> String {
         if self.shown_lines == 0 { String::new() } else { format!("\x1b[{}A\r\x1b[J", self.shown_lines) }
     }
@@ -58,12 +58,12 @@ fn size_of_terminal() -> Option<Size> {
     (size.ws_col > 0 && size.ws_row > 1).then_some((size.ws_col.into(), size.ws_row.into()))
 }
 
-/// The part of a text that fits, with a row left for the cursor.
+/// Clips `text` to the terminal size, leaving one row for the cursor.
 fn fitted(text: &str, (columns, rows): Size) -> String {
     text.lines().take(rows - 1).map(|line| cut(line, columns) + "\n").collect()
 }
 
-/// So many columns of a line, and all of its escape sequences, which take none.
+/// Truncates a line to `columns`, keeping all escape sequences, which have no width.
 fn cut(line: &str, columns: usize) -> String {
     let (mut shown, mut used, mut is_escape) = (String::new(), 0, false);
     for character in line.chars() {
@@ -85,7 +85,7 @@ mod tests {
     use super::{LiveArea, fitted};
 
     #[test]
-    fn only_what_was_painted_is_erased() {
+    fn erases_only_painted_lines() {
         let mut area = LiveArea { size: || None, ..LiveArea::new(Vec::new()) };
         area.say("first").unwrap();
         area.paint("a\nb\n").unwrap();
@@ -97,10 +97,10 @@ mod tests {
     }
 
     #[test]
-    fn what_the_terminal_has_no_room_for_is_left_out() {
+    fn text_is_clipped_to_terminal() {
         assert_eq!(fitted("abcdef\nab\nc\nd\n", (3, 4)), "abc\nab\nc\n");
         assert_eq!(fitted("\x1b[1mäöüß\x1b[0m!\n", (3, 9)), "\x1b[1mäöü\x1b[0m\n");
-        assert_eq!(fitted("a漢字\n", (4, 9)), "a漢\n", "wide ones take two");
+        assert_eq!(fitted("a漢字\n", (4, 9)), "a漢\n", "wide characters take two columns");
 
         let mut area = LiveArea { size: || Some((2, 3)), ..LiveArea::new(Vec::new()) };
         area.paint("abc\nd\ne\n").unwrap();

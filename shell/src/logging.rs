@@ -58,7 +58,7 @@ impl LogQueue {
         Ok(queue)
     }
 
-    /// The counter of lines that were dropped, because the queue was full or the write failed.
+    /// Returns the counter of lines dropped because the queue was full or the write failed.
     pub fn dropped(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.dropped)
     }
@@ -139,18 +139,18 @@ fn write_line(output: &mut impl Write, mut line: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends log events to `writer` as compact lines: at `level`, else as `RUST_LOG` says, else at the level `info`.
+/// Sends log events to `writer` as compact lines. The filter is `level` if given, then `RUST_LOG`, then `info`.
 pub fn subscribe(level: Option<LogLevel>, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
     let filter = match level {
         Some(level) => EnvFilter::new(level.directive()),
         None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")),
     };
-    // It fails only where there is a subscriber already, which then goes on.
+    // This fails only if a subscriber is already installed, which then stays in use.
     let _ = tracing_subscriber::fmt()
         .compact()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(writer)
-        // It would tell on stderr that stderr is full or gone, and panic.
+        // Otherwise a failed write would be reported on the same broken stderr, and panic.
         .log_internal_errors(false)
         .with_env_filter(filter)
         .try_init();
@@ -165,7 +165,7 @@ pub fn capture_panics(queue: &Arc<LogQueue>) {
         if backtrace.status() == BacktraceStatus::Captured {
             text.push_str(&format!("stack backtrace:\n{backtrace}"));
         }
-        // Panics have room of their own, but still a bound: each connection can panic.
+        // Panics get extra capacity, but still a bound: each connection can panic.
         queue.push(text.into_bytes(), 2 * CAPACITY);
         // The panic may abort the process.
         queue.flush(FLUSH_TIMEOUT);
@@ -192,7 +192,7 @@ mod tests {
     use std::io::Read;
 
     #[test]
-    fn a_blocked_output_drops_lines_but_keeps_the_final_message() {
+    fn blocked_output_drops_lines_but_keeps_final_message() {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let queue = LogQueue::start(writer).unwrap();
         let (line, lines) = ([b'x'; 1024], 3 * CAPACITY / 1024);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_for_a_closed_output_count_as_dropped() {
+    fn closed_output_counts_lines_as_dropped() {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let queue = LogQueue::start(writer).unwrap();

@@ -1,12 +1,12 @@
-//! `skink`: the server's start, the interactive shell, and the tools around them, in one binary.
+//! The `skink` binary: the server, the interactive shell and the operator tools.
 //!
-//! | exit code | means |
+//! | exit code | meaning |
 //! | --- | --- |
-//! | 0 | done |
-//! | 1 | it did not work; the reason is on stderr |
-//! | 2 | the command line is wrong, or the configuration file |
-//! | 3 | the server stopped because of a fault that it could not go on with; no server tells its status |
-//! | 128 + n | ended by signal n |
+//! | 0 | success |
+//! | 1 | failure; the reason is on stderr |
+//! | 2 | invalid command line or configuration file |
+//! | 3 | `serve`: the server stopped on a fatal fault; `status`: no server answered |
+//! | 128 + n | terminated by signal n |
 
 mod cli;
 mod client;

@@ -1,12 +1,12 @@
-//! `skink replica`: replicas that come in, go, or come back without their disk; said to any server of the cluster.
+//! `skink replica`: adds, removes or replaces a replica through any server of the cluster.
 //!
 //! ```text
-//! add N=HOST:PORT --> REPLICA ADD ----> a member --> waits until it serves
-//! remove N ---------> REPLICA REMOVE -> no member
-//! replace N --------> serves it not? -> to be started with an empty folder --> waits until it serves
+//! add N=HOST:PORT --> REPLICA ADD -----> wait until it is serving
+//! remove N ---------> REPLICA REMOVE
+//! replace N --------> not serving? ----> ask to start it with an empty directory --> wait until it is serving
 //! ```
 //!
-//! What it waits for goes on without it.
+//! The command only observes while it waits, so interrupting it does not cancel the change.
 
 use crate::cli::{ReplicaArguments, ReplicaCommand};
 use crate::client::{Access, AccessError, Client, ClientError, Reply, Timeouts};
@@ -18,41 +18,41 @@ use std::process::ExitCode;
 use std::time::Duration;
 use thiserror::Error;
 
-/// The state of a replica that the server that was asked does not reach.
+/// The state of a replica that the queried server cannot reach.
 const UNREACHABLE: &str = "unreachable";
-/// Between two looks at how the replicas stand.
+/// Interval between status polls.
 const LOOK_STEP: Duration = Duration::from_millis(500);
 
-/// Why nothing came of it.
+/// Why `skink replica` failed.
 #[derive(Debug, Error)]
 pub enum ReplicaError {
-    /// The server can't be talked to.
+    /// The connection to the server failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// What the server wants to know can't be said.
+    /// The password or certificates cannot be loaded.
     #[error(transparent)]
     Access(#[from] AccessError),
-    /// The server does not do it.
+    /// The server refused the change.
     #[error("{0}")]
     Refused(String),
-    /// How the replicas stand is not to be had.
-    #[error("how the replicas stand is not known")]
+    /// The cluster's status is unavailable.
+    #[error("cannot get the cluster status")]
     Replicas(#[from] ReplicasError),
-    /// There is nothing to replace.
-    #[error("replica {0} is no member: add it with `skink replica add {0}=HOST:PORT`")]
+    /// The replica to replace is not a member.
+    #[error("replica {0} is not a member: add it with `skink replica add {0}=HOST:PORT`")]
     NoMember(ReplicaId),
-    /// The server that was asked is no member.
-    #[error("the server that was asked, replica {0}, was removed from the cluster: ask another one")]
+    /// The queried server is no longer a member.
+    #[error("this server, replica {0}, was removed from the cluster: connect to another one")]
     Removed(u64),
-    /// It went while it was waited for.
-    #[error("replica {0} was removed meanwhile")]
+    /// The replica was removed while the command waited for it.
+    #[error("replica {0} was removed while waiting for it")]
     Gone(ReplicaId),
 }
 
-/// Does it, and tells how it goes on stdout.
+/// Runs the subcommand and prints its progress on stdout.
 ///
 /// # Errors
-/// The server can't be talked to, or refuses.
+/// Fails if the connection fails or the server refuses the change.
 pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
     let mut client = Client::connect_as(&Access::read(&arguments.access)?, &arguments.connect, Timeouts::default())?;
     match &arguments.command {
@@ -68,20 +68,20 @@ pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
         ReplicaCommand::Remove { replica } => {
             change(&mut client, &[b"REPLICA", b"REMOVE", replica.to_string().as_bytes()])?;
             say(&format!(
-                "replica {replica} is no member of the cluster any more; stop it. It can come in again with an empty folder"
+                "replica {replica} is no longer a member; stop it. It can be added again with an empty data directory"
             ));
         }
         ReplicaCommand::Replace { replica } => {
             let row = find(&mut client, *replica)?.ok_or(ReplicaError::NoMember(*replica))?;
             if row.has_saved_all() && goes_on_serving(&mut client, *replica)? {
                 say(&format!(
-                    "replica {replica} is there and serves: there is nothing to replace, or it is done. If it is to get another disk, \
-                     stop it first"
+                    "replica {replica} is serving: it needs no replacement, or has already been replaced. To give it a \
+                     new disk, stop it first"
                 ));
                 return Ok(ExitCode::SUCCESS);
             }
             if row.state == UNREACHABLE {
-                say(&format!("replica {replica} is away, and stays a member"));
+                say(&format!("replica {replica} is down, and remains a member"));
             }
             wait_for(&mut client, *replica, &start_hint(*replica))?;
         }
@@ -90,15 +90,16 @@ pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
 }
 
 fn say(text: &str) {
-    // Whoever closed stdout does not want to know.
+    // A closed stdout has no reader to inform.
     let _ = writeln!(io::stdout(), "{text}");
 }
 
-/// What it means that one of so many members has not come in yet.
+/// Explains how the quorum is affected until a newly added replica has joined. `members` includes that replica.
 fn joined(replica: ReplicaId, members: usize) -> String {
     format!(
-        "replica {replica} is a member of the cluster now. It has no vote before it has come in, and counts all the same: until then {} of the \
-         other {} replicas must be there, or nothing is answered. If it can't come, undo this while they are: skink replica remove {replica}",
+        "replica {replica} is now a member. It counts toward the quorum size but cannot vote until it has joined: \
+         until then {} of the other {} replicas must be up, or the cluster is unavailable. If it cannot join, undo \
+         this while they are up: skink replica remove {replica}",
         members / 2 + 1,
         members - 1
     )
@@ -106,8 +107,8 @@ fn joined(replica: ReplicaId, members: usize) -> String {
 
 fn start_hint(replica: ReplicaId) -> String {
     format!(
-        "start it with an empty folder: skink serve --data DIR --replica {replica} --cluster N=HOST:PORT,... (all members, \
-         and itself), and with --secret-file if the others have one"
+        "start it with an empty data directory: skink serve --data DIR --replica {replica} --cluster N=HOST:PORT,... \
+         (all members, including itself), plus --secret-file if the others use one"
     )
 }
 
@@ -123,7 +124,7 @@ fn change(client: &mut Client, request: &[&[u8]]) -> Result<(), ReplicaError> {
 
 fn find(client: &mut Client, replica: ReplicaId) -> Result<Option<ReplicaRow>, ReplicaError> {
     let rows = replicas::ask(client)?;
-    // A member sees itself at least.
+    // A server that is still a member reports at least itself as reachable.
     let sees_none = rows.iter().all(|row| !row.is_member() || row.state == UNREACHABLE);
     if let Some(removed) = rows.iter().rfind(|row| sees_none && !row.is_member()) {
         return Err(ReplicaError::Removed(removed.replica));
@@ -131,20 +132,21 @@ fn find(client: &mut Client, replica: ReplicaId) -> Result<Option<ReplicaRow>, R
     Ok(rows.into_iter().find(|row| row.replica == u64::from(replica.get())))
 }
 
-/// A line for people.
+/// Describes a replica's progress in one line.
 fn progress(row: &ReplicaRow, hint: &str) -> String {
     let ReplicaRow { replica, role, state, lag, .. } = row;
     match state.as_str() {
-        UNREACHABLE => format!("replica {replica} can't be reached; {hint}"),
-        "installing" if role == "silent" => format!("replica {replica} waits for its vote"),
-        "installing" => format!("replica {replica} gets the state"),
-        "catching up" => format!("replica {replica} catches up: {lag} instances to go"),
-        "serving" => format!("replica {replica} serves as {role}"),
+        UNREACHABLE => format!("replica {replica} is unreachable; {hint}"),
+        "installing" if role == "silent" => format!("replica {replica} is waiting to become a voter"),
+        "installing" => format!("replica {replica} is receiving the state"),
+        "catching up" => format!("replica {replica} is catching up: {lag} instances behind"),
+        "serving" => format!("replica {replica} is serving as {role}"),
         state => format!("replica {replica}: {state}"),
     }
 }
 
-/// Whether it does for some looks more: that it went, and came back without its disk, is not known at once.
+/// Returns whether the replica keeps serving for a few more polls. Its peers take a moment to notice that it restarted
+/// with an empty disk.
 fn goes_on_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, ReplicaError> {
     for _ in 0..4 {
         std::thread::sleep(LOOK_STEP);
@@ -155,7 +157,7 @@ fn goes_on_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, Repl
     Ok(true)
 }
 
-/// Tells how a replica comes in, until it serves.
+/// Prints the replica's progress until it is serving.
 fn wait_for(client: &mut Client, replica: ReplicaId, hint: &str) -> Result<(), ReplicaError> {
     let mut said = String::new();
     loop {
@@ -180,20 +182,20 @@ mod tests {
     use skink_replication::paxos::ReplicaId;
 
     #[test]
-    fn who_adds_a_replica_is_told_what_the_others_must_bear() {
+    fn add_explains_quorum_requirement() {
         let told = joined(ReplicaId::new(5).unwrap(), 4);
-        assert!(told.contains("3 of the other 3 replicas must be there"), "{told}");
+        assert!(told.contains("3 of the other 3 replicas must be up"), "{told}");
     }
 
     #[test]
-    fn how_a_replica_comes_in_is_told_step_by_step() {
+    fn progress_describes_each_state() {
         let told = |role, state| progress(&replica(4, role, state, 9), "start it");
-        assert_eq!(told("searching", "unreachable"), "replica 4 can't be reached; start it");
-        assert_eq!(told("silent", "installing"), "replica 4 waits for its vote");
-        assert_eq!(told("follower", "installing"), "replica 4 gets the state");
+        assert_eq!(told("searching", "unreachable"), "replica 4 is unreachable; start it");
+        assert_eq!(told("silent", "installing"), "replica 4 is waiting to become a voter");
+        assert_eq!(told("follower", "installing"), "replica 4 is receiving the state");
         let behind = ReplicaRow { lag: 70, ..replica(4, "follower", "catching up", 9) };
-        assert_eq!(progress(&behind, ""), "replica 4 catches up: 70 instances to go");
-        assert_eq!(told("follower", "serving"), "replica 4 serves as follower");
+        assert_eq!(progress(&behind, ""), "replica 4 is catching up: 70 instances behind");
+        assert_eq!(told("follower", "serving"), "replica 4 is serving as follower");
         assert_eq!(told("follower", "disk full"), "replica 4: disk full");
     }
 }

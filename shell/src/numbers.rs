@@ -1,6 +1,6 @@
-//! Numbers as people read them.
+//! Human-readable number formatting.
 
-/// A number with its digits in groups.
+/// Formats a number with thousands separators.
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
@@ -13,7 +13,7 @@ pub fn thousands(number: u64) -> String {
     text
 }
 
-/// Milliseconds, or seconds where they are many.
+/// Formats a duration in milliseconds, or in seconds from one second up.
 pub fn milliseconds(ms: u64) -> String {
     if ms < 1_000 { format!("{ms} ms") } else { format!("{:.1} s", ms as f64 / 1_000.0) }
 }

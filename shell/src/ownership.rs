@@ -30,7 +30,7 @@ pub fn check_user(data: &Path) -> Result<(), Fault> {
 pub struct PreparedTarget<'a>(Option<&'a Path>);
 
 impl PreparedTarget<'_> {
-    /// The restore succeeded.
+    /// Keeps the folder. Call it after a successful restore.
     pub fn keep(mut self) {
         self.0 = None;
     }
@@ -59,7 +59,7 @@ pub fn prepare_target<'a>(source: &Path, target: &'a Path) -> Result<PreparedTar
     Ok(PreparedTarget(Some(target)))
 }
 
-/// The folder whose owner gets what root creates at `path`, unless that is root.
+/// Returns the metadata of the folder whose owner gets what root creates at `path`, unless that owner is root.
 fn future_owner(path: &Path) -> Option<Metadata> {
     let path = std::path::absolute(path).ok()?;
     path.ancestors().find_map(|folder| fs::metadata(folder).ok()).filter(|folder| folder.uid() != 0)
@@ -94,7 +94,7 @@ pub fn check_owner_can_read(data: &Path, backup: &Path) -> Result<(), Fault> {
     }
 }
 
-/// For root, whose commands may create files of any user: who owns a new data directory.
+/// Describes the owner of a new data directory when running as root, which may create files for any user.
 pub fn describe(data: &Path) -> Option<String> {
     let owner = fs::metadata(data).ok().filter(|_| geteuid().is_root())?.uid();
     let name = if owner == 0 { "root".to_string() } else { format!("uid {owner}") };

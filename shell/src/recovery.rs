@@ -1,14 +1,14 @@
-//! How a replica comes back, as it tells itself: the rows of `SHOW RECOVERY`, put into words.
+//! Parses and formats a replica's recovery progress from `SHOW RECOVERY`.
 
 use crate::client::{Client, ClientError, Reply};
 use crate::numbers::{milliseconds, thousands};
 use crate::shell::harmless;
 use std::collections::BTreeMap;
 
-/// The states of a replica that has not yet executed all that it had missed.
+/// The states of a replica that is still recovering.
 const ON_ITS_WAY: [&str; 2] = ["connecting", "catching up"];
 
-/// What programs are told of one.
+/// The rows included in machine-readable output.
 const FIELDS: [&str; 19] = [
     "state",
     "mode",
@@ -31,22 +31,22 @@ const FIELDS: [&str; 19] = [
     "early_commands",
 ];
 
-/// What a replica tells of its start. Rows that it does not have are left out, so that servers of other versions can tell, too.
+/// A replica's recovery report. Missing rows are tolerated, for compatibility with other server versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     rows: BTreeMap<String, String>,
 }
 
-/// Asks a server how its start went; `None` if it tells nothing.
+/// Fetches a server's recovery report, or `None` if the reply is not one.
 ///
 /// # Errors
-/// The server can't be talked to.
+/// Fails if the connection fails.
 pub fn ask(client: &mut Client) -> Result<Option<Recovery>, ClientError> {
     Ok(Recovery::of(&client.request(&[b"STATEMENT", b"SHOW RECOVERY"])?))
 }
 
 impl Recovery {
-    /// The rows of an answer: a name and a value each.
+    /// Parses a reply that consists of name-value rows.
     fn of(reply: &Reply) -> Option<Recovery> {
         let Reply::Array(rows) = reply else { return None };
         let text = |cell: &Reply| match cell {
@@ -69,12 +69,12 @@ impl Recovery {
         self.text(name).parse().ok()
     }
 
-    /// Whether it goes on.
+    /// Returns whether recovery is still in progress.
     pub fn goes_on(&self) -> bool {
         ON_ITS_WAY.contains(&self.text("state"))
     }
 
-    /// How far it is, in lines that a narrow terminal has room for, what matters most first.
+    /// Formats the progress as three lines that fit a narrow terminal, most important first.
     pub fn progress(&self) -> [String; 3] {
         let number = |name| self.number(name).unwrap_or_default();
         let left = self.number("time_left_ms").map_or(String::new(), |left| format!(", {} left", milliseconds(left)));
@@ -87,7 +87,7 @@ impl Recovery {
             why => format!("on-demand ({why})"),
         };
         let keys = self.number("keys").map_or(String::new(), |all| {
-            format!(", {} of {} keys here", thousands(number("keys_installed")), thousands(all))
+            format!(", {} of {} keys installed", thousands(number("keys_installed")), thousands(all))
         });
         let executed = || {
             let (left, old) = (thousands(number("left_batches")), thousands(number("old_batches")));
@@ -100,37 +100,37 @@ impl Recovery {
             (bytes, _) => format!(", {} MiB/s", bytes >> 20),
         };
         [
-            format!("{state} by {mode}{left}; {parked} requests wait, the longest waited {longest}"),
+            format!("{state} via {mode}{left}; {parked} requests waiting, longest wait {longest}"),
             self.download().unwrap_or_else(|| self.handed().unwrap_or_else(executed) + &rate + &keys),
             self.ahead(),
         ]
     }
 
-    /// The same for programs: `name=value`, as in `SHOW RECOVERY`, with a blank between.
+    /// Formats the progress as space-separated `name=value` fields, named as in `SHOW RECOVERY`.
     pub fn fields(&self) -> String {
         let fields = FIELDS.iter().map(|name| format!("{name}={}", self.text(name).replace(' ', "-")));
         fields.collect::<Vec<String>>().join(" ")
     }
 
-    /// How it went, in a line.
+    /// Summarizes a completed recovery in one line.
     pub fn summary(&self) -> String {
         let how = self.handed().unwrap_or_else(|| {
             let executed =
                 format!("{} old batches executed", thousands(self.number("old_batches").unwrap_or_default()));
             match self.text("fallback") {
                 "" => executed,
-                why => format!("{executed}, as {why}"),
+                why => format!("{executed}, because {why}"),
             }
         });
         let first = match self.number("handoff_pulled_keys") {
-            Some(keys) if keys > 0 => format!(", {} of them first as somebody waited", thousands(keys)),
+            Some(keys) if keys > 0 => format!(", {} of them fetched on demand", thousands(keys)),
             _ => String::new(),
         };
         let longest = milliseconds(self.number("longest_wait_ms").unwrap_or_default());
-        format!("by {}: {how}{first}, {}, the longest request waited {longest}", self.text("mode"), self.ahead())
+        format!("via {}: {how}{first}, {}, longest request wait {longest}", self.text("mode"), self.ahead())
     }
 
-    /// The checkpoint that is on its way.
+    /// Describes the checkpoint download, if one is in progress.
     fn download(&self) -> Option<String> {
         let donor = self.number("download_from").filter(|_| self.number("installation_ms").is_none())?;
         let (here, all) = (self.number("download_bytes")? >> 20, self.number("download_total_bytes")? >> 20);
@@ -150,7 +150,7 @@ impl Recovery {
 
     fn ahead(&self) -> String {
         format!(
-            "{} reads answered and {} commands executed before older ones",
+            "{} reads and {} commands executed ahead of older commands",
             thousands(self.number("early_reads").unwrap_or_default()),
             thousands(self.number("early_commands").unwrap_or_default()),
         )
@@ -170,7 +170,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_replica_that_executes_says_how_much_is_left() {
+    fn progress_shows_remaining_replay() {
         let recovery = recovery(&[
             ("state", "catching up"),
             ("mode", "on-demand"),
@@ -192,9 +192,9 @@ pub(crate) mod tests {
         assert_eq!(
             recovery.progress(),
             [
-                "catching up by on-demand, 2.1 s left; 3 requests wait, the longest waited 40 ms",
+                "catching up via on-demand, 2.1 s left; 3 requests waiting, longest wait 40 ms",
                 "1,200 of 20,000 old batches left, 17 of 256 segments installed, 571 batches/s",
-                "1,234 reads answered and 5 commands executed before older ones",
+                "1,234 reads and 5 commands executed ahead of older commands",
             ]
         );
         assert_eq!(
@@ -206,7 +206,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn one_that_was_handed_the_state_says_by_whom() {
+    fn handoff_summary_names_donor() {
         let recovery = recovery(&[
             ("state", "up to date"),
             ("mode", "handoff"),
@@ -221,31 +221,31 @@ pub(crate) mod tests {
         assert!(!recovery.goes_on());
         assert_eq!(
             recovery.summary(),
-            "by handoff: 256 of 256 segments from replica 1, 43,210 keys (50 MiB), 12 of them first as somebody waited, \
-             0 reads answered and 0 commands executed before older ones, the longest request waited 0 ms"
+            "via handoff: 256 of 256 segments from replica 1, 43,210 keys (50 MiB), 12 of them fetched on demand, \
+             0 reads and 0 commands executed ahead of older commands, longest request wait 0 ms"
         );
     }
 
     #[test]
-    fn one_without_a_hand_off_says_what_it_does_instead() {
+    fn progress_shows_handoff_fallback() {
         let mut rows = vec![
             ("state", "catching up"),
             ("mode", "handoff"),
-            ("fallback", "no other replica answers"),
+            ("fallback", "no other replica responded"),
             ("keys_installed", "10"),
             ("keys", "2000"),
         ];
         let [how, far, _] = recovery(&rows).unwrap().progress();
-        assert!(how.starts_with("catching up by on-demand (no other replica answers);"), "{how}");
-        assert!(far.ends_with("10 of 2,000 keys here"), "{far}");
+        assert!(how.starts_with("catching up via on-demand (no other replica responded);"), "{how}");
+        assert!(far.ends_with("10 of 2,000 keys installed"), "{far}");
         rows.extend([("download_from", "2"), ("download_bytes", "1048576"), ("download_total_bytes", "4194304")]);
         let [how, far, _] = recovery(&rows).unwrap().progress();
-        assert!(how.starts_with("catching up by a checkpoint;"), "{how}");
+        assert!(how.starts_with("catching up via a checkpoint;"), "{how}");
         assert_eq!(far, "1 of 4 MiB from replica 2");
     }
 
     #[test]
-    fn what_is_no_report_is_none() {
+    fn invalid_report_is_none() {
         assert_eq!(recovery(&[("mode", "handoff")]), None);
         assert_eq!(Recovery::of(&Reply::Null), None);
         assert_eq!(Recovery::of(&Reply::Array(vec![Reply::Integer(3), Reply::Array(vec![])])), None);

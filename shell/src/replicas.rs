@@ -1,91 +1,91 @@
-//! How the replicas of a cluster stand, as one of them tells: the rows of `SHOW REPLICAS`.
+//! Parses `SHOW REPLICAS`: one server's view of every replica in its cluster.
 //!
-//! Columns are found by their names, so that a newer server may tell more.
+//! Columns are looked up by name, so a newer server can add more.
 
 use crate::client::{Client, ClientError, Reply};
 use crate::shell::harmless;
 use thiserror::Error;
 
-/// The state of a replica that can be used and is up to date.
+/// The state of a replica that is available and up to date.
 const SERVING: &str = "serving";
-/// The same, while what was handed over to it is not on its disk yet.
+/// Like `SERVING`, but the state received by hand-off is not durable yet.
 const SAVING: &str = "saving";
-/// The state of one that is no member any more.
+/// The state of a replica that is no longer a member.
 const REMOVED: &str = "removed";
-/// The state of one of which the server that was asked knows nothing.
+/// The state of a replica that the queried server cannot reach.
 const UNREACHABLE: &str = "unreachable";
-/// The role of a replica that gives commands their places.
+/// The role of the Paxos leader.
 const LEADER: &str = "leader";
 
-/// How a replica stands.
+/// The status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaRow {
-    /// Its number.
+    /// The replica's number.
     pub replica: u64,
-    /// What it does in the order.
+    /// Its consensus role, such as `leader` or `follower`.
     pub role: String,
-    /// Whether it can be used.
+    /// Its availability, such as `serving` or `catching up`.
     pub state: String,
     /// The last instance that it knows to be decided.
     pub decided: u64,
     /// The last instance that it has executed.
     pub executed: u64,
-    /// The last instance that is in its durable log.
+    /// The last instance that is durable in its WAL.
     pub durable: u64,
-    /// Its last durable checkpoint.
+    /// The instance of its last durable checkpoint.
     pub checkpoint: u64,
-    /// How many decided instances it has still to execute.
+    /// Number of decided instances that it has not executed yet.
     pub lag: u64,
 }
 
 impl ReplicaRow {
-    /// Whether it can be used and is up to date.
+    /// Returns whether the replica is available and up to date.
     pub fn is_serving(&self) -> bool {
         self.state == SERVING || self.state == SAVING
     }
 
-    /// Whether it also has all of it on its disk: only then another one may be stopped, or lose its disk.
+    /// Returns whether the replica is serving and its state is durable. Only then is it safe to stop or wipe another.
     pub fn has_saved_all(&self) -> bool {
         self.state == SERVING
     }
 
-    /// Whether it is one of the cluster's, and not one that went and is still seen.
+    /// Returns whether the replica is a member, as opposed to a removed replica that is still listed.
     pub fn is_member(&self) -> bool {
         self.state != REMOVED
     }
 
-    /// Whether the server that tells knows nothing of it.
+    /// Returns whether the queried server cannot reach the replica.
     pub fn is_unreachable(&self) -> bool {
         self.state == UNREACHABLE
     }
 
-    /// Whether it leads.
+    /// Returns whether the replica is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == LEADER
     }
 }
 
-/// Why it is not known how replicas stand.
+/// An error in fetching the cluster's status.
 #[derive(Debug, Error)]
 pub enum ReplicasError {
-    /// The server can't be talked to.
+    /// The connection to the server failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The server does not want to tell.
+    /// The server replied with an error.
     #[error("the server answered SHOW REPLICAS with: {0}")]
     Refused(String),
-    /// It tells something else.
-    #[error("the server's answer to SHOW REPLICAS has no {0}; is it of another version?")]
+    /// The reply lacks the named element.
+    #[error("the server's reply to SHOW REPLICAS has no {0}; it may run a different version")]
     Garbled(&'static str),
     /// The reply to `SHOW ALARMS` is not a table of alarms.
     #[error("the server's reply to SHOW ALARMS is not a table of alarms")]
     Alarms,
 }
 
-/// Asks a server how the replicas stand.
+/// Fetches the status of all replicas from one server.
 ///
 /// # Errors
-/// It does not tell.
+/// Fails if the request fails or the reply is malformed.
 pub fn ask(client: &mut Client) -> Result<Vec<ReplicaRow>, ReplicasError> {
     match client.request(&[b"STATEMENT", b"SHOW REPLICAS"])? {
         Reply::Error(text) => Err(ReplicasError::Refused(harmless(&text))),
@@ -93,7 +93,7 @@ pub fn ask(client: &mut Client) -> Result<Vec<ReplicaRow>, ReplicasError> {
     }
 }
 
-/// The rows of an answer.
+/// Parses a reply to `SHOW REPLICAS`.
 fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
     let Reply::Array(rows) = reply else { return Err(ReplicasError::Garbled("rows")) };
     let mut rows = rows.iter().map(cells);
@@ -120,7 +120,7 @@ fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
     rows.map(row).collect()
 }
 
-/// The texts of a row; they may come from anywhere and go to a terminal.
+/// Returns the cells of a row as strings, sanitized for a terminal because the server is untrusted.
 pub fn cells(row: &Reply) -> Option<Vec<String>> {
     let Reply::Array(cells) = row else { return None };
     let text = |cell: &Reply| match cell {
@@ -135,7 +135,7 @@ pub(crate) mod tests {
     use super::{ReplicaRow, ReplicasError, rows};
     use crate::client::Reply;
 
-    /// A replica that has nothing to catch up with.
+    /// Builds the row of a replica with no lag.
     pub(crate) fn replica(replica: u64, role: &str, state: &str, decided: u64) -> ReplicaRow {
         ReplicaRow {
             replica,
@@ -155,7 +155,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn who_still_saves_serves_and_nothing_relies_on_its_disk() {
+    fn saving_replica_serves_but_is_not_durable() {
         let is = |state| {
             let row = replica(1, "follower", state, 9);
             (row.is_serving(), row.has_saved_all())
@@ -164,7 +164,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn columns_are_found_by_their_names() {
+    fn columns_are_found_by_name() {
         let reply = table(&[
             "state replica role new decided executed durable checkpoint lag",
             "serving 1 leader x 9 8 7 6 1",
@@ -178,7 +178,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_no_table_of_replicas_is_an_error() {
+    fn malformed_table_is_error() {
         let names = "replica role state decided executed durable checkpoint lag";
         for (reply, missing) in [
             (Reply::Null, "rows"),
@@ -195,7 +195,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_could_move_a_cursor_is_replaced() {
+    fn control_characters_are_replaced() {
         let names = "replica role state decided executed durable checkpoint lag";
         let rows = rows(&table(&[names, "1 \u{1b}[2J a\nb 1 1 1 1 1"])).unwrap();
         assert_eq!((rows[0].role.as_str(), rows[0].state.as_str()), ("\u{fffd}[2J", "a b"));

@@ -1,10 +1,10 @@
-//! Errors as people read them: what failed and, a line each, why.
+//! Prints errors for users: the failure first, then one line per cause.
 
 use crate::shell::harmless;
 use std::error::Error;
 use std::process::ExitCode;
 
-/// The program's exit code; an error is reported first.
+/// Converts a result to the exit code, printing the error if there is one.
 pub fn conclude(result: Result<ExitCode, impl Error>) -> ExitCode {
     match result {
         Ok(code) => code,
@@ -18,11 +18,11 @@ pub fn conclude(result: Result<ExitCode, impl Error>) -> ExitCode {
 /// Prints an error and its causes on stderr.
 pub fn print(error: &dyn Error) {
     use std::io::Write;
-    // There is nobody to tell that stderr is closed.
+    // If stderr is closed, there is nowhere to report that.
     let _ = std::io::stderr().write_all(error_text(error).as_bytes());
 }
 
-/// The text that [`print()`] writes.
+/// Returns the text that [`print()`] writes.
 pub fn error_text(error: &dyn Error) -> String {
     text("error", error)
 }
@@ -39,7 +39,7 @@ fn text(what: &str, error: &dyn Error) -> String {
     let mut cause = error.source();
     while let Some(error) = cause {
         let why = harmless(&error.to_string());
-        // Some errors tell their cause themselves.
+        // Some errors already include their cause in their own message.
         if !said.contains(&why) {
             text.push_str(&format!("  because: {why}\n"));
             said = why;
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cause_is_told_once() {
+    fn each_cause_is_printed_once() {
         let key = Failure::Key(io::Error::other("it is rusty"));
         let expected = "error: can't open the door\n  because: turning the key: it is rusty\n";
         assert_eq!(text("error", &Failure::Door(Box::new(key))), expected);

@@ -18,38 +18,38 @@ use std::sync::Arc;
 use std::time::Instant;
 use thiserror::Error;
 
-/// Why there is no restored data directory.
+/// Why the restore failed.
 #[derive(Debug, Error)]
 pub enum RestoreError {
-    /// The target is as it was before.
-    #[error("can't restore {backup} to {data}")]
+    /// The restore failed and left the target unchanged.
+    #[error("cannot restore {backup} to {data}")]
     Refused {
         /// The source.
         backup: String,
         /// The data directory.
         data: String,
-        /// Why.
+        /// The cause.
         source: Error,
     },
-    /// It failed, and could not erase its partial copy.
+    /// The restore failed and could not erase its partial copy.
     #[error("restoring {backup} stopped half-way; run the command again, or remove {data}")]
     HalfRestored {
         /// The source.
         backup: String,
         /// The data directory.
         data: String,
-        /// Why.
+        /// The cause.
         source: Error,
     },
-    /// The system does not let signals be handled.
-    #[error("can't install signal handlers")]
+    /// Signal handlers cannot be installed.
+    #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
 }
 
-/// Restores; prints the report on stdout and warnings on stderr.
+/// Runs the restore, and prints the report on stdout and warnings on stderr.
 ///
 /// # Errors
-/// The source can't be restored, or not to this target.
+/// Fails if the source cannot be restored to this target.
 pub fn run(arguments: &RestoreArguments) -> Result<ExitCode, RestoreError> {
     let started = Instant::now();
     let interrupt = interrupt_on_signal().map_err(RestoreError::Signals)?;
@@ -81,7 +81,8 @@ fn interrupt_on_signal() -> io::Result<Interrupt> {
 }
 
 fn restore(environment: &Environment, arguments: &RestoreArguments, interrupt: &Interrupt) -> Result<Report, Error> {
-    // A server that reads from it later may be started anywhere. If it does not exist, the restore says so.
+    // Use an absolute path, because a server that reads the source later may have another working directory. The
+    // restore itself reports a missing source.
     let source = arguments.source.canonicalize().unwrap_or_else(|_| arguments.source.clone());
     let target = arguments.data.as_path();
     check_apart(environment, &source, target)?;

@@ -1,9 +1,9 @@
-//! `skink serve`: a server on a data directory, until a signal stops it.
+//! `skink serve`: runs a server on a data directory until a signal stops it.
 //!
 //! ```text
-//! settings -> start -> ready (a line on stdout) -> SIGINT or SIGTERM: a clean stop -> exit 0
-//!                                               -> a second signal: exit at once, 128 + its number
-//!                                               -> a fault: exit 3, or a new start in the same process
+//! settings -> start -> ready line on stdout -> SIGINT or SIGTERM: graceful shutdown -> exit 0
+//!                                           -> a second signal: exit immediately with 128 + its number
+//!                                           -> a fault: exit 3, or re-exec in the same process
 //! ```
 //!
 //! No thread of the server writes to stdout or stderr itself ([`crate::logging`]), so every way out of the process flushes the log first.
@@ -22,34 +22,34 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// The settings are wrong; clap ends with the same where it finds that.
+/// Exit code for invalid settings, the same as clap uses.
 const EXIT_USAGE: u8 = 2;
-/// The server stopped because it could not go on.
+/// Exit code for a fatal fault.
 const EXIT_FAULT: u8 = 3;
 
-/// Why there is no server.
+/// Why the server did not start.
 #[derive(Debug, Error)]
 enum ServeError {
-    /// The system does not let signals be taken.
-    #[error("can't take signals")]
+    /// Signal handlers cannot be installed.
+    #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
-    /// The system gives it no thread.
-    #[error("can't start a thread")]
+    /// A thread cannot be spawned.
+    #[error("cannot start a thread")]
     Thread(#[source] io::Error),
-    /// The system does not let the process begin anew.
-    #[error("can't start again")]
+    /// The process cannot re-execute itself.
+    #[error("cannot restart the server process")]
     Again(#[source] io::Error),
-    /// The server does not start.
-    #[error("the server does not start on {data}")]
+    /// Start-up failed.
+    #[error("cannot start the server on {data}")]
     Start {
         /// The data directory.
         data: String,
-        /// Why.
+        /// The cause.
         source: StartError,
     },
 }
 
-/// Runs a server until it is stopped, and reports why it did not start or could not go on.
+/// Runs a server until it stops, and reports any start-up error or fatal fault.
 pub fn run(arguments: ServeArguments) -> ExitCode {
     let signals = signals::catch_hangup().map_err(ServeError::Signals);
     skink_server::reserve_descriptors();
@@ -83,7 +83,7 @@ fn serve(arguments: ServeArguments, signals: Signals, log: &Arc<LogQueue>) -> Re
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    // Before the start, which can take its time: a signal during it ends it.
+    // Start-up can be slow, so handle signals first to let them abort it.
     let handler = SignalHandler::start(signals, Arc::clone(log)).map_err(ServeError::Signals)?;
     let data = config.data.display().to_string();
     let config = ServerConfig { log_lines_dropped: log.dropped(), ..config };
@@ -108,20 +108,20 @@ fn serve(arguments: ServeArguments, signals: Signals, log: &Arc<LogQueue>) -> Re
     }
 }
 
-/// Ends the process when nobody has the other end of stdin any more, as after `kill -9` of whoever started it.
+/// Exits the process when the write end of stdin closes, as it does after `kill -9` of the parent.
 fn end_with_stdin(log: &LogQueue) {
-    // What an error says is the same: there is no other end.
+    // A read error also means that the other end is gone.
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     log.flush(FLUSH_TIMEOUT);
     std::process::exit(0);
 }
 
-/// Begins anew with the same arguments, as if whoever watches over the process had started it again: nothing of it is left
-/// that the next one would have to wait for. It returns if that fails.
+/// Re-executes the process with the same arguments, as a supervisor's restart would, so that no resources remain for
+/// the new server to wait for. Returns only on failure.
 fn start_again() -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "skink".into());
-    // A release may have taken the program's place meanwhile: that one is for whoever installed it to start.
+    // If an upgrade replaced the binary, keep running the old one: the operator decides when to start the new one.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(|| "/proc/self/exe".into());
     Command::new(program).arg0(name).args(arguments).exec()

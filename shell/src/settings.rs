@@ -1,11 +1,11 @@
-//! What a server is started with: the same settings as flags and in a file, of which flags come first.
+//! Server settings, from flags and the configuration file. Flags take precedence.
 //!
 //! ```text
 //! flags (clap) ----.
-//! file (TOML) -----+--> Settings, each given or not --> check --> ServerConfig, and what to warn of
+//! file (TOML) -----+--> Settings, all optional --> check --> ServerConfig and warnings
 //! ```
 //!
-//! One definition serves both: a setting's flag, its name in the file and what it may be are said once, here.
+//! One struct defines each setting's flag, its name in the file and its valid range.
 
 mod address;
 mod check;
@@ -27,143 +27,144 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use value::{ListenAddress, Within};
 
-/// The settings of a server, as far as they are given.
+/// The settings of a server. Fields that were not given are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "settings of a server")]
+#[serde(deny_unknown_fields, expecting = "server settings")]
 pub struct Settings {
-    /// The data directory; it is made where there is none
+    /// Data directory, created if it does not exist
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     pub data: Option<PathBuf>,
-    /// The folder below which BACKUP TO writes [default: DATA-backups, beside the data directory]
+    /// Directory in which BACKUP TO creates backups [default: DATA-backups, next to the data directory]
     #[arg(long, value_name = "DIR")]
     pub backup_dir: Option<PathBuf>,
-    /// Address and port where clients connect; with port 0, any free one [default: 127.0.0.1:7379]
+    /// Address to listen on for clients; port 0 picks a free port [default: 127.0.0.1:7379]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: Option<ListenAddress>,
-    /// A file with passwords of clients, one in each line; needed where other machines can connect
+    /// File of client passwords, one per line; required unless --listen is a loopback address
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// A file with a certificate: clients may use TLS then, and those of other machines must
+    /// TLS certificate file; TLS is then optional for local clients and required for remote ones
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
-    /// The certificate's private key [default: in the same file]
+    /// TLS private key file [default: the certificate file]
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// Address and port for metrics and health over HTTP [default: none]
+    /// Address of the HTTP metrics and health endpoints [default: none]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub metrics_listen: Option<ListenAddress>,
-    /// Segments of a new data directory [default: 256]
+    /// Number of segments, for a new data directory [default: 256]
     #[arg(long, value_name = "N")]
     pub segments: Option<Within<1, 4096>>,
-    /// Length of a log file of a new data directory, in MiB [default: 64]
+    /// Size of each WAL file in MiB, for a new data directory [default: 64]
     #[arg(long, value_name = "N")]
     pub log_file_mb: Option<Within<1, 4096>>,
-    /// Longest value of a new data directory, in MiB; at most 63 in a cluster [default: 16]
+    /// Maximum value size in MiB, for a new data directory; at most 63 in a cluster [default: 16]
     #[arg(long, value_name = "N")]
     pub max_value_mb: Option<Within<1, 512>>,
-    /// Take a checkpoint when the log has grown by this much, in MiB [default: 512]
+    /// Take a checkpoint after this many MiB of WAL [default: 512]
     #[arg(long, value_name = "N")]
     pub checkpoint_log_mb: Option<Within<1, { u32::MAX }>>,
-    /// Take a checkpoint after so many seconds with writes [default: 300]
+    /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Within<1, { u32::MAX }>>,
-    /// How commands that don't conflict are found, to be executed at the same time [default: table]
+    /// Scheduler that finds non-conflicting commands to execute in parallel [default: table]
     #[arg(long, value_name = "NAME")]
     pub scheduler: Option<Scheduler>,
-    /// Bits of a batch's bitmap, with the scheduler `bitmap` [default: 1000000]
+    /// Bitmap size per batch in bits, for --scheduler bitmap [default: 1000000]
     #[arg(long, value_name = "N")]
     pub bitmap_bits: Option<Within<64, 100_000_000>>,
-    /// How many threads execute commands; with 0 or 1, the thread that orders them does it alone [default: by the cores, 0 with one or two]
+    /// Number of threads that execute commands; with 0 or 1, the consensus thread executes them [default: based on the
+    /// CPU count; 0 with one or two CPUs]
     #[arg(long, value_name = "N")]
     pub workers: Option<Within<0, 256>>,
-    /// Keep each of these threads on one processor
+    /// Pin each worker thread to a CPU
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub pin_workers: Option<bool>,
-    /// What a replica that comes back does before it answers [default: handoff]
+    /// Recovery mode: what a restarted replica must do before it answers clients [default: handoff]
     #[arg(long, value_name = "MODE")]
     #[serde(default, deserialize_with = "file::recovery")]
     pub recovery: Option<Recovery>,
-    /// Threads that talk to clients [default: half of the cores, 16 at most]
+    /// Number of threads that handle client connections [default: half the CPUs, at most 16]
     #[arg(long, value_name = "N")]
     pub io_threads: Option<Within<1, 64>>,
-    /// What to log on stderr; without it, what RUST_LOG says, or else info
+    /// Level of the log on stderr [default: RUST_LOG if set, otherwise info]
     #[arg(long, value_name = "LEVEL")]
     pub log: Option<LogLevel>,
-    /// Its place among other replicas.
+    /// Cluster settings.
     #[command(flatten)]
     #[serde(default)]
     pub cluster: ClusterSettings,
 }
 
-/// A replica's place among others, as far as it is given; `[cluster]` in a file.
+/// A replica's cluster settings: the `[cluster]` section of the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "settings of a cluster")]
+#[serde(deny_unknown_fields, expecting = "cluster settings")]
 pub struct ClusterSettings {
-    /// Which replica of the cluster this is; with --cluster
+    /// This replica's number; requires --cluster
     #[arg(long, value_name = "N")]
     pub replica: Option<Within<1, 15>>,
-    /// All replicas of the cluster, this one included: its number, and where the others reach it
+    /// Number and peer address of every replica in the cluster, including this one
     #[arg(long = "cluster", value_name = "N=HOST:PORT,...")]
     pub members: Option<Members>,
-    /// Where this replica listens for the others, if not where they reach it
+    /// Address to listen on for peers [default: this replica's address in --cluster]
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_listen: Option<PeerAddress>,
-    /// A file with the cluster's secret, the same for all replicas: 16 to 1024 bytes; required with --password-file
+    /// File with the secret shared by all replicas, 16 to 1024 bytes; required with --password-file
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// How long a client waits for a majority before it gets an error [default: 5000]
+    /// How long a request waits for a quorum before it fails, in milliseconds [default: 5000]
     #[arg(long, value_name = "N")]
     pub request_timeout_ms: Option<Within<100, 3_600_000>>,
 }
 
-/// How commands that don't conflict are found.
+/// The algorithm that finds non-conflicting commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheduler {
-    /// The last command that touches each key, command by command.
+    /// Per command, using a table of the last command to access each key.
     Table,
-    /// A bitmap of the keys of each batch.
+    /// Per batch, using a bitmap of its keys.
     Bitmap,
-    /// A graph of the batches.
+    /// Per batch, using a dependency graph.
     Graph,
-    /// Nothing at the same time.
+    /// No parallel execution.
     Sequential,
 }
 
-/// What a replica that comes back does before it answers.
+/// What a recovering replica must do before it answers clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Recovery {
-    /// It installs all segments and executes all that it missed.
+    /// Install all segments and replay all missed commands first.
     Classic,
-    /// It installs all segments; what somebody waits for is executed first.
+    /// Install all segments first; then prioritize the commands that clients are waiting for.
     Speedy,
-    /// Segments are installed when something needs them; what somebody waits for is executed first.
+    /// Install segments as needed; prioritize the commands that clients are waiting for.
     OnDemand,
-    /// What was missed comes from another replica, first what somebody waits for; else as on demand.
+    /// Fetch missed changes from another replica, requested keys first; fall back to on-demand.
     Handoff,
 }
 
-/// How much is logged.
+/// The verbosity of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
-    /// Nothing.
+    /// No logging.
     Off,
-    /// What stops the server.
+    /// Errors only.
     Error,
-    /// What somebody should look at.
+    /// Warnings and errors.
     Warn,
-    /// What happens now and then.
+    /// Notable events, warnings and errors.
     Info,
-    /// What happens often.
+    /// Detailed, frequent events.
     Debug,
-    /// Everything.
+    /// All events.
     Trace,
 }
 
 impl LogLevel {
-    /// As a filter's directive.
+    /// Returns the level as a `tracing` filter directive.
     pub fn directive(self) -> &'static str {
         match self {
             LogLevel::Off => "off",
@@ -177,10 +178,10 @@ impl LogLevel {
 }
 
 impl Settings {
-    /// These settings; what they don't give, from the file if one is named; all of it checked.
+    /// Fills in missing settings from `file`, if given, and validates the result.
     ///
     /// # Errors
-    /// The file can't be used, or a setting is wrong, or they don't go together.
+    /// Fails if the file is unreadable or invalid, or a setting is invalid or conflicts with another.
     pub fn checked(self, file: Option<&Path>) -> Result<Checked, SettingsError> {
         let settings = match file {
             Some(path) => self.or(file::read(path)?),
@@ -189,7 +190,7 @@ impl Settings {
         check::check(settings)
     }
 
-    /// Taken apart as a whole, so that no setting is forgotten here.
+    /// Fills in missing settings from `other`. The destructuring is exhaustive, so that no new setting is overlooked.
     fn or(self, other: Settings) -> Settings {
         let Settings {
             data,
@@ -250,7 +251,7 @@ impl ClusterSettings {
         }
     }
 
-    /// The flag of one of these that is given, where nothing else says that there is a cluster.
+    /// Returns the flag of the first cluster setting that is given, or `None` for a standalone server.
     fn first_given(&self) -> Option<&'static str> {
         let ClusterSettings { replica, members, peer_listen, secret_file, request_timeout_ms } = self;
         [

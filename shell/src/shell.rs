@@ -1,10 +1,10 @@
-//! `skink shell`: statements and commands of Redis, typed, piped, or from the command line.
+//! `skink shell`: runs statements and Redis commands from a terminal, a pipe or the command line.
 //!
 //! ```text
 //! text (editor, stdin, -c) -> Splitter -> Unit -> Session -> request -> reply -> View -> stdout
 //! ```
 //!
-//! What does not come from a terminal stops at the first error: what follows may rely on what failed.
+//! Non-interactive input stops at the first error, because later commands may depend on the one that failed.
 
 mod complete;
 mod dot;
@@ -34,75 +34,75 @@ use std::process::ExitCode;
 use tempfile::NamedTempFile;
 use thiserror::Error;
 
-/// Most text that is held while its end is waited for; more than a server takes in a request.
+/// Maximum buffered length of an unterminated statement, in bytes. It exceeds the server's request limit.
 const MAX_HELD_LEN: usize = 64 << 20;
 
-/// Why the shell can't go on.
+/// A fatal error of the shell.
 #[derive(Debug, Error)]
 pub enum ShellError {
-    /// The server can't be talked to.
+    /// The connection to the server failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// What it wants to know can't be said.
+    /// The password or certificates cannot be loaded.
     #[error(transparent)]
     Access(#[from] AccessError),
-    /// The server of this shell does not start.
-    #[error("the server does not start on {data}")]
+    /// The shell's private server failed to start.
+    #[error("cannot start the server on {data}")]
     Start {
         /// The data directory.
         data: String,
-        /// Why.
+        /// The cause.
         source: StartError,
     },
     /// This user must not write to the data directory.
     #[error(transparent)]
     Directory(Fault),
-    /// There is no password for it.
+    /// The private server's password file cannot be created.
     #[error(
-        "can't write a password for the shell's own server to the folder for temporary files; TMPDIR names another one"
+        "cannot create a temporary password file for the shell's private server; set TMPDIR to a writable directory"
     )]
     Password(#[source] io::Error),
-    /// The server of this shell failed.
+    /// The shell's private server failed.
     #[error("the server stopped because of a fault")]
     Fault(#[source] Fault),
-    /// The text can't be read.
-    #[error("can't read the statements")]
+    /// The input cannot be read.
+    #[error("cannot read the input")]
     Input(#[source] io::Error),
-    /// A statement never ends.
-    #[error("a statement has no end within {} MiB", MAX_HELD_LEN >> 20)]
+    /// A statement exceeds the buffer limit.
+    #[error("a statement is not terminated within {} MiB", MAX_HELD_LEN >> 20)]
     Endless,
-    /// Results can't be written.
-    #[error("can't write the results")]
+    /// The output cannot be written.
+    #[error("cannot write the results")]
     Output(#[source] io::Error),
-    /// The terminal fails.
-    #[error("the terminal's editor failed")]
+    /// The line editor failed.
+    #[error("the line editor failed")]
     Editor(#[source] rustyline::error::ReadlineError),
 }
 
 /// Runs the shell.
 ///
 /// # Errors
-/// It can't talk to the server, to the terminal or to the files that it is to read and write.
+/// Fails on an I/O error with the server, the terminal, or the input or output.
 pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let Some(data) = &arguments.data else {
         return converse(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
     };
     crate::ownership::check_user(data).map_err(ShellError::Directory)?;
-    // Every user of this machine can reach its port.
+    // Every local user can reach the private server's port, so it needs a password.
     let password = password_file().map_err(ShellError::Password)?;
     let password_file = Some(password.path().to_path_buf());
     let access = Access::read(&AccessArguments { password_file: password_file.clone(), tls_ca: None })?;
     let config =
         ServerConfig { password_file, ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) };
-    // Between a person's statements, only what that person should know.
+    // Log only warnings and errors, to keep the session readable.
     logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), io::stderr);
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
-    let outcome = converse(arguments, server.address().to_string(), access, "a server of its own on ");
+    let outcome = converse(arguments, server.address().to_string(), access, "a private server on ");
     stop(server)?;
     outcome
 }
 
-/// A file that only this user can read, with a new password.
+/// Creates a temporary file with a random password that only this user can read.
 fn password_file() -> io::Result<NamedTempFile> {
     let mut random = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut random)?;
@@ -133,13 +133,13 @@ fn converse(arguments: &ShellArguments, address: String, access: Access, whose: 
         None => run_text(&mut session, &mut io::stdin().lock(), &mut out),
     };
     match outcome {
-        // Whoever reads the results has seen enough. What comes after was not executed: other programs end so, by SIGPIPE.
+        // The reader closed the pipe, and the remaining input was not executed. Exit as if killed by SIGPIPE.
         Err(ShellError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::from(128 + 13)),
         outcome => outcome,
     }
 }
 
-/// Runs all of a text, up to the first error.
+/// Runs `text` to its end or to the first error.
 fn run_text(session: &mut Session, text: &mut dyn Read, out: &mut dyn Write) -> Result<ExitCode, ShellError> {
     let mut splitter = Splitter::default();
     let mut piece = vec![0; 64 << 10];
@@ -176,7 +176,7 @@ fn end(session: &Session) -> ExitCode {
     if session.end() == Outcome::Failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Prints what a failed request of a terminal's means; the next one connects anew.
+/// Prints a connection error in an interactive session. The next request reconnects.
 fn print_error(error: &ClientError) {
     report::print(error);
 }

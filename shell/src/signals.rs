@@ -1,13 +1,12 @@
-//! The signals of `skink serve`.
+//! Signal handling for `skink serve`.
 //!
 //! | signal | during start-up | afterwards |
 //! | --- | --- | --- |
-//! | SIGINT, SIGTERM | exit at once: nothing was accepted yet | a clean stop; a second one exits at once |
+//! | SIGINT, SIGTERM | exit immediately: nothing was accepted yet | graceful shutdown; a second one exits immediately |
 //! | SIGHUP | reload as soon as the server has started | reload passwords and the certificate |
 //!
-//! Signals are taken by the signal-hook crate: it hands them to a thread as values, so that what is done about them
-//! is ordinary code, which a handler's can't be; ctrlc can't tell the signals apart, and tokio's needs a
-//! runtime here for nothing else.
+//! The signal-hook crate delivers signals to a thread, so the handling code need not be async-signal-safe. The ctrlc
+//! crate cannot tell signals apart, and Tokio would need a runtime just for this.
 
 use crate::logging::LogQueue;
 use nix::sys::signal::{SigSet, Signal};
@@ -72,7 +71,7 @@ impl SignalHandler {
         Ok(SignalHandler { phase })
     }
 
-    /// From now on there is a server to stop or reload.
+    /// Registers the running server as the target of later signals, and performs any pending reload.
     pub fn on_started(&self, server: &RunningServer) {
         let mut phase = self.phase.lock();
         if matches!(*phase, Phase::Starting { is_reload_pending: true }) {
@@ -81,7 +80,7 @@ impl SignalHandler {
         *phase = Phase::Running(server.stopper(), server.reloader());
     }
 
-    /// Whether a signal has asked the server to stop.
+    /// Returns whether a signal has asked the server to stop.
     pub fn is_stopping(&self) -> bool {
         matches!(*self.phase.lock(), Phase::Stopping)
     }
@@ -107,7 +106,7 @@ fn stop(phase: &mut Phase, signal: i32, log: &LogQueue) {
             tracing::info!(signal, "stopping; a second signal exits at once");
             return stopper.stop();
         }
-        // It may wait for other replicas for as long as they don't come.
+        // Start-up may wait indefinitely for other replicas.
         Phase::Starting { .. } => {
             tracing::info!(signal, "stopping during start-up");
             0

@@ -1,17 +1,18 @@
-//! `skink status`: how the replicas of a cluster stand, once or again and again.
+//! `skink status`: shows the state of each replica, once or continuously.
 //!
 //! ```text
-//! addresses, in turn -> the first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, or lines where there is no terminal
+//! addresses, in order -> first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, or lines for a piped
+//! --watch
 //! ```
 //!
-//! | exit code | means |
+//! | exit code | meaning |
 //! | --- | --- |
-//! | 0 | every replica serves, and has saved what it has; no alarm is active |
-//! | 1 | one does not, or an alarm is active |
-//! | 2 | the command line is wrong |
+//! | 0 | every replica is serving with durable state, and no alarm is active |
+//! | 1 | a replica is not, or an alarm is active |
+//! | 2 | invalid command line |
 //! | 3 | no server answers |
 //!
-//! With `--watch` it is that of the last look.
+//! With `--watch`, the last poll determines the exit code.
 
 mod alarms;
 mod view;
@@ -33,37 +34,37 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// Somebody looks: a server that takes longer is passed over.
+/// Short timeouts, because a user is waiting: a slower server is skipped.
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: Duration::from_secs(2) };
-/// The same for those that are asked whether they come back: one that is away must not hold up the others.
+/// Shorter timeouts for fetching recovery progress, so that a replica that is down does not delay the rest.
 const GLANCE: Timeouts = Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
-/// How soon Ctrl-C is noticed.
+/// How often to check for Ctrl-C.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// No server answers.
+/// Exit code when no server answers.
 const EXIT_UNREACHABLE: u8 = 3;
 
-/// Why the status can't be shown.
+/// Why the status cannot be shown.
 #[derive(Debug, Error)]
 pub enum StatusError {
-    /// The system does not let signals be taken.
-    #[error("can't take signals")]
+    /// Signal handlers cannot be installed.
+    #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
-    /// What the servers want to know can't be said.
+    /// The password or certificates cannot be loaded.
     #[error(transparent)]
     Access(#[from] AccessError),
-    /// The output fails.
-    #[error("can't write the status")]
+    /// The output cannot be written.
+    #[error("cannot write the status")]
     Output(#[source] io::Error),
 }
 
-/// What each server said that did not tell.
+/// The error when no server reports the status. Holds each server's error.
 #[derive(Debug, Error)]
 pub struct NobodyTells(Vec<ReplicasError>);
 
 impl fmt::Display for NobodyTells {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no server tells how the replicas stand")?;
+        f.write_str("cannot get the cluster status from any server")?;
         self.0.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
         if self.is_connection_limit() {
             let alarm = Alarm::ConnectionLimit;
@@ -74,7 +75,7 @@ impl fmt::Display for NobodyTells {
 }
 
 impl NobodyTells {
-    /// Whether a server is up, and refused the connection because it has too many.
+    /// Returns whether a server is up but refused the connection at its connection limit.
     fn is_connection_limit(&self) -> bool {
         self.0.iter().any(|error| match error {
             ReplicasError::Client(ClientError::Refused { text, .. }) => text.starts_with("ERR max number of clients"),
@@ -107,13 +108,13 @@ impl Report {
     }
 }
 
-/// How the replicas stood at a look, and who said so.
+/// The result of one poll, and the address of the server that answered.
 #[derive(Debug)]
 struct Look {
     address: String,
     replicas: Vec<ReplicaRow>,
     alarms: Vec<AlarmRow>,
-    /// Servers that come back, and how far they are.
+    /// The address and progress of each recovering server.
     recoveries: Vec<(String, Recovery)>,
 }
 
@@ -124,10 +125,10 @@ impl Look {
     }
 }
 
-/// Shows how the replicas stand.
+/// Prints the cluster's status.
 ///
 /// # Errors
-/// The output fails. That replicas don't serve, or none answers, is an exit code.
+/// Fails if the output cannot be written. Unhealthy or unreachable replicas are reported through the exit code.
 pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
     let mut servers =
         Servers { addresses: arguments.connect.clone(), access: Access::read(&arguments.access)?, connected: None };
@@ -143,13 +144,13 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
         }
     };
     match outcome {
-        // Whoever reads it has seen enough. Other programs end so, by SIGPIPE; 0 would say that all replicas serve.
+        // The reader closed the pipe. Exit as if killed by SIGPIPE, because 0 would mean that the cluster is healthy.
         Err(StatusError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::from(128 + 13)),
         outcome => outcome,
     }
 }
 
-/// Looks again and again, until a signal comes.
+/// Polls and prints the status until a signal arrives.
 fn watch(servers: &mut Servers, interval: Duration) -> Result<ExitCode, StatusError> {
     let must_stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -186,17 +187,18 @@ fn print(text: &str) -> Result<(), StatusError> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(StatusError::Output)
 }
 
-/// Servers that are asked in turn, until one knows of a replica that serves: one that is stalled or cut off knows nothing of the others.
+/// The servers to query, in order, until one reports a serving replica. A stalled or partitioned server knows nothing
+/// about its peers.
 struct Servers {
     addresses: Vec<String>,
     access: Access,
-    /// The one that answered last.
+    /// The connection to the server that answered last.
     connected: Option<(String, Client)>,
 }
 
 impl Servers {
     fn look(&mut self) -> Result<Look, NobodyTells> {
-        // After an error it is connected to anew, and not asked first again.
+        // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()
             && let Ok(report) = Report::ask(&mut client)
             && (report.is_any_serving() || self.addresses.len() == 1)
@@ -232,7 +234,7 @@ impl Servers {
             self.connected = Some((address.clone(), client));
         }
         let mut told = vec![(address.clone(), own.ok().flatten())];
-        // Each tells of itself alone.
+        // Each server reports only its own recovery.
         if !replicas.iter().all(ReplicaRow::is_serving) {
             for other in self.addresses.iter().filter(|other| **other != address) {
                 let client = Client::connect_as(&self.access, other, GLANCE);

@@ -1,19 +1,19 @@
-//! A table of texts with lines around its columns.
+//! Renders a bordered table of strings.
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table};
 
-/// A column's name, and at which side of it its cells stand.
+/// A column's name and alignment.
 #[derive(Debug, Clone, Copy)]
 pub enum Column {
-    /// Texts.
+    /// Left-aligned, for text.
     Left(&'static str),
-    /// Numbers.
+    /// Right-aligned, for numbers.
     Right(&'static str),
 }
 
 impl Column {
-    /// Its name.
+    /// Returns the column's name.
     pub fn name(self) -> &'static str {
         match self {
             Column::Left(name) | Column::Right(name) => name,
@@ -28,7 +28,7 @@ impl Column {
     }
 }
 
-/// The table as text, which ends with a line end.
+/// Renders the table, with a trailing newline.
 pub fn table<const N: usize>(columns: [Column; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);

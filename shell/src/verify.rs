@@ -1,4 +1,4 @@
-//! `skink verify`: every checksum of a data directory or a backup.
+//! `skink verify`: checks every checksum of a data directory or a backup.
 
 use crate::cli::VerifyArguments;
 use crate::report;
@@ -12,18 +12,18 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// Why nothing could be verified.
+/// An error that prevented verification.
 #[derive(Debug, Error)]
-#[error("can't verify {folder}")]
+#[error("cannot verify {folder}")]
 pub struct VerifyError {
     folder: String,
     source: Fault,
 }
 
-/// Verifies the folder; what was checked is told on stdout, what is damaged on stderr.
+/// Verifies the directory, and prints a summary on stdout and any corruption on stderr.
 ///
 /// # Errors
-/// The folder is no data directory and no backup, or can't be read.
+/// Fails if the path is unreadable, or is neither a data directory nor a backup.
 pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     let started = Instant::now();
     let found = verify(&Environment::real(), &arguments.folder)
@@ -45,19 +45,19 @@ fn summary(folder: &Path, found: &VerifyReport, elapsed: Duration) -> String {
         ("checkpoints, by instance", checkpoints),
         ("keys in the newest checkpoint", found.live_records.to_string()),
         ("segment files", format!("{} ({})", found.segment_files, bytes(found.segment_bytes))),
-        ("frames in the log", found.log_frames.to_string()),
+        ("WAL frames", found.log_frames.to_string()),
     ];
     if found.torn > 0 {
-        lines.push(("torn last write", format!("{}, never acknowledged; no damage", bytes(found.torn))));
+        lines.push(("torn last write", format!("{}, never acknowledged; harmless", bytes(found.torn))));
     }
     if found.lent_files > 0 {
-        lines.push(("of them, still in the backup", format!("{}, which must stay", found.lent_files)));
+        lines.push(("segments still in the backup", format!("{}; keep the backup", found.lent_files)));
     }
     if found.incoming > 0 {
-        lines.push(("checkpoint being received", format!("{}, not in use; no damage", bytes(found.incoming))));
+        lines.push(("checkpoint being received", format!("{}, not in use; harmless", bytes(found.incoming))));
     }
     let result = match found.damage.len() {
-        0 => "clean: every checksum holds".to_string(),
+        0 => "clean: all checksums verified".to_string(),
         1 => "DAMAGED in 1 place".to_string(),
         places => format!("DAMAGED in {places} places"),
     };
@@ -70,7 +70,7 @@ fn summary(folder: &Path, found: &VerifyReport, elapsed: Duration) -> String {
     text
 }
 
-/// Bytes in a unit that people read.
+/// Formats a byte count in the largest binary unit that fits.
 pub fn bytes(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
@@ -89,7 +89,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_summary_says_what_was_checked() {
+    fn summary_lists_what_was_checked() {
         let clean = VerifyReport {
             segment_files: 2,
             segment_bytes: 3 << 20,
@@ -105,11 +105,11 @@ mod tests {
             VerifyReport { torn: 9, lent_files: 3, incoming: 2048, damage: vec![fault], ..VerifyReport::default() };
         let text = summary(Path::new("d"), &damaged, Duration::ZERO);
         assert!(text.contains("DAMAGED in 1 place") && text.contains("9 bytes, never acknowledged"), "{text}");
-        assert!(text.contains("2.0 KiB, not in use") && text.contains("3, which must stay"), "{text}");
+        assert!(text.contains("2.0 KiB, not in use") && text.contains("3; keep the backup"), "{text}");
     }
 
     #[test]
-    fn a_folder_that_is_no_data_directory_is_an_error() {
+    fn non_data_directory_is_error() {
         let folder = tempfile::tempdir().unwrap();
         assert!(run(&VerifyArguments { folder: folder.path().to_path_buf() }).is_err());
     }

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Path of `skink`, built from the present sources in the profile of this test. `SKINK_BINARY` names another one.
+/// Returns the path of `skink`, built from the current sources in this test's profile. `SKINK_BINARY` overrides it.
 ///
 /// # Panics
-/// It can't be built.
+/// Panics if the build fails.
 pub fn skink() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("SKINK_BINARY") {
@@ -16,25 +16,25 @@ pub fn skink() -> &'static Path {
     })
 }
 
-/// Asks cargo, which knows where its output goes, and does nothing where all is built.
+/// Runs `cargo build`, which is a no-op if the binary is current, and returns the path that it reports.
 fn build() -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
-    // target/PROFILE/deps/TEST, with another folder in between for another platform.
-    let profile_folder = test.parent().and_then(Path::parent).expect("a test lies in a folder of cargo's");
+    // The path is target/PROFILE/deps/TEST, with an extra directory when cross-compiling.
+    let profile_folder = test.parent().and_then(Path::parent).expect("tests run from cargo's target directory");
     let profile = match profile_folder.file_name().and_then(|name| name.to_str()) {
         None | Some("debug") => "dev",
         Some(name) => name,
     };
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // What cargo tells this test of its package. The build script of `ring` watches these: it would run again here, and again
-    // in the next build outside, and all that depends on it would be built anew.
+    // Remove the package variables that cargo set for this test. The build script of `ring` watches them, so it and all
+    // its dependents would be rebuilt here and again in the next outer build.
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
             cargo.env_remove(name);
         }
     }
-    // Beside a test, cargo gives all crates the features that the tests have built them with, so that only the shell is left to build.
-    // `testing` is among them: it adds switches and constructors, of which the binary uses none.
+    // Building a test too makes cargo use the same features as the test build, so only the shell needs compiling. That
+    // includes `testing`, whose switches and constructors the binary does not use.
     let output = cargo
         .args(["build", "--workspace", "--bin", "skink", "--test", "tidy"])
         .args(["--message-format", "json", "--profile", profile])
@@ -49,5 +49,5 @@ fn build() -> PathBuf {
         let (_, rest) = line.split_once("\"executable\":\"")?;
         rest.split_once('"').map(|(path, _)| PathBuf::from(path)).filter(|path| path.ends_with("skink"))
     });
-    executable.expect("cargo tells where the binary is")
+    executable.expect("cargo reports the binary's path")
 }

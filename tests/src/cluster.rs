@@ -1,7 +1,7 @@
-//! A cluster of three replicas, each a process of its own.
+//! A cluster of three replica processes.
 //!
-//! Every cluster has loopback addresses of its own, so that tests that run at the same time don't meet, and a replica
-//! that starts again finds its ports free: no connection that goes out ever takes one there.
+//! Each cluster has its own loopback addresses. Concurrent tests therefore do not collide, and a restarted replica
+//! finds its ports free, because outgoing connections never use those addresses.
 
 use crate::forwarder::Network;
 use crate::server::Refusal;
@@ -12,33 +12,33 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Numbers of the replicas.
+/// The replica numbers.
 pub const REPLICAS: [usize; 3] = [1, 2, 3];
-/// The replicas but this one.
+/// Returns all replicas except `replica`.
 pub fn others(replica: usize) -> Vec<usize> {
     REPLICAS.into_iter().filter(|other| *other != replica).collect()
 }
 
-/// How long a cluster may take to get somewhere on a busy machine.
+/// Timeout for the cluster to reach an expected state on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Longer than a replica can be paused without noticing it.
+/// A pause long enough for a replica to detect it as a stall.
 const STANDSTILL: Duration = Duration::from_millis(600);
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
 
-/// Where the replicas of a cluster are: `127.A.B.N` is that of replica N, and `127.A.B.NM` the way from N to M.
+/// A cluster's addresses: replica N is at `127.A.B.N`, and the forwarder from N to M is at `127.A.B.NM`.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
     net: (u8, u8),
 }
 
 impl Addresses {
-    /// Some that nobody has.
+    /// Picks a random unused address range.
     ///
     /// # Panics
-    /// There are none.
+    /// Panics if none is found.
     pub fn free() -> Addresses {
         let mut random = rand::rng();
         let any = (0..100).map(|_| Addresses { net: (random.random_range(1..=254), random.random_range(0..=254)) });
@@ -53,22 +53,22 @@ impl Addresses {
         format!("127.{}.{}.{last}", self.net.0, self.net.1)
     }
 
-    /// Where a replica listens for clients.
+    /// Returns a replica's client address.
     pub fn client(self, replica: usize) -> String {
         format!("{}:{CLIENT_PORT}", self.host(replica))
     }
 
-    /// Where a replica listens for others.
+    /// Returns a replica's peer address.
     pub fn peer(self, replica: usize) -> String {
         format!("{}:{PEER_PORT}", self.host(replica))
     }
 
-    /// Where a replica reaches another one, if something lies in between.
+    /// Returns the address of the forwarder through which `from` reaches `to`.
     pub fn way(self, from: usize, to: usize) -> String {
         format!("{}:{PEER_PORT}", self.host(10 * from + to))
     }
 
-    /// What `--cluster` is at a replica.
+    /// Returns the value of `--cluster` for replica `own`.
     pub fn members(self, own: usize, has_network: bool) -> String {
         let entry = |replica: usize| match has_network && replica != own {
             true => format!("{replica}={}", self.way(own, replica)),
@@ -77,7 +77,7 @@ impl Addresses {
         REPLICAS.map(entry).join(",")
     }
 
-    /// All options that make a server this replica.
+    /// Returns the flags that start a server as `replica`, followed by `more`.
     pub fn options(self, replica: usize, has_network: bool, more: &[&str]) -> Vec<String> {
         let (number, members) = (replica.to_string(), self.members(replica, has_network));
         let own = ["--listen", &self.client(replica), "--replica", &number, "--cluster", &members];
@@ -85,44 +85,44 @@ impl Addresses {
     }
 }
 
-/// Three replicas, which end with this value.
+/// Three replicas, which are killed on drop.
 pub struct Cluster {
     servers: Vec<Server>,
     addresses: Addresses,
     network: Option<Network>,
-    /// Removed last.
+    /// Declared last, so that it is removed after the servers exit.
     folder: TempDir,
 }
 
 impl Cluster {
-    /// A new cluster.
+    /// Starts a new cluster.
     ///
     /// # Panics
-    /// A replica does not start.
+    /// Panics if a replica does not start.
     pub fn start(options: &[&str]) -> Cluster {
         Cluster::start_on(options, |folder, replica| folder.join(format!("data-{replica}")))
     }
 
-    /// A new cluster whose data directories are these.
+    /// Starts a new cluster on the data directories that `data` returns.
     ///
     /// # Panics
-    /// A replica does not start.
+    /// Panics if a replica does not start.
     pub fn start_on(options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
         Cluster::begin(Addresses::free(), None, [options; 3], data)
     }
 
-    /// A new cluster each of whose replicas has options of its own.
+    /// Starts a new cluster with different options for each replica.
     ///
     /// # Panics
-    /// A replica does not start.
+    /// Panics if a replica does not start.
     pub fn start_each(options: [&[&str]; 3]) -> Cluster {
         Cluster::begin(Addresses::free(), None, options, |folder, replica| folder.join(format!("data-{replica}")))
     }
 
-    /// A new cluster with a network that can be cut.
+    /// Starts a new cluster on a network that can be partitioned.
     ///
     /// # Panics
-    /// A replica does not start.
+    /// Panics if a replica does not start.
     pub fn start_with_network(options: &[&str]) -> Cluster {
         let addresses = Addresses::free();
         let network = Network::new(addresses);
@@ -138,7 +138,7 @@ impl Cluster {
         let folder = tempfile::tempdir().expect("a folder for the data");
         let data: Vec<PathBuf> = REPLICAS.iter().map(|replica| data(folder.path(), *replica)).collect();
         let has_network = network.is_some();
-        // None is ready before all are there.
+        // Start them concurrently: no replica is ready until all are up.
         let servers = std::thread::scope(|scope| {
             let start = |replica: usize, data: &Path| {
                 let options = addresses.options(replica, has_network, options[replica - 1]);
@@ -153,46 +153,46 @@ impl Cluster {
         cluster
     }
 
-    /// Where its replicas are.
+    /// Returns the replicas' addresses.
     pub fn addresses(&self) -> Addresses {
         self.addresses
     }
 
-    /// The network between the replicas.
+    /// Returns the network between the replicas.
     ///
     /// # Panics
-    /// The cluster was started without.
+    /// Panics if the cluster was started without one.
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("the cluster was started with a network")
     }
 
-    /// The folder with all data directories but those that lie elsewhere.
+    /// Returns the temporary directory that holds the data directories by default.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// A replica's server.
+    /// Returns a replica's server.
     pub fn server(&self, replica: usize) -> &Server {
         &self.servers[replica - 1]
     }
 
-    /// A replica's server.
+    /// Returns a replica's server for modification.
     pub fn server_mut(&mut self, replica: usize) -> &mut Server {
         &mut self.servers[replica - 1]
     }
 
-    /// A client of a replica.
+    /// Connects to a replica.
     ///
     /// # Panics
-    /// The replica does not take it.
+    /// Panics if the connection fails.
     pub fn wire(&self, replica: usize) -> Wire {
         self.server(replica).wire()
     }
 
-    /// Kills a replica as `kill -9` does.
+    /// Kills a replica with SIGKILL.
     ///
     /// # Panics
-    /// It had ended by itself.
+    /// Panics if the replica had already exited.
     pub fn kill9(&mut self, replica: usize) {
         self.server_mut(replica).kill9();
     }
@@ -200,39 +200,39 @@ impl Cluster {
     /// Kills all replicas at once.
     ///
     /// # Panics
-    /// One had ended by itself.
+    /// Panics if a replica had already exited.
     pub fn kill9_all(&mut self) {
         std::thread::scope(|scope| self.servers.iter_mut().for_each(|server| drop(scope.spawn(|| server.kill9()))));
     }
 
-    /// Starts a replica again.
+    /// Restarts a replica.
     ///
     /// # Panics
-    /// It does not start.
+    /// Panics if it does not start.
     pub fn restart(&mut self, replica: usize) {
         self.server_mut(replica).restart();
     }
 
-    /// Starts all replicas again.
+    /// Restarts all replicas.
     ///
     /// # Panics
-    /// One does not start.
+    /// Panics if one does not start.
     pub fn restart_all(&mut self) {
         std::thread::scope(|scope| self.servers.iter_mut().for_each(|server| drop(scope.spawn(|| server.restart()))));
     }
 
-    /// Starts a replica again that may refuse to.
+    /// Restarts a replica that may refuse to start.
     ///
     /// # Errors
-    /// It ended before it was ready.
+    /// Fails if the replica exits before it is ready.
     ///
     /// # Panics
-    /// It still runs.
+    /// Panics if the replica is still running.
     pub fn try_restart(&mut self, replica: usize) -> Result<(), Refusal> {
         self.server_mut(replica).try_restart()
     }
 
-    /// What a replica says of itself in `INFO`; `None` where it does not answer.
+    /// Returns a field of a replica's `INFO`, or `None` if the replica does not answer.
     pub fn info(&self, replica: usize, field: &str) -> Option<String> {
         let mut wire = Wire::try_connect(&self.addresses.client(replica)).ok()?;
         wire.set_patience(Duration::from_secs(5));
@@ -241,27 +241,27 @@ impl Cluster {
         text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(|value| value.trim().to_string())
     }
 
-    /// Waits until a field of `INFO` is as it should be.
+    /// Waits until an `INFO` field satisfies `is_right`.
     ///
     /// # Panics
-    /// It never is.
+    /// Panics on timeout.
     pub fn wait_for_info(&self, replica: usize, field: &str, is_right: impl Fn(&str) -> bool) {
         let found = || self.info(replica, field).unwrap_or_default();
         wait_until(&format!("{field} of replica {replica}"), || is_right(&found()), || self.tell(found()));
     }
 
-    /// The replica that leads, once all that run and are not paused agree on it.
+    /// Waits until all responsive replicas agree on a leader, and returns it.
     ///
     /// # Panics
-    /// They never do.
+    /// Panics on timeout.
     pub fn leader(&self) -> usize {
         self.leader_of(&REPLICAS)
     }
 
-    /// The replica that leads, once these agree on it and it is one of them.
+    /// Waits until `replicas` agree on a leader among themselves, and returns it.
     ///
     /// # Panics
-    /// They never do.
+    /// Panics on timeout.
     pub fn leader_of(&self, replicas: &[usize]) -> usize {
         let seen = || replicas.iter().filter_map(|replica| self.info(*replica, "leader_id")).collect::<Vec<_>>();
         let agreed = || {
@@ -275,25 +275,25 @@ impl Cluster {
         agreed().unwrap_or_else(|| self.leader_of(replicas))
     }
 
-    /// A replica that does not lead.
+    /// Returns a follower.
     ///
     /// # Panics
-    /// Nobody leads.
+    /// Panics if no leader is elected.
     pub fn follower(&self) -> usize {
         self.leader() % REPLICAS.len() + 1
     }
 
-    /// Lets a replica lead: whoever does is paused, while the third one does not stand for it.
+    /// Makes `replica` the leader, by pausing the current leader while the third replica is ineligible.
     ///
     /// # Panics
-    /// It never is.
+    /// Panics if `replica` does not become the leader.
     pub fn make_leader(&mut self, replica: usize) {
         for _ in 0..30 {
             let leader = self.leader();
             if leader == replica {
                 return;
             }
-            // Who has just stood still votes, and leaves it to others to lead.
+            // A replica that has just stalled votes but does not campaign.
             let rival = self.server(REPLICAS.iter().sum::<usize>() - leader - replica);
             rival.pause();
             std::thread::sleep(STANDSTILL);
@@ -302,25 +302,25 @@ impl Cluster {
             self.leader_of(&others(leader));
             self.server(leader).resume();
         }
-        panic!("replica {replica} never leads: {}", self.tell(()));
+        panic!("replica {replica} did not become the leader: {}", self.tell(()));
     }
 
-    /// Rows of a `SHOW` statement, without the names of columns.
+    /// Returns the rows of a `SHOW` statement, without the header row.
     ///
     /// # Panics
-    /// There is no such thing to show.
+    /// Panics if the statement fails.
     pub fn show(&self, replica: usize, what: &str) -> Vec<Vec<String>> {
         let mut connection = self.server(replica).connect();
         let text = format!("SHOW {what}");
-        let rows: Vec<Vec<String>> = redis::cmd("STATEMENT").arg(text).query(&mut connection).expect("it can be shown");
+        let rows: Vec<Vec<String>> = redis::cmd("STATEMENT").arg(text).query(&mut connection).expect("SHOW succeeds");
         rows.into_iter().skip(1).collect()
     }
 
-    /// Waits until all replicas have executed the same and takes a checkpoint of it, in which their states must be the
-    /// same; nobody may write meanwhile.
+    /// Waits until all replicas have executed the same instance, takes a checkpoint, and checks that their states are
+    /// equal. No client may write during the check.
     ///
     /// # Panics
-    /// They never get there.
+    /// Panics if the replicas do not converge.
     pub fn assert_states_equal(&self) {
         let states = |replica: usize| -> Vec<(String, String, String)> {
             let rows = self.show(replica, "SEGMENTS");
@@ -338,20 +338,20 @@ impl Cluster {
         wait_until("all states to be equal", are_equal, || self.tell((states(1), states(2), states(3))));
     }
 
-    /// Takes a checkpoint at a replica, when it can, and says at which instance.
+    /// Takes a checkpoint on a replica, retrying until it succeeds, and returns its instance.
     ///
     /// # Panics
-    /// It never can.
+    /// Panics on timeout.
     pub fn checkpoint(&self, replica: usize) -> u64 {
         let reply = || self.wire(replica).say("CHECKPOINT");
         wait_until("a checkpoint", || reply() == "+OK\\r\\n", || self.tell(reply()));
         self.info(replica, "last_checkpoint_instance").and_then(|instance| instance.parse().ok()).expect("an instance")
     }
 
-    /// Checks that all states are equal, stops all replicas in order, and runs `skink verify` on all directories.
+    /// Checks that all states are equal, shuts down all replicas gracefully, and runs `skink verify` on each directory.
     ///
     /// # Panics
-    /// Something is wrong.
+    /// Panics if any step fails.
     pub fn finish(mut self) {
         self.leader();
         self.assert_states_equal();
@@ -368,14 +368,14 @@ impl Cluster {
     }
 }
 
-/// Waits until something is so.
+/// Polls until `is_so` returns true.
 ///
 /// # Panics
-/// It never is; the message has what was found in the end.
+/// Panics on timeout, with `what` and the result of `found` in the message.
 pub fn wait_until(what: &str, is_so: impl Fn() -> bool, found: impl Fn() -> String) {
     let began = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}: {}", found());
+        assert!(began.elapsed() < PATIENCE, "timed out waiting for {what}: {}", found());
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -1,11 +1,11 @@
-//! The network between replicas: what each sends to another goes through this process, which can hold it back.
+//! A TCP proxy between replicas, for simulating network partitions.
 //!
 //! ```text
-//! replica N --> 127.A.B.NM (here) --> replica M        a connection, and both directions of it
+//! replica N --> 127.A.B.NM (this proxy) --> replica M        one connection, in both directions
 //! ```
 //!
-//! A direction that is cut takes nothing and says nothing, as a network does that loses packets: what was sent
-//! arrives when it is healed, if the connection is still there.
+//! A cut direction silently stops forwarding, like a network that drops packets. The data is delivered after the cut
+//! heals, if the connection is still open.
 
 use crate::cluster::{Addresses, REPLICAS};
 use std::collections::BTreeSet;
@@ -15,14 +15,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How often a forwarder looks at what it may do.
+/// How often a forwarder thread polls the shared state.
 const STEP: Duration = Duration::from_millis(5);
 
-/// What may not pass, and whether all is over.
+/// The directions that are cut, and the shutdown flag.
 #[derive(Default)]
 struct State {
     cut: BTreeSet<(usize, usize)>,
-    /// Connections older than this are broken off.
+    /// Connections from an earlier epoch are closed.
     epoch: u64,
     is_over: bool,
 }
@@ -33,7 +33,7 @@ fn lock(state: &Shared) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// All ways between replicas, which end with this value.
+/// The forwarders between all pairs of replicas, which stop on drop.
 pub struct Network {
     state: Shared,
     threads: Vec<JoinHandle<()>>,
@@ -52,12 +52,12 @@ impl Network {
         Network { threads: threads.collect(), state }
     }
 
-    /// From now on, nothing passes from one replica to another.
+    /// Blocks traffic from one replica to another.
     pub fn cut(&self, from: usize, to: usize) {
         lock(&self.state).cut.insert((from, to));
     }
 
-    /// From now on, nothing passes between a replica and the others.
+    /// Blocks all traffic to and from a replica.
     pub fn cut_off(&self, replica: usize) {
         for other in REPLICAS.into_iter().filter(|other| *other != replica) {
             self.cut(replica, other);
@@ -65,12 +65,12 @@ impl Network {
         }
     }
 
-    /// From now on everything passes.
+    /// Unblocks all traffic.
     pub fn heal(&self) {
         lock(&self.state).cut.clear();
     }
 
-    /// Breaks all connections off, as a box in between does that starts again.
+    /// Closes all connections, as a restarting middlebox would.
     pub fn break_all(&self) {
         lock(&self.state).epoch += 1;
     }
@@ -79,12 +79,12 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         lock(&self.state).is_over = true;
-        // They end by themselves within a step.
+        // The threads exit within one `STEP`.
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
-/// Takes connections from a replica, and makes as many to the other.
+/// Accepts connections from one replica, and opens a matching connection to the other for each.
 fn accept(listener: &TcpListener, (from, to): (usize, usize), target: &str, state: &Shared) {
     while !lock(state).is_over {
         let Ok((near, _)) = listener.accept() else {
@@ -101,7 +101,7 @@ fn accept(listener: &TcpListener, (from, to): (usize, usize), target: &str, stat
     }
 }
 
-/// Carries what comes in one direction, while that may pass.
+/// Forwards one direction of a connection while that direction is not cut.
 fn carry(mut input: TcpStream, mut output: TcpStream, way: (usize, usize), epoch: u64, state: &Shared) {
     let is_set = input.set_nonblocking(false).and(input.set_read_timeout(Some(STEP * 4))).and(output.set_nodelay(true));
     let mut buffer = vec![0; 64 << 10];
@@ -125,7 +125,7 @@ fn carry(mut input: TcpStream, mut output: TcpStream, way: (usize, usize), epoch
                 Err(error) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&error.kind()) => {}
                 Err(_) => break,
             }
-            // It may have been cut meanwhile.
+            // The direction may have been cut during the read.
             continue;
         }
         if output.write_all(&buffer[held.clone()]).is_err() {
@@ -133,7 +133,7 @@ fn carry(mut input: TcpStream, mut output: TcpStream, way: (usize, usize), epoch
         }
         held = 0..0;
     }
-    // The other direction ends with this one.
+    // Close the other direction too.
     let _ = input.shutdown(Shutdown::Both);
     let _ = output.shutdown(Shutdown::Both);
 }

@@ -1,16 +1,16 @@
-//! What the tests of the whole system share: the real binary on a data directory of its own, killed and started
-//! at will, and clients down to single bytes.
+//! Shared harness for the system tests: runs, kills and restarts the real binary, and provides byte-level clients.
 //!
 //! ```text
-//! binary        builds and finds `skink`
-//! server        runs it: start, kill -9, stop, start again; what it refuses; `skink verify`
-//! cluster       three of it: the replicas of a cluster, on addresses of their own
-//! forwarder     the network between them, where it can be cut
-//! small_disk    a disk that is full
-//! wire          a client that sends any bytes and sees the exact bytes of each reply
-//! watchdog      ends a test that hangs, and the servers with it
-//! tools         programs that may not be there
-//! redis_server  one of them: Redis
+//! binary        builds and locates `skink`
+//! server        one server process: start, kill -9, stop, restart; start-up failures; `skink verify`
+//! cluster       three replicas on their own addresses
+//! forwarder     a network between them that can be partitioned
+//! limited       a server under resource limits
+//! small_disk    a small file system that can fill up or stall
+//! wire          a client that sends arbitrary bytes and returns the exact bytes of each reply
+//! watchdog      kills a test that hangs, and its servers
+//! tools         external programs that may be missing
+//! redis_server  a real Redis to compare with
 //! ```
 
 pub mod binary;
@@ -30,7 +30,7 @@ pub use server::Server;
 pub use watchdog::Watchdog;
 pub use wire::Wire;
 
-/// A random number for a test to start from, which is printed: set `SKINK_SEED` to it to repeat the run.
+/// Picks and prints a random seed for a test. Set `SKINK_SEED` to reproduce a run.
 pub fn seed(test: &str) -> u64 {
     let given = std::env::var("SKINK_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = given.unwrap_or_else(rand::random);

@@ -6,14 +6,14 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// `skink`, started by a shell that has run `ulimit` with these arguments.
+/// Returns a command that runs `skink` under `ulimit` with the arguments in `limit`.
 pub fn command(limit: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", &format!("ulimit {limit} && exec \"$0\" \"$@\"")]).arg(binary::skink());
     command
 }
 
-/// `skink serve` under a limit, on `data` in this folder.
+/// Returns a command that runs `skink serve` under a limit, on `folder/data`.
 pub fn serve(folder: &Path, limit: &str, options: &[&str]) -> Command {
     let mut command = command(limit);
     command.args(["serve", "--listen", "127.0.0.1:0", "--data"]).arg(folder.join("data")).args(options);
@@ -31,7 +31,7 @@ impl LimitedServer {
     /// Runs [`serve`] and waits until the server is ready.
     ///
     /// # Panics
-    /// It does not start.
+    /// Panics if the server does not start.
     pub fn start(folder: &Path, limit: &str, options: &[&str]) -> LimitedServer {
         let log = folder.join("log");
         let stderr = std::fs::File::create(&log).expect("a file for the log");
@@ -45,22 +45,22 @@ impl LimitedServer {
         server
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// A new connection.
+    /// Opens a new connection.
     pub fn wire(&self) -> Wire {
         Wire::connect(&self.address)
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it has logged.
+    /// Returns the server's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -68,7 +68,7 @@ impl LimitedServer {
 
 impl Drop for LimitedServer {
     fn drop(&mut self) {
-        // Both fail only if it has ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         watchdog::forget(Pid::from_child(&self.child));

@@ -1,4 +1,4 @@
-//! Redis itself, to compare with.
+//! A real Redis server, for differential tests.
 
 use crate::{Wire, watchdog};
 use rustix::process::Pid;
@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long it may take to start on a busy machine.
+/// Start-up timeout on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A `redis-server` that keeps nothing, which ends with this value.
+/// A `redis-server` without persistence, which is killed on drop.
 pub struct RedisServer {
     child: Child,
     address: String,
@@ -18,21 +18,21 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts it with one database, as Skink has.
+    /// Starts Redis with a single database, like Skink.
     ///
     /// # Panics
-    /// It can't be run, or does not start.
+    /// Panics if Redis does not start.
     pub fn start() -> RedisServer {
         RedisServer::start_with(&[])
     }
 
-    /// The same with more arguments.
+    /// Starts Redis like [`RedisServer::start`], with extra arguments.
     ///
     /// # Panics
-    /// It can't be run, or does not start.
+    /// Panics if Redis does not start.
     pub fn start_with(arguments: &[&str]) -> RedisServer {
         let folder = tempfile::tempdir().expect("a folder for it");
-        // Somebody may take the port in between: then the next one.
+        // Another process may take the port before Redis binds it, so retry with a new one.
         for _ in 0..10 {
             let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
             let address = free.expect("there are free ports");
@@ -59,10 +59,10 @@ impl RedisServer {
         panic!("redis-server does not start");
     }
 
-    /// A client down to bytes.
+    /// Opens a byte-level connection.
     ///
     /// # Panics
-    /// It does not take it.
+    /// Panics if the connection fails.
     pub fn wire(&self) -> Wire {
         Wire::connect(&self.address)
     }
@@ -70,7 +70,7 @@ impl RedisServer {
 
 impl Drop for RedisServer {
     fn drop(&mut self) {
-        // Both fail only where it has ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         watchdog::forget(Pid::from_child(&self.child));

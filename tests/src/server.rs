@@ -1,4 +1,4 @@
-//! The real server, as a process of its own.
+//! Runs the real server as a child process.
 
 use crate::{Wire, binary, watchdog};
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,25 +11,25 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a server may take to start or to stop on a busy machine.
+/// Timeout for a server to start or stop on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A server, which ends with this value.
+/// A server process, which is killed on drop.
 pub struct Server {
     child: Child,
     address: String,
     data: PathBuf,
     log: PathBuf,
     options: Vec<String>,
-    /// Removed last.
+    /// Declared last, so that it is removed after the server exits.
     _folder: Option<TempDir>,
 }
 
 impl Server {
-    /// A server on a new data directory.
+    /// Starts a server on a new data directory.
     ///
     /// # Panics
-    /// It does not start.
+    /// Panics if the server does not start.
     pub fn start(options: &[&str]) -> Server {
         let folder = tempfile::tempdir().expect("a folder for the data");
         let data = folder.path().join("data");
@@ -38,10 +38,10 @@ impl Server {
         server
     }
 
-    /// A server on this data directory, whose log stands beside it.
+    /// Starts a server on `data`, with its log file next to that directory.
     ///
     /// # Panics
-    /// It does not start.
+    /// Panics if the server does not start.
     pub fn on(data: &Path, options: &[&str]) -> Server {
         match Server::try_on(data, options) {
             Ok(server) => server,
@@ -49,13 +49,13 @@ impl Server {
         }
     }
 
-    /// A server on this data directory, or what it printed when it refused to start.
+    /// Starts a server on `data` that may refuse to start.
     ///
     /// # Errors
-    /// It ended before it was ready.
+    /// Fails with the server's output if it exits before it is ready.
     ///
     /// # Panics
-    /// It neither gets ready nor ends.
+    /// Panics if the server neither becomes ready nor exits.
     pub fn try_on(data: &Path, options: &[&str]) -> Result<Server, Refusal> {
         let log = data.with_extension("log");
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
@@ -63,74 +63,74 @@ impl Server {
         Ok(Server { child, address, data: data.to_path_buf(), log, options, _folder: None })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The port that it listens on.
+    /// Returns the listen port.
     pub fn port(&self) -> &str {
         self.address.rsplit(':').next().unwrap_or_default()
     }
 
-    /// The process.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// The data directory.
+    /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// All that its processes logged.
+    /// Returns the server's log, across all restarts.
     pub fn log(&self) -> String {
         std::fs::read(&self.log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
     }
 
-    /// A client down to bytes.
+    /// Opens a byte-level connection.
     ///
     /// # Panics
-    /// The server does not take it.
+    /// Panics if the connection fails.
     pub fn wire(&self) -> Wire {
         Wire::connect(&self.address)
     }
 
-    /// A connection of the redis crate.
+    /// Opens a connection with the redis crate.
     ///
     /// # Panics
-    /// The server does not take it.
+    /// Panics if the connection fails.
     pub fn connect(&self) -> redis::Connection {
         self.connect_as("")
     }
 
-    /// A connection of the redis crate that speaks RESP3.
+    /// Opens a RESP3 connection with the redis crate.
     ///
     /// # Panics
-    /// The server does not take it.
+    /// Panics if the connection fails.
     pub fn connect_resp3(&self) -> redis::Connection {
         self.connect_as("?protocol=resp3")
     }
 
     fn connect_as(&self, query: &str) -> redis::Connection {
-        let client = redis::Client::open(format!("redis://{}/{query}", self.address)).expect("an address of redis'");
+        let client = redis::Client::open(format!("redis://{}/{query}", self.address)).expect("a valid Redis URL");
         let connection = client.get_connection().expect("the server takes a connection");
         connection.set_read_timeout(Some(PATIENCE)).expect("a socket has timeouts");
         connection
     }
 
-    /// Whether the process runs.
+    /// Returns whether the process is running.
     ///
     /// # Panics
-    /// The system does not tell.
+    /// Panics on an OS error.
     pub fn is_alive(&mut self) -> bool {
         self.child.try_wait().expect("a child can be watched").is_none()
     }
 
-    /// Kills it as `kill -9` does.
+    /// Kills the server with SIGKILL.
     ///
     /// # Panics
-    /// It had ended by itself.
+    /// Panics if the server had already exited.
     pub fn kill9(&mut self) {
         let ended = self.child.try_wait().expect("a child can be watched");
         assert!(ended.is_none(), "the server ended by itself with {ended:?}; its log:\n{}", self.log());
@@ -138,19 +138,19 @@ impl Server {
         self.wait_for_end();
     }
 
-    /// Asks it to stop, waits until it has, and checks that it did so in order.
+    /// Shuts the server down gracefully and waits for it to exit.
     ///
     /// # Panics
-    /// It does not stop, or not with exit code 0.
+    /// Panics on timeout or a nonzero exit code.
     pub fn stop(&mut self) {
         let status = self.terminate();
         assert!(status.success(), "the server stopped with {status}; its log:\n{}", self.log());
     }
 
-    /// Sends SIGTERM and waits for the end, whatever it is.
+    /// Sends SIGTERM and returns the exit status.
     ///
     /// # Panics
-    /// It does not end.
+    /// Panics on timeout.
     pub fn terminate(&mut self) -> ExitStatus {
         self.ask_to_stop();
         self.wait_for_end()
@@ -159,31 +159,31 @@ impl Server {
     /// Sends SIGTERM.
     ///
     /// # Panics
-    /// It has ended.
+    /// Panics if the server has exited.
     pub fn ask_to_stop(&self) {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("a child can be signalled");
     }
 
-    /// Stops it as SIGSTOP does: it keeps its sockets, and does nothing.
+    /// Suspends the server with SIGSTOP. Its sockets stay open.
     ///
     /// # Panics
-    /// It has ended.
+    /// Panics if the server has exited.
     pub fn pause(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).expect("a child can be signalled");
     }
 
-    /// Lets it go on after a pause.
+    /// Resumes a paused server.
     ///
     /// # Panics
-    /// It has ended.
+    /// Panics if the server has exited.
     pub fn resume(&self) {
         kill_process(Pid::from_child(&self.child), Signal::CONT).expect("a child can be signalled");
     }
 
-    /// Waits for an end that something else brings about.
+    /// Waits for the server to exit, without signalling it.
     ///
     /// # Panics
-    /// It does not end.
+    /// Panics on timeout.
     pub fn wait_for_end(&mut self) -> ExitStatus {
         let asked = Instant::now();
         loop {
@@ -196,10 +196,10 @@ impl Server {
         }
     }
 
-    /// Starts it again after its end, on the same data directory.
+    /// Restarts an exited server on the same data directory.
     ///
     /// # Panics
-    /// It does not start.
+    /// Panics if the server does not start.
     pub fn restart(&mut self) {
         match self.try_restart() {
             Ok(()) => {}
@@ -207,23 +207,23 @@ impl Server {
         }
     }
 
-    /// Starts it again after its end.
+    /// Restarts an exited server that may refuse to start.
     ///
     /// # Errors
-    /// It ended before it was ready.
+    /// Fails if the server exits before it is ready.
     ///
     /// # Panics
-    /// It still runs.
+    /// Panics if the server is still running.
     pub fn try_restart(&mut self) -> Result<(), Refusal> {
         assert!(!self.is_alive(), "the server still runs");
         (self.child, self.address) = spawn(&self.data, &self.log, &self.options)?;
         Ok(())
     }
 
-    /// Starts it again after its end, and kills it after so long, however far it has got.
+    /// Restarts an exited server and kills it after `after`, whether or not it is ready.
     ///
     /// # Panics
-    /// It still runs.
+    /// Panics if the server is still running.
     pub fn kill9_while_starting(&mut self, after: Duration) {
         assert!(!self.is_alive(), "the server still runs");
         self.child = process(&self.data, &self.log, &self.options);
@@ -231,10 +231,10 @@ impl Server {
         self.kill9();
     }
 
-    /// A number of INFO.
+    /// Returns a numeric `INFO` field.
     ///
     /// # Panics
-    /// There is no such field.
+    /// Panics if the field is missing or not a number.
     pub fn info(&self, field: &str) -> u64 {
         let text = String::from_utf8(self.wire().call(&[b"INFO"])).expect("INFO is text");
         let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -242,21 +242,21 @@ impl Server {
         number.unwrap_or_else(|| panic!("INFO has no number {field}: {text}"))
     }
 
-    /// Memory of the process that is not pages of mapped files, in bytes.
+    /// Returns the process's resident anonymous memory, which excludes mapped files, in bytes.
     ///
     /// # Panics
-    /// The system does not tell.
+    /// Panics if `/proc` does not report it.
     pub fn anonymous_memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the process runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux tells RssAnon");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux reports RssAnon");
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number of KiB");
         kib << 10
     }
 
-    /// Waits until a number of INFO is as it should be.
+    /// Waits until a numeric `INFO` field satisfies `is_right`.
     ///
     /// # Panics
-    /// It never is.
+    /// Panics on timeout.
     pub fn wait_for_info(&self, field: &str, is_right: impl Fn(u64) -> bool) {
         let asked = Instant::now();
         while !is_right(self.info(field)) {
@@ -268,7 +268,7 @@ impl Server {
     /// Checks that `skink verify` finds the data directory clean.
     ///
     /// # Panics
-    /// It does not.
+    /// Panics if it finds corruption.
     pub fn assert_verifies(&self) {
         let verified = verify(&self.data);
         assert!(verified.is_clean, "skink verify: {}\nthe server's log:\n{}", verified.text, self.log());
@@ -277,7 +277,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both fail only where it has ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         watchdog::forget(Pid::from_child(&self.child));
@@ -291,12 +291,12 @@ impl Drop for Server {
     }
 }
 
-/// A server that did not start.
+/// The result of a server that refused to start.
 #[derive(Debug)]
 pub struct Refusal {
-    /// How it ended.
+    /// The exit status.
     pub status: ExitStatus,
-    /// What this process printed on stderr.
+    /// This attempt's output on stderr.
     pub text: String,
 }
 
@@ -311,7 +311,7 @@ fn process(data: &Path, log: &Path, options: &[String]) -> Child {
         .args(["--log", "info"])
         .args(listen)
         .args(options)
-        // The message is enough, and the log is read by people.
+        // Keep the log readable: the panic message is enough.
         .env("RUST_BACKTRACE", "0")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -329,7 +329,7 @@ fn spawn(data: &Path, log: &Path, options: &[String]) -> Result<(Child, String),
     if let Some(address) = line.as_deref().and_then(address_in) {
         return Ok((child, address.to_string()));
     }
-    // Without the line it has ended, or never will by itself.
+    // The server has exited, or is hung and must be killed.
     if line.is_none() {
         let _ = child.kill();
     }
@@ -341,10 +341,10 @@ fn spawn(data: &Path, log: &Path, options: &[String]) -> Result<(Child, String),
     Err(Refusal { status, text })
 }
 
-/// The first line on stdout, empty where there is none; `None` if neither it nor the end comes.
+/// Returns the first line of stdout, an empty string if the server exits first, or `None` on timeout.
 fn ready_line(stdout: ChildStdout) -> Option<String> {
     let (sender, receiver) = mpsc::channel();
-    // It ends with the line or with the server.
+    // The thread ends when the line arrives or the server exits.
     std::thread::spawn(move || {
         let mut line = String::new();
         let _ = BufReader::new(stdout.take(8192)).read_line(&mut line);
@@ -353,34 +353,34 @@ fn ready_line(stdout: ChildStdout) -> Option<String> {
     receiver.recv_timeout(PATIENCE).ok()
 }
 
-/// The address in `skink 0.1.0 ready on 127.0.0.1:7379 (data DIR)`.
+/// Extracts the address from `skink 0.1.0 ready on 127.0.0.1:7379 (data DIR)`.
 fn address_in(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(" ready on ")?;
     rest.split_once(" (data").map(|(address, _)| address)
 }
 
-/// What `skink verify` said.
+/// The result of `skink verify`.
 #[derive(Debug)]
 pub struct Verified {
-    /// It found nothing wrong.
+    /// Whether it found no corruption.
     pub is_clean: bool,
-    /// What it printed.
+    /// Its output.
     pub text: String,
 }
 
-/// How a run of `skink` ended.
+/// The result of a `skink` command.
 #[derive(Debug)]
 pub struct Ended {
-    /// Its exit code; `None` if a signal ended it.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
-    /// What it printed on stdout and then on stderr.
+    /// The output on stdout, followed by that on stderr.
     pub text: String,
 }
 
-/// Runs `skink` with these arguments to its end.
+/// Runs `skink` with `arguments` to completion.
 ///
 /// # Panics
-/// It does not run.
+/// Panics if the process cannot be spawned.
 pub fn run(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
     let output = Command::new(binary::skink()).args(arguments).stdin(Stdio::null()).output().expect("skink can be run");
     let text = [output.stdout, output.stderr].concat();
@@ -390,7 +390,7 @@ pub fn run(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
 /// Runs `skink verify`.
 ///
 /// # Panics
-/// It does not run, or ends as no program should.
+/// Panics if the process cannot be spawned, or exits with a code other than 0 or 1.
 pub fn verify(folder: &Path) -> Verified {
     let Ended { code, text } = run(["verify".as_ref(), folder.as_os_str()]);
     assert!(matches!(code, Some(0 | 1)), "skink verify ended with {code:?}: {text}");

@@ -1,4 +1,4 @@
-//! A disk that is really full: a small file system of the test's own. It takes root to make one; others skip the test.
+//! A small private file system that a test can fill or stall. Mounting requires root; without it the test is skipped.
 
 use crate::tools;
 use std::fs::File;
@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// A small file system, unmounted with this value.
+/// A small file system, which is unmounted on drop.
 pub struct SmallDisk {
     folder: TempDir,
 }
 
 impl SmallDisk {
-    /// One of so many MiB; `None` where it can't be had, which is printed. The log of a server whose data directory is
-    /// `data` lies outside, where there is always room.
+    /// Mounts a tmpfs of `mb` MiB, or prints why it cannot and returns `None`. The log file of a server on `data` is
+    /// linked outside the disk, so that logging never runs out of space.
     ///
     /// # Panics
-    /// There is no room for a folder.
+    /// Panics if the mount point cannot be created.
     pub fn mount(mb: u32) -> Option<SmallDisk> {
         let folder = tempfile::tempdir().expect("a folder for the disk");
         let disk = Self::mount_in(folder, &["-t", "tmpfs", "-o", &format!("size={mb}m"), "skink-test"])?;
@@ -26,7 +26,7 @@ impl SmallDisk {
         Some(disk)
     }
 
-    /// One of 300 MiB on which there may be so many files: new ones have no room, while others grow.
+    /// Mounts a 300 MiB tmpfs with only `files` inodes, so that creating files fails while existing ones can grow.
     ///
     /// # Panics
     /// As [`SmallDisk::mount`].
@@ -35,7 +35,7 @@ impl SmallDisk {
         Self::mount_in(folder, &["-t", "tmpfs", "-o", &format!("size=300m,nr_inodes={files}"), "skink-test"])
     }
 
-    /// One that can be told to [stall](SmallDisk::stall): a file system in a file.
+    /// Mounts a loopback ext4 file system of `mb` MiB that can [stall](SmallDisk::stall).
     ///
     /// # Panics
     /// As [`SmallDisk::mount`].
@@ -47,7 +47,7 @@ impl SmallDisk {
         let image = image.to_str().expect("a temporary path is text");
         let made = Command::new("mkfs.ext4").args(["-q", "-F", image]).stdin(Stdio::null()).output();
         if !made.as_ref().is_ok_and(|output| output.status.success()) {
-            tools::forbidden(&format!("no file system can be made here: {made:?}"));
+            tools::forbidden(&format!("cannot create a file system: {made:?}"));
             return None;
         }
         Self::mount_in(folder, &["-o", "loop", image])
@@ -59,30 +59,30 @@ impl SmallDisk {
         match Command::new("mount").args(arguments).arg(disk).stdin(Stdio::null()).output() {
             Ok(output) if output.status.success() => Some(SmallDisk { folder }),
             other => {
-                tools::forbidden(&format!("no file system can be mounted here: {other:?}"));
+                tools::forbidden(&format!("cannot mount a file system: {other:?}"));
                 None
             }
         }
     }
 
-    /// From now on whoever writes to it waits, or no longer; whether that can be had.
+    /// Freezes or thaws the file system, which blocks all writes while frozen. Returns whether that succeeded.
     pub fn stall(&self, stalls: bool) -> bool {
         let how = if stalls { "--freeze" } else { "--unfreeze" };
         let status = Command::new("fsfreeze").arg(how).arg(self.folder.path().join("disk")).status();
         status.is_ok_and(|status| status.success())
     }
 
-    /// A place on it.
+    /// Returns a path on the disk.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join("disk").join(name)
     }
 
-    /// Fills the disk with a file, up to this length or its end.
+    /// Writes a file of `len` bytes, stopping early if the disk fills up.
     ///
     /// # Panics
-    /// There is no room for any file.
+    /// Panics if the file cannot be created.
     pub fn put(&self, name: &str, len: usize) {
-        let mut file = File::create(self.path(name)).expect("a file takes no room");
+        let mut file = File::create(self.path(name)).expect("an empty file needs no space");
         let block = [7; 4096];
         for _ in 0..len / block.len() {
             if file.write_all(&block).is_err() {
@@ -91,10 +91,10 @@ impl SmallDisk {
         }
     }
 
-    /// Removes a file from it.
+    /// Removes a file from the disk.
     ///
     /// # Panics
-    /// There is none.
+    /// Panics if the file does not exist.
     pub fn remove(&self, name: &str) {
         std::fs::remove_file(self.path(name)).expect("the file is there");
     }
@@ -102,7 +102,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A test that failed may have left it stalled, or a file open.
+        // A failed test may have left the disk frozen or a file open.
         let _ = Command::new("fsfreeze").arg("--unfreeze").arg(self.folder.path().join("disk")).output();
         let _ = Command::new("umount").arg("-l").arg(self.folder.path().join("disk")).status();
     }

@@ -1,48 +1,48 @@
-//! Programs of others, which may not be there.
+//! External programs that tests use if they are installed.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-/// Where this is set, as CI does, a test fails in place of passing by when a program is missing.
+/// If this variable is set, as in CI, a missing program fails the test instead of skipping it.
 const NO_SKIP: &str = "SKINK_TESTS_NO_SKIP";
 
-/// Says that a test passes by, and why; with `SKINK_TESTS_NO_SKIP` the test fails.
+/// Reports that a test is skipped, and why.
 ///
 /// # Panics
-/// That is set.
+/// Panics if `SKINK_TESTS_NO_SKIP` is set.
 pub fn skip(why: &str) {
     assert!(std::env::var_os(NO_SKIP).is_none(), "{NO_SKIP} is set, and {why}");
     forbidden(why);
 }
 
-/// Says that a test passes by, as this machine does not let it do something, against which no package helps.
+/// Reports that a test is skipped for lack of privileges or kernel support. This is allowed even in CI.
 pub fn forbidden(why: &str) {
-    // Not by a macro: what those print is shown of tests that fail alone.
+    // Bypass `eprintln!`, whose output the test harness shows only for failed tests.
     let _ = writeln!(std::io::stderr(), "skipped: {why}");
 }
 
-/// Whether a program can be run.
+/// Returns whether a program can be run.
 pub fn can_run(program: &str) -> bool {
     let found = Command::new(program).arg("--version").stdin(Stdio::null()).output();
     found.is_ok_and(|output| output.status.success())
 }
 
-/// Whether a program can be run; where not, the test is to pass by.
+/// Returns whether a program can be run, and reports the test as skipped if not.
 ///
 /// # Panics
-/// It can't, and tests must not pass by.
+/// Panics if the program is missing and skipping is disabled.
 pub fn is_there(program: &str) -> bool {
     let is_there = can_run(program);
     if !is_there {
-        skip(&format!("there is no {program} here"));
+        skip(&format!("{program} is not installed"));
     }
     is_there
 }
 
-/// A Python that has this package: the first in the path, or the system's. Where there is none, the test is to pass by.
+/// Returns a Python that has `package`, from the `PATH` or the system. Reports the test as skipped if there is none.
 ///
 /// # Panics
-/// There is none, and tests must not pass by.
+/// Panics if there is none and skipping is disabled.
 pub fn python_with(package: &str) -> Option<&'static str> {
     let import = format!("import {package}");
     let has_it = |python: &&str| {
@@ -51,15 +51,15 @@ pub fn python_with(package: &str) -> Option<&'static str> {
     };
     let python = ["python3", "/usr/bin/python3"].into_iter().find(has_it);
     if python.is_none() {
-        skip(&format!("no python3 here has the package {package}"));
+        skip(&format!("the Python package {package} is not installed"));
     }
     python
 }
 
-/// Runs a program with this input, checks that it succeeds, and gives what it printed on stdout.
+/// Runs a program with `input` on stdin, and returns its stdout.
 ///
 /// # Panics
-/// It fails.
+/// Panics if the program fails.
 pub fn run(program: &str, arguments: &[&str], input: &str) -> String {
     let output = output(program, arguments, input);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -67,10 +67,10 @@ pub fn run(program: &str, arguments: &[&str], input: &str) -> String {
     stdout.into_owned()
 }
 
-/// Runs a program with this input.
+/// Runs a program with `input` on stdin, and returns its exit status and output.
 ///
 /// # Panics
-/// It can't be run.
+/// Panics if the program cannot be spawned.
 pub fn output(program: &str, arguments: &[&str], input: &str) -> Output {
     let mut child = Command::new(program)
         .args(arguments)
@@ -80,7 +80,7 @@ pub fn output(program: &str, arguments: &[&str], input: &str) -> Output {
         .spawn()
         .unwrap_or_else(|error| panic!("{program} can't be run: {error}"));
     std::thread::scope(|scope| {
-        // What is long is written while the output is read. A program that ends early does not want the rest.
+        // Write from a thread, so that long input cannot deadlock. Ignore errors: the program may exit early.
         if let Some(mut stdin) = child.stdin.take() {
             scope.spawn(move || stdin.write_all(input.as_bytes()));
         }

@@ -1,4 +1,4 @@
-//! A test that hangs fails with a message in place of waiting for somebody to notice.
+//! Fails a hung test with a message instead of letting it run forever.
 
 use crate::binary::skink;
 use rustix::process::{Pid, Signal, kill_process};
@@ -6,34 +6,34 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Processes that this test started and that still run.
+/// The running child processes of this test binary.
 static CHILDREN: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
-/// Adds a process that must not outlive the test.
+/// Registers a process to be killed if the watchdog fires.
 pub fn adopt(child: Pid) {
     CHILDREN.lock().unwrap_or_else(PoisonError::into_inner).push(child);
 }
 
-/// A process has ended and was waited for.
+/// Unregisters a process that has been reaped.
 pub fn forget(child: Pid) {
     CHILDREN.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != child);
 }
 
-/// Ends the process, and the servers that it started, unless it is dropped in time.
+/// Kills the test process and its servers unless it is dropped before its timeout.
 #[must_use]
 pub struct Watchdog {
     _disarm: Sender<()>,
 }
 
 impl Watchdog {
-    /// Watches the test of this name for so many minutes: many times what it should take on a busy machine. They begin when
-    /// the server is built, which can take longer than all that.
+    /// Arms a watchdog for `test`. Choose many times the expected duration on a busy machine. The timer starts after
+    /// the server binary is built, which can take longer than the timeout.
     pub fn minutes(minutes: u64, test: &'static str) -> Watchdog {
         skink();
         let (disarm, disarmed) = channel();
         std::thread::spawn(move || {
             if disarmed.recv_timeout(Duration::from_secs(60 * minutes)) == Err(RecvTimeoutError::Timeout) {
-                eprintln!("{test} hangs: it has not ended in {minutes} minutes");
+                eprintln!("{test} timed out after {minutes} minutes");
                 for child in CHILDREN.lock().unwrap_or_else(PoisonError::into_inner).iter() {
                     let _ = kill_process(*child, Signal::KILL);
                 }

@@ -1,33 +1,33 @@
-//! A client that sends any bytes and gives the exact bytes of each reply.
+//! A byte-level client: sends arbitrary bytes and returns the exact bytes of each reply.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-/// How long a reply may take on a busy machine.
+/// Timeout for a reply on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A connection.
+/// A raw RESP connection.
 pub struct Wire {
     stream: TcpStream,
-    /// What has arrived and was not given out yet, from `at` on.
+    /// Received bytes. Those from `at` on have not been returned yet.
     buffer: Vec<u8>,
     at: usize,
 }
 
 impl Wire {
-    /// Connects.
+    /// Connects to `address`.
     ///
     /// # Panics
-    /// Nobody listens there.
+    /// Panics if the connection fails.
     pub fn connect(address: &str) -> Wire {
         Wire::try_connect(address).expect("a server listens")
     }
 
-    /// Connects, if somebody listens there.
+    /// Tries to connect to `address`.
     ///
     /// # Errors
-    /// Nobody does.
+    /// Fails if no server is listening.
     pub fn try_connect(address: &str) -> io::Result<Wire> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -36,47 +36,47 @@ impl Wire {
         Ok(Wire { stream, buffer: Vec::new(), at: 0 })
     }
 
-    /// The socket.
+    /// Returns the socket.
     pub fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// From now on a reply may take so long.
+    /// Sets the read timeout.
     ///
     /// # Panics
-    /// A socket has no timeouts.
+    /// Panics if the timeout cannot be set.
     pub fn set_patience(&self, patience: Duration) {
         self.stream.set_read_timeout(Some(patience)).expect("a socket has timeouts");
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
-    /// The connection broke.
+    /// Fails if the connection is broken.
     pub fn try_send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Panics
-    /// The connection broke.
+    /// Panics if the connection is broken.
     pub fn send(&mut self, bytes: &[u8]) {
-        self.try_send(bytes).expect("the server takes what is sent");
+        self.try_send(bytes).expect("the server accepts the request");
     }
 
-    /// Says that nothing more will be sent.
+    /// Shuts down the write half of the connection.
     ///
     /// # Panics
-    /// The connection broke.
+    /// Panics if the connection is broken.
     pub fn finish(&mut self) {
         self.stream.shutdown(Shutdown::Write).expect("a connection can be shut down");
     }
 
-    /// The bytes of the next reply, all that is nested in it included.
+    /// Reads the bytes of the next reply, including its nested values.
     ///
     /// # Errors
-    /// The connection ended or broke.
+    /// Fails if the connection is closed or broken.
     pub fn try_reply(&mut self) -> io::Result<Vec<u8>> {
         loop {
             if let Some(len) = frame_len(&self.buffer[self.at..]) {
@@ -90,50 +90,50 @@ impl Wire {
             }
             self.buffer.drain(..self.at);
             self.at = 0;
-            // As much again as there is, so that a long reply is not searched often.
+            // Double the buffer with each read, so that a long reply is rescanned only a few times.
             let start = self.buffer.len();
             let mut chunk = vec![0; start.clamp(16 << 10, 8 << 20)];
             match self.stream.read(&mut chunk) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(read) => self.buffer.extend_from_slice(&chunk[..read]),
-                // A machine that was suspended, for example.
+                // This can happen when the machine is suspended.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The bytes of the next reply.
+    /// Reads the bytes of the next reply.
     ///
     /// # Panics
-    /// The connection ended or broke.
+    /// Panics if the connection is closed or broken.
     pub fn reply(&mut self) -> Vec<u8> {
         self.try_reply().expect("the server answers")
     }
 
-    /// Sends a command and gives the bytes of its reply.
+    /// Sends a command and returns the bytes of its reply.
     ///
     /// # Panics
-    /// The connection ended or broke.
+    /// Panics if the connection is closed or broken.
     pub fn call(&mut self, arguments: &[&[u8]]) -> Vec<u8> {
         self.send(&request(arguments));
         self.reply()
     }
 
-    /// Sends a command whose words are separated by blanks, and gives its reply as text, escaped.
+    /// Sends a command of space-separated words, and returns its reply as escaped text.
     ///
     /// # Panics
-    /// The connection ended or broke.
+    /// Panics if the connection is closed or broken.
     pub fn say(&mut self, words: &str) -> String {
         let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
         self.call(&words).escape_ascii().to_string()
     }
 
-    /// [`Wire::call`], for a command that may be executed twice: it is sent again while a replica says that it can't answer in time, as on a
-    /// busy machine.
+    /// Like [`Wire::call`], but retries after the transient errors that a busy machine causes. The command must be safe
+    /// to execute twice.
     ///
     /// # Panics
-    /// The connection ended or broke.
+    /// Panics if the connection is closed or broken.
     pub fn insist(&mut self, arguments: &[&[u8]]) -> Vec<u8> {
         for _ in 0..300 {
             let reply = self.call(arguments);
@@ -145,32 +145,34 @@ impl Wire {
         self.call(arguments)
     }
 
-    /// The same, with words as in [`Wire::say`].
+    /// Like [`Wire::insist`], with the argument and result of [`Wire::say`].
     ///
     /// # Panics
-    /// The connection ended or broke.
+    /// Panics if the connection is closed or broken.
     pub fn insist_on(&mut self, words: &str) -> String {
         let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
         self.insist(&words).escape_ascii().to_string()
     }
 
-    /// Reads up to the connection's end.
+    /// Reads until the server closes the connection.
     ///
     /// # Panics
-    /// There is no end.
+    /// Panics on timeout.
     pub fn rest(&mut self) -> Vec<u8> {
         let mut rest = self.buffer.split_off(self.at);
         self.buffer.clear();
         self.at = 0;
         match self.stream.read_to_end(&mut rest) {
-            // The server does not read what comes behind a mistake, which the system may answer with a reset.
-            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => panic!("no end: {error}"),
+            // The server closes without reading the input after a protocol error, which can cause a reset.
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
+                panic!("the connection was not closed: {error}")
+            }
             _ => rest,
         }
     }
 }
 
-/// A request as clients send it.
+/// Encodes a request as a RESP array.
 pub fn request(arguments: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments {
@@ -181,19 +183,19 @@ pub fn request(arguments: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Several requests, whose words are separated by blanks.
+/// Encodes several requests, each given as space-separated words.
 pub fn pipeline(lines: &[&str]) -> Vec<u8> {
     let encode = |line: &&str| request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
     lines.iter().flat_map(encode).collect()
 }
 
-/// Length of the frame that the bytes start with; `None` if it is not complete.
+/// Returns the length of the first frame in `bytes`, or `None` if it is incomplete.
 ///
 /// # Panics
-/// The bytes are not RESP.
+/// Panics if the bytes are not RESP.
 fn frame_len(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
-    // Frames that are still to come; counting them takes the place of recursion.
+    // Count the outstanding frames instead of recursing.
     let mut missing = 1_u64;
     while missing > 0 {
         missing -= 1;

@@ -1,4 +1,4 @@
-//! Clients that must show who they are, in the open and in TLS, and those who only watch.
+//! Client authentication, TLS and the monitoring endpoints.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "access/attacks.rs"]
@@ -14,27 +14,27 @@ use skink_tests::Server;
 use skink_tests::cluster::wait_until;
 use std::path::{Path, PathBuf};
 
-/// The password of the tests.
+/// The client password used by these tests.
 const PASSWORD: &str = "the password of tests";
 
-/// Waits until nobody but who asks is connected.
+/// Waits until the querying connection is the only one left.
 fn all_are_gone(server: &Server) {
     let connected = || {
         let mut wire = server.wire();
         wire.call(&[b"AUTH", PASSWORD.as_bytes()]);
         String::from_utf8(wire.call(&[b"INFO", b"clients"])).unwrap()
     };
-    wait_until("an end of all connections", || connected().contains("connected_clients:1\r\n"), connected);
+    wait_until("all connections to close", || connected().contains("connected_clients:1\r\n"), connected);
 }
 
-/// A file with this text, which its owner alone can read.
+/// Writes `text` to a file with mode 600, and returns its path.
 fn secret(folder: &Path, name: &str, text: &str) -> PathBuf {
     use std::os::unix::fs::PermissionsExt;
     let path = folder.join(name);
     let new = folder.join("new");
     std::fs::write(&new, text).unwrap();
     std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600)).unwrap();
-    // In one step, as programs do it that renew something.
+    // Replace the file atomically, as rotation tools do.
     std::fs::rename(&new, &path).unwrap();
     path
 }

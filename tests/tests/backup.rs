@@ -1,4 +1,4 @@
-//! Backups of a running server, and what is restored from them: the state of their cut, on a server that goes on.
+//! Online backups and restores: a restored directory holds the state at the backup's cut and supports a working server.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "backup/copies.rs"]
@@ -42,7 +42,7 @@ fn rotate(server: &Server) {
     }
 }
 
-/// Writes keys, deletes some, and takes note of it.
+/// Writes most of `keys` and deletes the rest, mirroring the changes in `state`.
 fn load(wire: &mut Wire, state: &mut State, keys: std::ops::Range<u32>, value: &str) {
     for number in keys {
         let (key, value) = (format!("key:{number}"), format!("{value}-{number}-{}", "x".repeat(number as usize % 300)));
@@ -56,7 +56,7 @@ fn load(wire: &mut Wire, state: &mut State, keys: std::ops::Range<u32>, value: &
     }
 }
 
-/// Checks that the server has these keys with these values, and no others.
+/// Checks that the server's contents equal `state`.
 fn assert_holds(server: &Server, state: &State) {
     let mut wire = server.wire();
     assert_eq!(wire.say("DBSIZE"), format!(":{}\\r\\n", state.len()));
@@ -86,7 +86,7 @@ fn restore(backup: &Path, data: &Path) -> Ended {
     run(["restore".as_ref(), backup.as_os_str(), "--data".as_ref(), data.as_os_str()])
 }
 
-/// Restores, and checks what the program says of it.
+/// Restores a backup, checks the report, and verifies the result.
 fn restore_well(backup: &Path, data: &Path, keys: usize) {
     let restored = restore(backup, data);
     assert_eq!(restored.code, Some(0), "{}", restored.text);
@@ -98,13 +98,14 @@ fn restore_well(backup: &Path, data: &Path, keys: usize) {
 }
 
 #[test]
-fn what_is_restored_is_the_state_of_the_backup() {
-    let _watchdog = Watchdog::minutes(5, "what_is_restored_is_the_state_of_the_backup");
+fn restore_reproduces_backup_state() {
+    let _watchdog = Watchdog::minutes(5, "restore_reproduces_backup_state");
     let folder = tempfile::tempdir().unwrap();
     let (made, copied) = (folder.path().join("made"), folder.path().join("copied"));
     let mut server = Server::start(&["--segments", "16", "--backup-dir", text(folder.path())]);
     let mut state = State::new();
-    // Several starts before the backup: the restored server begins with a new catalog, and must not count from 1.
+    // Restart a few times before the backup: the restored server has a new catalog, but must not restart its
+    // incarnation at 1.
     for round in 0..3 {
         load(&mut server.wire(), &mut state, round * 300..round * 300 + 500, &format!("round{round}"));
         server.stop();
@@ -128,7 +129,7 @@ fn what_is_restored_is_the_state_of_the_backup() {
         let mut restored = Server::on(&data, &[]);
         assert_holds(&restored, expected);
         assert_eq!(restored.info("recovery_old_batches"), 0);
-        // It goes on by itself: what it writes is there after a kill, and after a stop.
+        // The restored server's own writes survive a kill and a graceful shutdown.
         let mut goes_on = expected.clone();
         load(&mut restored.wire(), &mut goes_on, 5000..5200, "goes on");
         restored.kill9();
@@ -147,8 +148,8 @@ fn what_is_restored_is_the_state_of_the_backup() {
 }
 
 #[test]
-fn what_is_restored_on_demand_answers_at_once_and_is_copied_meanwhile() {
-    let _watchdog = Watchdog::minutes(5, "what_is_restored_on_demand_answers_at_once_and_is_copied_meanwhile");
+fn on_demand_restore_serves_while_copying() {
+    let _watchdog = Watchdog::minutes(5, "on_demand_restore_serves_while_copying");
     let folder = tempfile::tempdir().unwrap();
     let [backup, data, elsewhere] = ["backup", "data", "elsewhere"].map(|name| folder.path().join(name));
     let server = Server::start(&["--segments", "64", "--backup-dir", text(folder.path())]);
@@ -158,16 +159,16 @@ fn what_is_restored_on_demand_answers_at_once_and_is_copied_meanwhile() {
     let ended = run(["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap(), "--on-demand"]);
     assert!(ended.code == Some(0) && ended.text.contains("keep the backup until then"), "{}", ended.text);
     let verified = verify(&data);
-    assert!(verified.is_clean && verified.text.contains("64, which must stay"), "{}", verified.text);
+    assert!(verified.is_clean && verified.text.contains("64; keep the backup"), "{}", verified.text);
 
     fs::rename(&backup, &elsewhere).unwrap();
-    let refusal = Server::try_on(&data, &[]).err().expect("there is nothing to answer from");
+    let refusal = Server::try_on(&data, &[]).err().expect("the backup is missing");
     assert!(refusal.text.contains("64 segments") && refusal.text.contains("put that backup back"), "{refusal:?}");
     fs::rename(&elsewhere, &backup).unwrap();
 
     let mut restored = Server::on(&data, &[]);
     load(&mut restored.wire(), &mut state, 2500..3500, "while it is copied");
-    // Killed and stopped in the middle of it, or after it.
+    // Kill and stop the server during the copy, or after it if the copy is fast.
     restored.kill9();
     restored.restart();
     assert_holds(&restored, &state);
@@ -186,8 +187,8 @@ fn what_is_restored_on_demand_answers_at_once_and_is_copied_meanwhile() {
 }
 
 #[test]
-fn what_can_not_be_restored_is_refused_with_advice() {
-    let _watchdog = Watchdog::minutes(5, "what_can_not_be_restored_is_refused_with_advice");
+fn invalid_restore_is_refused_with_advice() {
+    let _watchdog = Watchdog::minutes(5, "invalid_restore_is_refused_with_advice");
     let folder = tempfile::tempdir().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let mut server = Server::start(&["--segments", "4", "--backup-dir", text(folder.path())]);
@@ -201,15 +202,15 @@ fn what_can_not_be_restored_is_refused_with_advice() {
     };
     refused(&folder.path().join("nothing"), &data, "there is no folder");
     refused(folder.path(), &data, "no MANIFEST");
-    refused(server.data(), &data, "is a data directory, no backup");
+    refused(server.data(), &data, "is a data directory, not a backup");
     refused(&backup, server.data(), "in use");
     server.stop();
-    refused(&backup, server.data(), "data directory already");
+    refused(&backup, server.data(), "already a data directory");
     refused(&backup, folder.path(), "not empty");
-    assert!(!data.exists(), "what is refused leaves no trace");
+    assert!(!data.exists(), "a refused restore leaves nothing behind");
     assert_eq!(run(["restore"]).code, Some(2));
 
-    // A bit that flips in the last segment: it is found when the others are copied already.
+    // Flip a bit in the last segment, which is detected after the others have been copied.
     let segment = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().path());
     let segment = segment.filter(|path| path.extension().is_some_and(|found| found == "seg")).max().unwrap();
     let whole = fs::read(&segment).unwrap();
@@ -229,8 +230,8 @@ fn what_can_not_be_restored_is_refused_with_advice() {
 }
 
 #[test]
-fn a_damaged_state_gives_no_backup() {
-    let _watchdog = Watchdog::minutes(5, "a_damaged_state_gives_no_backup");
+fn backup_of_corrupt_state_fails() {
+    let _watchdog = Watchdog::minutes(5, "backup_of_corrupt_state_fails");
     let folder = tempfile::tempdir().unwrap();
     let server = Server::on(&folder.path().join("data"), &["--segments", "1", "--backup-dir", text(folder.path())]);
     let mut wire = server.wire();
@@ -239,14 +240,14 @@ fn a_damaged_state_gives_no_backup() {
     let segments = fs::read_dir(server.data().join("segments")).unwrap();
     let segment = segments.map(|entry| entry.unwrap().path()).find(|path| path.extension() == Some("seg".as_ref()));
     let file = fs::File::options().write(true).open(segment.unwrap()).unwrap();
-    // In the midst of the value, behind a page and the record's head.
+    // In the middle of the value, after the header page and the record header.
     file.write_all_at(b"w", 4096 + 2500).unwrap();
     let backup = folder.path().join("backup");
     let reply = wire.call(&[b"STATEMENT", format!("BACKUP TO '{}'", backup.display()).as_bytes()]);
     let reply = String::from_utf8_lossy(&reply);
     assert!(reply.starts_with("-ERR the backup failed: ") && reply.contains(" is damaged at offset "), "{reply}");
-    assert!(!backup.exists(), "what was copied takes no room, nor its name");
-    // What was there stays, also where the path leads to it only when its folders are made.
+    assert!(!backup.exists(), "a failed backup removes its partial copy");
+    // Existing files survive, even if the path would only lead to them after its parent directories are created.
     fs::create_dir(&backup).unwrap();
     fs::write(backup.join("older"), "kept").unwrap();
     let statement = format!("BACKUP TO '{}/none/../backup'", folder.path().display());

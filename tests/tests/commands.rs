@@ -1,5 +1,5 @@
-//! Every command, by a client that people use, in both versions of the protocol; what holds between commands of one
-//! connection and of several.
+//! Tests every command through a real client library, in RESP2 and RESP3, and the ordering guarantees within and
+//! between connections.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "commands/catalog.rs"]
@@ -17,12 +17,12 @@ mod values;
 
 use redis::{Connection, Value};
 
-/// Sends a line's words as a command and shows its reply.
+/// Sends a line of space-separated words as a command, and returns the formatted reply.
 fn say(connection: &mut Connection, line: &str) -> String {
     send(connection, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
-/// Sends a command and shows its reply.
+/// Sends a command and returns the formatted reply.
 fn send(connection: &mut Connection, words: &[&[u8]]) -> String {
     let mut command = redis::Cmd::new();
     for word in words {
@@ -41,7 +41,7 @@ fn shown_error(error: &redis::RedisError) -> String {
     }
 }
 
-/// A reply as short text: `+status`, `:integer`, `"string"`, `nil`, `[array]`, `{map}`, `-ERROR text`.
+/// Formats a reply as `+status`, `:integer`, `"string"`, `nil`, `[array]`, `{map}` or `-ERROR text`.
 fn shown(value: &Value) -> String {
     let list = |values: &[Value]| values.iter().map(shown).collect::<Vec<_>>().join(" ");
     match value {
@@ -60,7 +60,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// Says each line and checks its reply. A reply that ends in `...` is the start of one; `...` alone is any but an error.
+/// Sends each line and checks its reply. A trailing `...` matches a prefix, and `...` alone matches any non-error.
 fn check(connection: &mut Connection, dialogue: &[(&str, &str)]) {
     for (line, expected) in dialogue {
         let reply = say(connection, line);

@@ -1,4 +1,4 @@
-//! `kill -9` at any moment, under load: what was acknowledged is there, and `skink verify` is clean.
+//! `kill -9` at random moments under load: every acknowledged write survives, and `skink verify` is clean.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "crash/client.rs"]
@@ -14,14 +14,14 @@ use std::time::Duration;
 /// A counter that all clients increment.
 const SHARED: &[u8] = b"shared";
 
-/// Increments of the shared counter that were acknowledged, and those that may have happened.
+/// Numbers of acknowledged and sent increments of the shared counter.
 #[derive(Default)]
 struct Increments {
     acknowledged: AtomicU64,
     sent: AtomicU64,
 }
 
-/// Lets the clients load the server, some of them beside CHECKPOINT, and ends it as `end` does.
+/// Runs the clients, the shared counter and repeated `CHECKPOINT`s for `ms`, then stops the server with `end`.
 fn load(server: &mut Server, clients: &mut [Client], increments: &Increments, ms: u64, end: fn(&mut Server)) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -58,7 +58,7 @@ fn load(server: &mut Server, clients: &mut [Client], increments: &Increments, ms
     });
 }
 
-/// Checks everything that the clients know, and the shared counter.
+/// Checks every client's keys and the shared counter.
 fn check(server: &Server, clients: &mut [Client], increments: &Increments) {
     let mut wire = server.wire();
     for client in clients {
@@ -68,7 +68,7 @@ fn check(server: &Server, clients: &mut [Client], increments: &Increments) {
     let number: u64 = reply.trim_start_matches(':').trim_end().parse().unwrap();
     let (low, high) = (increments.acknowledged.load(Ordering::Relaxed), increments.sent.load(Ordering::Relaxed));
     assert!((low..=high).contains(&number), "the counter is {number}; acknowledged {low}, sent {high}");
-    // From now on, what has happened has.
+    // The increments that were in doubt are now resolved.
     increments.acknowledged.store(number, Ordering::Relaxed);
     increments.sent.store(number, Ordering::Relaxed);
 }
@@ -85,7 +85,7 @@ fn rounds(test: &'static str, options: &[&str], mix: Mix, clients: u64, rounds: 
         eprintln!("round {round}: {ms} ms");
         load(&mut server, &mut clients, &increments, ms, Server::kill9);
         server.assert_verifies();
-        // Ends before it is ready, while it replays, or soon after.
+        // Kill the server before it is ready, during replay, or soon after.
         for _ in 0..random.random_range(0..3) {
             server.kill9_while_starting(Duration::from_micros(random.random_range(0..60_000)));
         }
@@ -107,32 +107,32 @@ const SMALL_FILES: &[&str] =
     &["--segments", "8", "--log-file-mb", "2", "--max-value-mb", "1", "--checkpoint-log-mb", "1", "--io-threads", "2"];
 
 #[test]
-fn nothing_acknowledged_is_lost() {
-    rounds("nothing_acknowledged_is_lost", &[], Mix::Usual, 3, 6);
+fn acknowledged_writes_survive_kill() {
+    rounds("acknowledged_writes_survive_kill", &[], Mix::Usual, 3, 6);
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_where_files_change_all_the_time() {
-    rounds("nothing_acknowledged_is_lost_where_files_change_all_the_time", SMALL_FILES, Mix::Long, 3, 10);
+fn writes_survive_kill_during_file_rotation() {
+    rounds("writes_survive_kill_during_file_rotation", SMALL_FILES, Mix::Long, 3, 10);
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_where_workers_execute_and_replay() {
+fn writes_survive_kill_with_parallel_workers() {
     let options = ["--workers", "3", "--checkpoint-seconds", "3600"];
-    rounds("nothing_acknowledged_is_lost_where_workers_execute_and_replay", &options, Mix::Usual, 3, 4);
+    rounds("writes_survive_kill_with_parallel_workers", &options, Mix::Usual, 3, 4);
 }
 
 #[test]
-fn the_first_run_of_a_data_directory_loses_nothing() {
+fn writes_survive_kill_in_first_run() {
     for _ in 0..5 {
-        rounds("the_first_run_of_a_data_directory_loses_nothing", SMALL_FILES, Mix::Long, 2, 1);
+        rounds("writes_survive_kill_in_first_run", SMALL_FILES, Mix::Long, 2, 1);
     }
 }
 
 #[test]
-fn nothing_deleted_comes_back() {
-    // One client, as a flush concerns all; the shared counter is its own business.
-    let test = "nothing_deleted_comes_back";
+fn deleted_keys_stay_deleted() {
+    // Use a single client and no shared counter, because a flush affects all keys.
+    let test = "deleted_keys_stay_deleted";
     let _watchdog = Watchdog::minutes(8, test);
     let seed = seed(test);
     let mut random = StdRng::seed_from_u64(seed);
@@ -155,12 +155,12 @@ fn nothing_deleted_comes_back() {
 }
 
 #[test]
-fn a_kill_during_the_replay_loses_nothing() {
-    let test = "a_kill_during_the_replay_loses_nothing";
+fn writes_survive_kill_during_replay() {
+    let test = "writes_survive_kill_during_replay";
     let _watchdog = Watchdog::minutes(8, test);
     let seed = seed(test);
     let mut random = StdRng::seed_from_u64(seed);
-    // Without checkpoints there is something to replay.
+    // Disable checkpoints, so that there is a WAL to replay.
     let mut server = Server::start(&["--checkpoint-seconds", "3600", "--segments", "16"]);
     let mut clients = [Client::new(0, seed, Mix::Long), Client::new(1, seed, Mix::Usual)];
     std::thread::scope(|scope| {
@@ -176,7 +176,7 @@ fn a_kill_during_the_replay_loses_nothing() {
         server.kill9_while_starting(Duration::from_micros(random.random_range(0..100_000)));
         server.assert_verifies();
         server.restart();
-        // Killed with the first answers, which wait for the replay.
+        // Kill the server as soon as it is ready, while requests would still wait for the replay.
         if round % 2 == 0 {
             server.kill9();
             server.restart();
@@ -192,21 +192,21 @@ fn a_kill_during_the_replay_loses_nothing() {
 }
 
 #[test]
-fn the_log_from_before_a_crash_counts_towards_the_next_checkpoint() {
-    let _watchdog = Watchdog::minutes(5, "the_log_from_before_a_crash_counts_towards_the_next_checkpoint");
+fn wal_before_crash_counts_toward_next_checkpoint() {
+    let _watchdog = Watchdog::minutes(5, "wal_before_crash_counts_toward_next_checkpoint");
     let options =
         ["--log-file-mb", "2", "--max-value-mb", "1", "--checkpoint-log-mb", "3", "--checkpoint-seconds", "3600"];
     let mut server = Server::start(&options);
     let mut random = StdRng::seed_from_u64(1);
     let mut value = vec![0; 100_000];
-    // Each time a third of what calls for one, and all of it in the end.
+    // Each round writes about a third of the checkpoint threshold, so only the last one reaches it.
     for round in 0..3 {
         let mut wire = server.wire();
         for number in 0..if round < 2 { 12 } else { 9 } {
             random.fill_bytes(&mut value);
             assert_eq!(wire.call(&[b"SET", format!("k{number}").as_bytes(), &value]), b"+OK\r\n");
         }
-        assert!(round == 2 || server.info("checkpoints") == 0, "so little is no reason");
+        assert!(round == 2 || server.info("checkpoints") == 0, "the threshold is not reached yet");
         if round < 2 {
             server.kill9();
             server.restart();
@@ -215,13 +215,13 @@ fn the_log_from_before_a_crash_counts_towards_the_next_checkpoint() {
     server.wait_for_info("checkpoints", |count| count > 0);
     server.kill9();
     server.restart();
-    // What came after the marker.
+    // Only the batches after the checkpoint marker are replayed.
     assert!(server.info("recovery_old_batches") < 9);
 }
 
 #[test]
-fn a_log_whose_end_is_cut_off_is_found() {
-    let _watchdog = Watchdog::minutes(5, "a_log_whose_end_is_cut_off_is_found");
+fn verify_detects_truncated_wal() {
+    let _watchdog = Watchdog::minutes(5, "verify_detects_truncated_wal");
     let mut server = Server::start(&[]);
     let mut wire = server.wire();
     for number in 0..8 {
@@ -230,15 +230,15 @@ fn a_log_whose_end_is_cut_off_is_found() {
     server.kill9();
     server.assert_verifies();
     let log = server.data().join("log/0000000000000000.log");
-    // Behind the first writes, and at the end of one.
+    // Truncate after the first few writes, at a write boundary.
     std::fs::OpenOptions::new().write(true).open(log).unwrap().set_len(20_480).unwrap();
     let verified = skink_tests::server::verify(server.data());
     assert!(!verified.is_clean && verified.text.contains("0000000000000000.log"), "{}", verified.text);
 }
 
 #[test]
-fn a_stop_under_load_leaves_nothing_to_replay() {
-    let test = "a_stop_under_load_leaves_nothing_to_replay";
+fn graceful_shutdown_leaves_nothing_to_replay() {
+    let test = "graceful_shutdown_leaves_nothing_to_replay";
     let _watchdog = Watchdog::minutes(8, test);
     let seed = seed(test);
     let mut server = Server::start(&["--io-threads", "2"]);
@@ -261,10 +261,10 @@ fn a_stop_under_load_leaves_nothing_to_replay() {
 }
 
 #[test]
-fn replay_of_overwritten_keys_leaves_their_last_values() {
+fn replay_keeps_last_value_of_overwritten_keys() {
     const KEYS: usize = 20;
     const ROUNDS: usize = 40;
-    let _watchdog = Watchdog::minutes(5, "replay_of_overwritten_keys_leaves_their_last_values");
+    let _watchdog = Watchdog::minutes(5, "replay_keeps_last_value_of_overwritten_keys");
     for workers in ["1", "3"] {
         let mut server = Server::start(&["--workers", workers]);
         let mut wire = server.wire();
@@ -283,11 +283,11 @@ fn replay_of_overwritten_keys_leaves_their_last_values() {
     }
 }
 
-/// Before the first checkpoint, and without the outline, as after a power cut.
+/// The loss occurs before the first checkpoint, and the outline is missing, as after a power failure.
 #[test]
-fn a_log_whose_first_blocks_are_lost_is_not_taken_for_an_empty_one() {
+fn zeroed_wal_start_is_not_treated_as_empty() {
     use std::os::unix::fs::FileExt;
-    let _watchdog = Watchdog::minutes(5, "a_log_whose_first_blocks_are_lost_is_not_taken_for_an_empty_one");
+    let _watchdog = Watchdog::minutes(5, "zeroed_wal_start_is_not_treated_as_empty");
     let mut server = Server::start(&[]);
     let mut wire = server.wire();
     for number in 0..8 {
@@ -300,5 +300,5 @@ fn a_log_whose_first_blocks_are_lost_is_not_taken_for_an_empty_one() {
     let log = std::fs::OpenOptions::new().write(true).open(server.data().join("log/0000000000000000.log")).unwrap();
     log.write_all_at(&[0; 3 * 4096], 4096).unwrap();
     let refusal = server.try_restart().unwrap_err();
-    assert!(refusal.text.contains("what was here had been durable"), "{}", refusal.text);
+    assert!(refusal.text.contains("proves it was durable"), "{}", refusal.text);
 }

@@ -1,4 +1,4 @@
-//! `skink demo`, as short as it can be: what it says, how it ends, and that nothing of it stays.
+//! Short runs of `skink demo`: its output, its exit code, and that it leaves nothing behind.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
-/// Starts the demo with its data in this folder.
+/// Starts the demo with its temporary data in `folder`.
 fn start(folder: &Path, arguments: &[&str]) -> Child {
     let mut command = Command::new(binary::skink());
     command.arg("demo").args(arguments).env("TMPDIR", folder).env_remove("RUST_LOG").stdin(Stdio::null());
@@ -32,7 +32,7 @@ fn assert_servers_end(folder: &Path) {
     wait_until("the servers to end", || processes().is_empty(), || processes().join("\n"));
 }
 
-/// Runs the demo; what it says.
+/// Runs the demo, checks that it succeeds, and returns its output.
 fn said(arguments: &[&str]) -> String {
     let folder = tempfile::tempdir().unwrap();
     let output = start(folder.path(), arguments).wait_with_output().unwrap();
@@ -43,7 +43,7 @@ fn said(arguments: &[&str]) -> String {
     text
 }
 
-/// Checks that some lines begin so, in this order.
+/// Checks that `text` has lines that start with each of `steps`, in order.
 fn assert_steps(text: &str, steps: &[&str]) {
     let mut lines = text.lines().map(str::trim_start);
     for step in steps {
@@ -52,30 +52,30 @@ fn assert_steps(text: &str, steps: &[&str]) {
 }
 
 #[test]
-fn nothing_is_lost_where_replicas_are_killed() {
-    let _watchdog = Watchdog::minutes(5, "nothing_is_lost_where_replicas_are_killed");
+fn cluster_demo_loses_nothing() {
+    let _watchdog = Watchdog::minutes(5, "cluster_demo_loses_nothing");
     let text = said(&["--keys", "16", "--seconds", "1"]);
-    let round = ["load", "kill -9 of", "without it", "started again", "caught up"];
-    let end = ["load, all in all", "read back", "read back by itself", "clean stop (SIGTERM)", "verify replica 1"];
-    let steps = [&["three new replicas"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]].concat();
+    let round = ["load", "kill -9", "while it is down", "restart", "caught up"];
+    let end = ["total load", "read back", "read back locally", "shut down (SIGTERM)", "verify replica 1"];
+    let steps = [&["start cluster"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]].concat();
     assert_steps(&text, &steps);
-    assert_steps(&text, &["kill -9 of the leader", "kill -9 of a follower"]);
-    assert!(text.ends_with("\n\nEverything that was acknowledged was there, at every replica.\n"), "{text}");
+    assert_steps(&text, &["kill -9 the leader", "kill -9 a follower"]);
+    assert!(text.ends_with("\n\nEvery acknowledged write is present on every replica.\n"), "{text}");
 }
 
 #[test]
-fn nothing_is_lost_where_a_single_server_is_killed() {
-    let _watchdog = Watchdog::minutes(5, "nothing_is_lost_where_a_single_server_is_killed");
+fn single_server_demo_loses_nothing() {
+    let _watchdog = Watchdog::minutes(5, "single_server_demo_loses_nothing");
     let text = said(&["--single", "--keys", "16", "--seconds", "1"]);
-    let again = ["started again", "read back", "clean stop (SIGTERM)"];
+    let again = ["restart", "read back", "shut down (SIGTERM)"];
     let steps = [&["new data directory", "load", "kill -9 under load"], &again[..], &again, &["verify"]].concat();
     assert_steps(&text, &steps);
-    assert!(text.ends_with("\n\nEverything that was acknowledged was there.\n"), "{text}");
+    assert!(text.ends_with("\n\nEvery acknowledged write is present.\n"), "{text}");
 }
 
-/// Both demos, each with its folder, while they go on.
+/// Starts each of the two demos, and yields it with its temporary directory once it is running.
 fn both_under_way() -> impl Iterator<Item = (Child, TempDir)> {
-    [(&["--single"][..], "new data directory"), (&[], "three new replicas")].into_iter().map(|(arguments, first)| {
+    [(&["--single"][..], "new data directory"), (&[], "start cluster")].into_iter().map(|(arguments, first)| {
         let folder = tempfile::tempdir().unwrap();
         let mut child = start(folder.path(), &[arguments, &["--seconds", "3600"]].concat());
         let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
@@ -85,8 +85,8 @@ fn both_under_way() -> impl Iterator<Item = (Child, TempDir)> {
 }
 
 #[test]
-fn a_demo_that_is_interrupted_leaves_nothing() {
-    let _watchdog = Watchdog::minutes(5, "a_demo_that_is_interrupted_leaves_nothing");
+fn interrupted_demo_cleans_up() {
+    let _watchdog = Watchdog::minutes(5, "interrupted_demo_cleans_up");
     for ((mut child, folder), signal) in both_under_way().zip([Signal::HUP, Signal::INT]) {
         kill_process(Pid::from_child(&child), signal).unwrap();
         let mut errors = String::new();
@@ -97,8 +97,8 @@ fn a_demo_that_is_interrupted_leaves_nothing() {
 }
 
 #[test]
-fn servers_of_a_demo_that_is_killed_end() {
-    let _watchdog = Watchdog::minutes(5, "servers_of_a_demo_that_is_killed_end");
+fn servers_exit_when_demo_is_killed() {
+    let _watchdog = Watchdog::minutes(5, "servers_exit_when_demo_is_killed");
     for (mut child, folder) in both_under_way() {
         child.kill().unwrap();
         child.wait().unwrap();

@@ -1,4 +1,4 @@
-//! Faults of the disk, the data directory and the environment: what the real server says, and that it never answers wrongly.
+//! Faults in the disk, the data directory and the environment. The server must report them and never reply incorrectly.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "faults/alarms.rs"]
@@ -33,14 +33,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Few and small files.
+/// Options for a data directory with few, small files.
 const OPTIONS: &[&str] =
     &["--segments", "4", "--log-file-mb", "2", "--max-value-mb", "1", "--checkpoint-seconds", "3600"];
 
-/// What was acknowledged.
+/// The acknowledged keys and values.
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Sets keys with these numbers to new values, in pipelines of so many.
+/// Sets the keys in `numbers` to new values, in pipelines of `together` commands.
 fn load(wire: &mut Wire, state: &mut State, random: &mut StdRng, numbers: std::ops::Range<usize>, together: usize) {
     for first in numbers.clone().step_by(together) {
         let mut count = 0;
@@ -55,7 +55,7 @@ fn load(wire: &mut Wire, state: &mut State, random: &mut StdRng, numbers: std::o
     }
 }
 
-/// Reads every key: each answer is right, or an error. Gives the errors.
+/// Reads every key, checks each value, and returns the error replies.
 fn read_all(server: &Server, state: &State) -> io::Result<Vec<String>> {
     let mut wire = Wire::try_connect(server.address())?;
     let mut errors = Vec::new();
@@ -80,13 +80,13 @@ fn read_all(server: &Server, state: &State) -> io::Result<Vec<String>> {
     Ok(errors)
 }
 
-/// Copies a folder; what are links to one file stay that.
+/// Copies a directory, preserving the hard links within it.
 fn copy(from: &Path, to: &Path) {
     let status = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
     assert!(status.success());
 }
 
-/// Files in a folder of a data directory whose names end so, in their order; no segment files that only wait to be written over.
+/// Returns the sorted paths in `folder` whose names end with `end`, except for recycled segment files.
 fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.to_string_lossy().ends_with(end)).collect();
@@ -95,7 +95,7 @@ fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     files
 }
 
-/// The newest checkpoint's folder.
+/// Returns the directory of the latest checkpoint.
 fn newest_checkpoint(data: &Path) -> PathBuf {
     files(&data.join("checkpoints"), "").pop().unwrap()
 }

@@ -1,20 +1,20 @@
-//! The fuzz targets on mutations of good inputs: every run of the tests tries some, and never the same ones twice
-//! unless `SKINK_FUZZ_SEED` says so. `SKINK_FUZZ_SECONDS` is for how long each target is tried, one second by default.
+//! Runs the fuzz targets on random mutations of their seeds. Each run tries new inputs unless `SKINK_FUZZ_SEED` is set.
+//! `SKINK_FUZZ_SECONDS` sets the time per target, one second by default.
 //!
-//! `cargo fuzz run TARGET` is guided by coverage and finds more, but needs a build of its own:
-//! `docs/decisions/0007-fuzzing-in-the-tests.md`.
+//! `cargo fuzz run TARGET` is coverage-guided and finds more, but needs a separate instrumented build. This test keeps
+//! the targets exercised by every ordinary test run.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use skink_fuzz::{TARGETS, Target};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Longest input, in bytes.
+/// Maximum input length, in bytes.
 const MAX_LEN: usize = 16 << 10;
-/// Mutations of one input, at most.
+/// Maximum number of mutations per input.
 const MAX_MUTATIONS: u64 = 8;
 
-/// Random numbers (splitmix64): a seed gives the same inputs for ever.
+/// A SplitMix64 generator, so that a seed always reproduces the same inputs.
 struct Random(u64);
 
 impl Random {
@@ -74,7 +74,7 @@ fn try_target(target: &Target, seed: u64, time: Duration) {
             let text: String =
                 input.iter().flat_map(|byte| std::ascii::escape_default(*byte)).map(char::from).collect();
             panic!(
-                "{} fails on input {number}, b\"{text}\"; again: SKINK_FUZZ_SEED={seed} cargo test -p skink-tests --test fuzz",
+                "{} fails on input {number}, b\"{text}\"; reproduce with: SKINK_FUZZ_SEED={seed} cargo test -p skink-tests --test fuzz",
                 target.name
             );
         }

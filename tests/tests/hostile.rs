@@ -1,4 +1,4 @@
-//! Clients that mean no good: each costs little memory and itself, and others are served meanwhile.
+//! Hostile clients: each uses bounded memory and harms only itself, while other clients are still served.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "hostile/limits.rs"]
@@ -11,7 +11,7 @@ mod memory;
 use skink_tests::{Server, Wire};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Bytes that don't compress.
+/// Returns incompressible pseudo-random bytes.
 fn noise(len: usize, mut state: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len + 8);
     while bytes.len() < len {
@@ -22,7 +22,7 @@ fn noise(len: usize, mut state: u64) -> Vec<u8> {
     bytes
 }
 
-/// Runs `attack` while another client reads and writes, and checks that the server has survived and answers rightly.
+/// Runs `attack` while another client reads and writes, and checks that the server survives and replies correctly.
 fn attack(server: &mut Server, attack: impl FnOnce(&Server)) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -36,7 +36,7 @@ fn attack(server: &mut Server, attack: impl FnOnce(&Server)) {
             }
             number
         });
-        // Also where the attack panics, or the other client would go on for ever.
+        // Stop the other client even if the attack panics.
         let over = Over(is_over);
         attack(shared);
         drop(over);

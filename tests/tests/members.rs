@@ -1,4 +1,4 @@
-//! Replicas come and go under load, as real processes: nothing acknowledged is lost, and all states are equal.
+//! Membership changes with real processes under load: no acknowledged write is lost, and all states stay equal.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod members {
@@ -13,8 +13,8 @@ use skink_tests::Watchdog;
 use std::time::Duration;
 
 #[test]
-fn replicas_come_and_go_under_load_and_nothing_is_lost() {
-    let _watchdog = Watchdog::minutes(8, "replicas_come_and_go_under_load_and_nothing_is_lost");
+fn membership_changes_under_load_preserve_writes() {
+    let _watchdog = Watchdog::minutes(8, "membership_changes_under_load_preserve_writes");
     let mut cluster = Cluster::start(3);
     let load = Load::start(cluster.clients());
     load.goes_on();
@@ -25,10 +25,10 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     load.goes_on();
     let waiting = cluster.launch_before(5);
     let told = cluster.command(3, &["add", "5"]);
-    assert!(told.contains("replica 5 serves"), "{told}");
+    assert!(told.contains("replica 5 is serving"), "{told}");
     cluster.take_in(5, waiting);
     load.goes_on();
-    // Its disk has all of it, on both sides of two stop signs.
+    // Each replica restarts from a disk whose log spans two stop signs.
     for replica in [3, 4] {
         cluster.kill9(replica);
         load.goes_on();
@@ -36,21 +36,21 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
         cluster.until("it serves again", |cluster| cluster.state(1, replica) == "serving");
     }
     let refused = cluster.refused(1, &["add", "5"]);
-    assert!(refused.contains("replica 5 is a member already"), "{refused}");
+    assert!(refused.contains("replica 5 is already a member"), "{refused}");
     cluster.command(1, &["remove", "4"]);
     load.goes_on();
     cluster.command(2, &["remove", "5"]);
     load.goes_on();
-    // The one that was told of the change knows that 5, which may have led, is gone; others may be a moment behind.
+    // Ask replica 2: it handled the removal of replica 5, which may have been the leader. The others may lag briefly.
     let leader = cluster.leader(2);
     let others: Vec<usize> = (1..=3).filter(|replica| *replica != leader).collect();
-    // Both must have all of it on their disks, also what was handed over to one of them.
+    // Both remaining replicas must have their whole state on disk, including anything received by hand-off.
     for other in &others {
         cluster.until("a checkpoint is taken", |cluster| {
             !cluster.server(*other).wire().say("CHECKPOINT").starts_with('-')
         });
     }
-    // By its own hand.
+    // The leader removes itself.
     cluster.command(leader, &["remove", &leader.to_string()]);
     load.goes_on();
     for gone in [4, 5, leader] {
@@ -58,10 +58,12 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
         assert!(answer.contains("was removed from the cluster"), "{gone}: {answer}");
         let mut stale = cluster.server(gone).wire();
         assert_eq!(stale.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
-        assert!(stale.say("GET k").contains("was removed from the cluster"), "its state stands still for ever");
-        cluster.until("it sees nobody", |cluster| others.iter().all(|it| cluster.state(gone, *it) == "unreachable"));
+        assert!(stale.say("GET k").contains("was removed from the cluster"), "a removed replica's state is frozen");
+        cluster.until("all peers are unreachable", |cluster| {
+            others.iter().all(|it| cluster.state(gone, *it) == "unreachable")
+        });
         let refused = cluster.refused(gone, &["replace", &others[0].to_string()]);
-        assert!(refused.contains("was removed from the cluster: ask another one"), "{gone}: {refused}");
+        assert!(refused.contains("was removed from the cluster: connect to another one"), "{gone}: {refused}");
     }
     let refused = cluster.refused(others[0], &["add", "4"]);
     assert!(refused.contains("data from an earlier membership"), "{refused}");
@@ -77,7 +79,7 @@ fn replicas_come_and_go_under_load_and_nothing_is_lost() {
     cluster.stop(&others);
 }
 
-/// Replica 3 knows the first four. While it is away, these come and those go.
+/// Kills replica 3 of a four-replica cluster, then adds the replicas in `come` and removes those in `go`.
 fn with_one_left_behind(come: &[usize], go: &[usize]) -> Cluster {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.server(3).wire().say("SET before before"), "+OK\\r\\n");
@@ -98,12 +100,12 @@ fn with_one_left_behind(come: &[usize], go: &[usize]) -> Cluster {
     cluster
 }
 
-/// Nobody whom it knows is there, and the others lack nothing.
+/// Every peer that the replica knows is gone, and the current members do not need it for a quorum.
 #[test]
-fn a_replica_that_was_away_is_told_who_the_members_are() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_is_told_who_the_members_are");
+fn returning_replica_learns_new_membership() {
+    let _watchdog = Watchdog::minutes(5, "returning_replica_learns_new_membership");
     let mut cluster = with_one_left_behind(&[5, 6], &[1, 2, 4]);
-    // For a moment after a change they may ask around anyway.
+    // Right after a change, the members may contact their peers anyway, so wait for that to end.
     cluster.until("both serve", |cluster| [5, 6].iter().all(|it| cluster.state(*it, *it) == "serving"));
     std::thread::sleep(Duration::from_millis(1500));
     cluster.restart(3);
@@ -112,10 +114,10 @@ fn a_replica_that_was_away_is_told_who_the_members_are() {
     cluster.stop(&[3, 5, 6]);
 }
 
-/// It is needed for a majority, and has never heard of the only one that has the state.
+/// The replica is needed for a quorum, and has never heard of the only member that has the state.
 #[test]
-fn a_replica_that_was_away_gets_the_state_from_one_added_meanwhile() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_away_gets_the_state_from_one_added_meanwhile");
+fn returning_replica_recovers_from_new_member() {
+    let _watchdog = Watchdog::minutes(5, "returning_replica_recovers_from_new_member");
     let mut cluster = with_one_left_behind(&[5], &[1, 2]);
     cluster.kill9(4);
     cluster.restart(3);
@@ -129,8 +131,8 @@ fn a_replica_that_was_away_gets_the_state_from_one_added_meanwhile() {
 }
 
 #[test]
-fn a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not");
+fn replace_waits_only_for_lost_replica() {
+    let _watchdog = Watchdog::minutes(5, "replace_waits_only_for_lost_replica");
     let mut cluster = Cluster::start(3);
     let keys: Vec<String> = (0..100).map(|number| format!("key/{number}")).collect();
     let mut wire = cluster.server(2).wire();
@@ -140,10 +142,10 @@ fn a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not() {
     cluster.until("all serve", |cluster| (1..=3).all(|replica| cluster.state(asked, replica) == "serving"));
     for replica in [lost, asked] {
         let told = cluster.command(asked, &["replace", &replica.to_string()]);
-        assert!(told.contains(&format!("replica {replica} is there and serves")), "{told}");
+        assert!(told.contains(&format!("replica {replica} is serving: it needs no replacement")), "{told}");
     }
     let refused = cluster.refused(asked, &["replace", "4"]);
-    assert!(refused.contains("replica 4 is no member: add it with `skink replica add 4=HOST:PORT`"), "{refused}");
+    assert!(refused.contains("replica 4 is not a member: add it with `skink replica add 4=HOST:PORT`"), "{refused}");
     let load = Load::start(cluster.clients());
     load.goes_on();
     cluster.kill9(lost);
@@ -151,10 +153,10 @@ fn a_replica_without_its_disk_is_replaced_and_one_that_is_there_is_not() {
     cluster.until("it is away", |cluster| cluster.state(asked, lost) == "unreachable");
     let told = cluster.replace(asked, lost, |cluster| cluster.restart(lost));
     assert!(
-        told.contains(&format!("replica {lost} can't be reached; start it with an empty folder: skink serve")),
+        told.contains(&format!("replica {lost} is unreachable; start it with an empty data directory: skink serve")),
         "{told}"
     );
-    assert!(told.contains(&format!("\nreplica {lost} serves as ")), "{told}");
+    assert!(told.contains(&format!("\nreplica {lost} is serving as ")), "{told}");
     load.goes_on();
     [keys, load.stop()].concat().chunks(500).for_each(|keys| cluster.assert_there(lost, keys));
     assert_eq!(cluster.server(lost).wire().say("SET after it"), "+OK\\r\\n");

@@ -1,4 +1,4 @@
-//! What people use with Redis, used with Skink: its tools, client libraries, and Redis itself to compare with.
+//! Compatibility with Redis tools and client libraries, and differential tests against Redis itself.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 #[path = "redis_tools/benchmark.rs"]

@@ -1,4 +1,4 @@
-//! `skink shell` where nobody types: texts of the command line and of a pipe, with a server of its own and with another's.
+//! Non-interactive `skink shell`: input from `-c` or a pipe, with a private server or a remote one.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use skink_tests::server::verify;
@@ -8,10 +8,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ChildStdin, Command, Stdio};
 
-/// More than a shell holds of a text without an end.
+/// A length above the shell's limit for an unterminated statement.
 const ENDLESS: usize = 256 << 20;
 
-/// How a run of the shell ended.
+/// The exit code and output of a shell run.
 struct Said {
     code: Option<i32>,
     out: String,
@@ -24,7 +24,7 @@ fn start(arguments: &[&str]) -> Child {
     command.env_remove("RUST_LOG").spawn().unwrap()
 }
 
-/// Runs the shell; its input is written by a function that may find that nobody reads it.
+/// Runs the shell with input written by `feed`, which must tolerate a closed pipe.
 fn fed(arguments: &[&str], feed: impl FnOnce(ChildStdin) + Send) -> Said {
     let mut child = start(arguments);
     let stdin = child.stdin.take().unwrap();
@@ -44,7 +44,7 @@ fn said(arguments: &[&str]) -> Said {
     piped(arguments, "")
 }
 
-/// Runs it and checks that it worked; what it printed.
+/// Runs the shell, checks that it succeeds, and returns its output.
 fn done(arguments: &[&str]) -> String {
     let Said { code, out, err } = said(arguments);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{arguments:?}: {out}");
@@ -52,8 +52,8 @@ fn done(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn a_shell_with_a_server_of_its_own_keeps_what_it_wrote() {
-    let _watchdog = Watchdog::minutes(5, "a_shell_with_a_server_of_its_own_keeps_what_it_wrote");
+fn private_server_persists_writes() {
+    let _watchdog = Watchdog::minutes(5, "private_server_persists_writes");
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let own = ["--data", data.to_str().unwrap()];
@@ -63,7 +63,7 @@ fn a_shell_with_a_server_of_its_own_keeps_what_it_wrote() {
     let cells: Vec<&str> = row.split(['│', '┆']).map(str::trim).collect();
     assert_eq!((cells[1], cells[2], cells[4]), ("a", "1", "never"), "{table}");
     assert!(table.ends_with("(1 row)\n"), "{table}");
-    // Its server has stopped in order, and left all of it.
+    // The private server shut down gracefully and kept every write.
     assert!(verify(&data).is_clean);
     assert_eq!(with("GET a"), "1\n");
     assert_eq!(with("INCR a\nGET a; GET b"), "2\n2\n\n");
@@ -76,8 +76,8 @@ fn a_shell_with_a_server_of_its_own_keeps_what_it_wrote() {
 }
 
 #[test]
-fn a_text_ends_at_its_first_error() {
-    let _watchdog = Watchdog::minutes(5, "a_text_ends_at_its_first_error");
+fn script_stops_at_first_error() {
+    let _watchdog = Watchdog::minutes(5, "script_stops_at_first_error");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     let connected = |text: &str| said(&["--connect", server.address(), "-c", text]);
@@ -92,7 +92,7 @@ fn a_text_ends_at_its_first_error() {
         ("NONSENSE 1\n", "unknown command"),
         ("GET\n", "wrong number of arguments"),
         ("GET 'a\n", "unbalanced quotes"),
-        (".nonsense\n", "there is no command .nonsense"),
+        (".nonsense\n", "unknown command .nonsense"),
     ];
     for (number, (text, error)) in cases.into_iter().enumerate() {
         let all = format!("CREATE 'before{number}' = '1'; {text}; CREATE 'after' = '1'");
@@ -103,21 +103,21 @@ fn a_text_ends_at_its_first_error() {
         assert_eq!(wire.say("GET after"), "$-1\\r\\n", "{all}");
     }
     assert_eq!(wire.say("GET a"), "$1\\r\\n1\\r\\n");
-    // What comes through a pipe ends there, too.
+    // Piped input also stops at the first error.
     let said = piped(&["--connect", server.address()], "SET x 1\nINCR text\nSET after 1\n");
     assert_eq!((said.code, said.out.as_str()), (Some(1), "OK\n"), "{}", said.err);
     assert!(said.err.contains("not an integer") && wire.say("GET after") == "$-1\\r\\n", "{}", said.err);
 }
 
 #[test]
-fn a_script_whose_transaction_fails_or_never_ends_has_failed() {
-    let _watchdog = Watchdog::minutes(5, "a_script_whose_transaction_fails_or_never_ends_has_failed");
+fn failed_or_unfinished_transaction_fails_script() {
+    let _watchdog = Watchdog::minutes(5, "failed_or_unfinished_transaction_fails_script");
     let server = Server::start(&[]);
     for (script, why) in [
         ("SET t x\nMULTI\nINCR t\nEXEC\nSET after 1\n", "command 1 of the transaction"),
-        ("WATCH t\nSET t y\nMULTI\nSET after 1\nEXEC\nSET after 1\n", "a key that is watched has changed"),
+        ("WATCH t\nSET t y\nMULTI\nSET after 1\nEXEC\nSET after 1\n", "a watched key changed"),
         ("MULTI\nSET after 1\n", "MULTI without EXEC"),
-        ("DEL other;GET t\nSET after 1\n", "put a blank behind a ;"),
+        ("DEL other;GET t\nSET after 1\n", "put a space after a ;"),
         ("DEL other -- and not t\nSET after 1\n", "before a comment"),
     ] {
         let Said { code, err, .. } = piped(&["--connect", server.address()], script);
@@ -128,8 +128,8 @@ fn a_script_whose_transaction_fails_or_never_ends_has_failed() {
 }
 
 #[test]
-fn the_server_of_a_shell_and_what_it_makes_are_not_for_other_users() {
-    let _watchdog = Watchdog::minutes(5, "the_server_of_a_shell_and_what_it_makes_are_not_for_other_users");
+fn private_server_is_closed_to_other_users() {
+    let _watchdog = Watchdog::minutes(5, "private_server_is_closed_to_other_users");
     let folder = tempfile::tempdir().unwrap();
     let (data, backup) = (folder.path().join("data"), folder.path().join("data-backups/today"));
     let mut shell = start(&["--data", data.to_str().unwrap()]);
@@ -147,8 +147,8 @@ fn the_server_of_a_shell_and_what_it_makes_are_not_for_other_users() {
 }
 
 #[test]
-fn a_script_comes_through_a_pipe() {
-    let _watchdog = Watchdog::minutes(5, "a_script_comes_through_a_pipe");
+fn runs_piped_script() {
+    let _watchdog = Watchdog::minutes(5, "runs_piped_script");
     let server = Server::start(&[]);
     let script = "\
 -- Accounts; with a semicolon.
@@ -171,7 +171,7 @@ DELETE 'account:1'";
     assert_eq!(rest[..3], ["two words", "count", "2"], "{}", said.out);
     assert!(rest[3].starts_with(r#"[{"key":"account:2","value":"it's; 110","revision":"#), "{}", said.out);
     assert_eq!(rest[4..], [r#"["90",null,"two words"]"#, r#"[{"deleted":1}]"#], "{}", said.out);
-    // What follows is not run.
+    // Input after a quit command is not run.
     let said = piped(&["--connect", server.address()], "GET plain\n.quit\nSET plain x\n");
     assert_eq!((said.code, said.out.as_str()), (Some(0), "two words\n"), "{}", said.err);
     let said = piped(&["--connect", server.address()], "EXIT\nSET plain x\n");
@@ -182,8 +182,8 @@ DELETE 'account:1'";
 }
 
 #[test]
-fn a_shell_says_why_it_has_no_server() {
-    let _watchdog = Watchdog::minutes(5, "a_shell_says_why_it_has_no_server");
+fn explains_connection_and_startup_failures() {
+    let _watchdog = Watchdog::minutes(5, "explains_connection_and_startup_failures");
     let mut server = Server::start(&[]);
     let data = server.data().to_str().unwrap().to_string();
     let said_of = |arguments: &[&str], expected: &str| {
@@ -191,20 +191,20 @@ fn a_shell_says_why_it_has_no_server() {
         assert_eq!((said.code, said.out.as_str()), (Some(1), ""), "{}", said.err);
         assert!(said.err.contains(expected), "{}", said.err);
     };
-    // The directory belongs to one process at a time, and the other one goes on.
+    // Only one process can use the directory, and the running server is unaffected.
     said_of(&["--data", &data], "is in use by another skink process; stop that one first, or connect to it");
     assert_eq!(server.wire().say("GET k"), "$-1\\r\\n");
     server.stop();
     assert_eq!(done(&["--data", &data, "-c", "SET k v"]), "OK\n");
     let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    said_of(&["--connect", &nowhere], &format!("nothing listens on {nowhere}; start a server with: skink serve"));
-    said_of(&["--connect", "localhost"], "is no address to connect to");
+    said_of(&["--connect", &nowhere], &format!("no server is listening on {nowhere}; start one with: skink serve"));
+    said_of(&["--connect", "localhost"], "cannot resolve localhost");
     assert_eq!(said(&["--data", &data, "--connect", &nowhere]).code, Some(2));
 }
 
 #[test]
-fn a_statement_without_an_end_and_one_that_is_too_long_are_errors() {
-    let _watchdog = Watchdog::minutes(5, "a_statement_without_an_end_and_one_that_is_too_long_are_errors");
+fn unterminated_and_oversized_statements_are_errors() {
+    let _watchdog = Watchdog::minutes(5, "unterminated_and_oversized_statements_are_errors");
     let server = Server::start(&[]);
     for start in ["CREATE 'a' = '", "SET a ", "BEGIN; CREATE 'b' = '1';"] {
         let mut written = 0;
@@ -217,10 +217,10 @@ fn a_statement_without_an_end_and_one_that_is_too_long_are_errors() {
             }
         });
         assert_eq!(said.code, Some(1), "{start}: {} {}", said.out, said.err);
-        assert_eq!(said.err, "error: a statement has no end within 64 MiB\n", "{start}");
+        assert_eq!(said.err, "error: a statement is not terminated within 64 MiB\n", "{start}");
         assert!(written < ENDLESS, "{start}: all of {written} bytes were read");
     }
-    // A value that is too long by little is an error of the statement's, and what is longer by far is not read.
+    // A slightly oversized value is a statement error. A much larger one is rejected without being read.
     for (len, error) in [((16 << 20) + 1, "16777217 bytes"), (20 << 20, "invalid bulk length")] {
         let long = format!("CREATE 'a' = '{}';\nCREATE 'after' = '1';\n", "x".repeat(len));
         let said = piped(&["--connect", server.address()], &long);
@@ -231,8 +231,8 @@ fn a_statement_without_an_end_and_one_that_is_too_long_are_errors() {
 }
 
 #[test]
-fn whoever_reads_may_stop_reading() {
-    let _watchdog = Watchdog::minutes(5, "whoever_reads_may_stop_reading");
+fn closed_stdout_stops_script() {
+    let _watchdog = Watchdog::minutes(5, "closed_stdout_stops_script");
     let server = Server::start(&[]);
     let filled = server.wire().call(&[b"SET", b"long", &vec![b'x'; 1 << 20]]);
     assert_eq!(filled, b"+OK\r\n");
@@ -244,6 +244,6 @@ fn whoever_reads_may_stop_reading() {
     drop(out);
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
-    assert_eq!((child.wait().unwrap().code(), err.as_str()), (Some(128 + 13), ""), "not all was executed");
+    assert_eq!((child.wait().unwrap().code(), err.as_str()), (Some(128 + 13), ""), "the script did not finish");
     assert_eq!(server.wire().say("GET after"), "$-1\\r\\n");
 }

@@ -1,5 +1,4 @@
-//! What people see of a server and its cluster, and what they say at its start: `skink status`, flags, and the
-//! configuration file.
+//! `skink status`, and server configuration through flags and the configuration file.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,14 +10,14 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-/// An address where nothing listens.
+/// Returns an address on which no server is listening.
 fn nowhere() -> String {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
 
 #[test]
-fn status_is_that_of_the_first_server_that_answers() {
-    let _watchdog = Watchdog::minutes(5, "status_is_that_of_the_first_server_that_answers");
+fn status_uses_first_responding_server() {
+    let _watchdog = Watchdog::minutes(5, "status_uses_first_responding_server");
     let server = Server::start(&[]);
     let addresses = format!("{},{}", nowhere(), server.address());
     let ended = run(["status", "--connect", &addresses]);
@@ -26,25 +25,29 @@ fn status_is_that_of_the_first_server_that_answers() {
     let row = ended.text.lines().find(|line| line.contains("single")).unwrap();
     let cells: Vec<&str> = row.split(['│', '┆']).map(str::trim).collect();
     assert_eq!((cells[1], cells[2], cells[7], cells[8]), ("1", "single", "0", "serving"), "{row}");
-    assert!(ended.text.ends_with(&format!("1 of 1 replica serves, says {}\n", server.address())), "{}", ended.text);
+    assert!(
+        ended.text.ends_with(&format!("1 of 1 replica is serving, according to {}\n", server.address())),
+        "{}",
+        ended.text
+    );
 }
 
-/// The last cell of each row: the state.
+/// Returns the state column, which is the last cell of each row.
 fn states(text: &str) -> Vec<&str> {
     let rows = text.lines().filter(|line| line.starts_with('│')).skip(1);
     rows.filter_map(|row| row.trim_end_matches('│').rsplit('┆').next()).map(str::trim).collect()
 }
 
 #[test]
-fn the_status_of_a_cluster_has_a_row_for_each_replica_and_fails_where_one_is_away() {
-    let test = "the_status_of_a_cluster_has_a_row_for_each_replica_and_fails_where_one_is_away";
+fn status_lists_replicas_and_fails_if_one_down() {
+    let test = "status_lists_replicas_and_fails_if_one_down";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(&["--segments", "8", "--log-file-mb", "2", "--max-value-mb", "1"]);
     let addresses = REPLICAS.map(|replica| cluster.addresses().client(replica));
     let status = || run(["status", "--connect", &addresses.join(",")]);
-    // What the others have said to the one that is asked may be a moment old.
+    // The queried server's view of its peers may be slightly out of date.
     let seen = |code: i32, says: &[&str]| {
-        // So one that has lost an election may still be shown as a leader.
+        // A replica that lost an election may therefore still appear as a leader.
         let is_settled = |ended: &Ended| ended.text.matches("┆ leader ").count() <= 1;
         let is_seen = |ended: &Ended| {
             ended.code == Some(code) && is_settled(ended) && says.iter().all(|it| ended.text.contains(it))
@@ -57,38 +60,37 @@ fn the_status_of_a_cluster_has_a_row_for_each_replica_and_fails_where_one_is_awa
         wait_until(&says.join(" "), look, || format!("{:?}", ended.borrow()));
         ended.into_inner()
     };
-    let ended = seen(0, &["┆ leader ", &format!("\n3 of 3 replicas serve, says {}\n", addresses[0])]);
+    let ended = seen(0, &["┆ leader ", &format!("\n3 of 3 replicas are serving, according to {}\n", addresses[0])]);
     assert_eq!(states(&ended.text), ["serving"; 3], "{}", ended.text);
     for replica in REPLICAS {
         assert!(ended.text.contains(&format!("│       {replica} ┆ ")), "{}", ended.text);
     }
-    // The first one that answers is asked.
+    // The status comes from the first server that answers.
     for (away, asked) in [(2, 0), (1, 1)] {
         cluster.kill9(away);
         // The others may need a new leader first.
-        let ended = seen(1, &[&format!("\n2 of 3 replicas serve, says {}\n", addresses[asked])]);
+        let ended = seen(1, &[&format!("\n2 of 3 replicas are serving, according to {}\n", addresses[asked])]);
         let expected: Vec<&str> = REPLICAS.map(|it| if it == away { "unreachable" } else { "serving" }).into();
         assert_eq!(states(&ended.text), expected, "{}", ended.text);
         cluster.restart(away);
-        seen(0, &["3 of 3 replicas serve"]);
+        seen(0, &["3 of 3 replicas are serving"]);
     }
 }
 
 #[test]
-fn a_status_that_nobody_tells_and_one_that_is_asked_wrongly_have_their_own_exit_codes() {
-    let _watchdog =
-        Watchdog::minutes(5, "a_status_that_nobody_tells_and_one_that_is_asked_wrongly_have_their_own_exit_codes");
+fn unreachable_and_usage_errors_have_distinct_codes() {
+    let _watchdog = Watchdog::minutes(5, "unreachable_and_usage_errors_have_distinct_codes");
     let ended = run(["status", "--connect", &format!("{},{}", nowhere(), nowhere())]);
     assert_eq!(ended.code, Some(3), "{}", ended.text);
-    assert_eq!(ended.text.matches("nothing listens on 127.0.0.1:").count(), 2, "{}", ended.text);
+    assert_eq!(ended.text.matches("no server is listening on 127.0.0.1:").count(), 2, "{}", ended.text);
     for arguments in [["status", "--connect", "localhost"], ["status", "--interval-ms", "0"]] {
         assert_eq!(run(arguments).code, Some(2), "{arguments:?}");
     }
 }
 
 #[test]
-fn a_status_that_is_watched_goes_on_until_a_signal() {
-    let _watchdog = Watchdog::minutes(5, "a_status_that_is_watched_goes_on_until_a_signal");
+fn status_watch_runs_until_signal() {
+    let _watchdog = Watchdog::minutes(5, "status_watch_runs_until_signal");
     let mut server = Server::start(&[]);
     let mut child = Command::new(binary::skink())
         .args(["status", "--connect", server.address(), "--watch", "--interval-ms", "50"])
@@ -102,14 +104,14 @@ fn a_status_that_is_watched_goes_on_until_a_signal() {
         assert!(line.starts_with("replica=1 role=single ") && line.ends_with(" lag=0 state=serving"), "{line}");
     }
     server.kill9();
-    assert!(lines.any(|line| line == "no server tells how the replicas stand"));
+    assert!(lines.any(|line| line == "cannot get the cluster status from any server"));
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(3));
 }
 
 #[test]
-fn a_single_replica_is_told_of_as_one() {
-    let _watchdog = Watchdog::minutes(5, "a_single_replica_is_told_of_as_one");
+fn standalone_server_reports_itself_as_master() {
+    let _watchdog = Watchdog::minutes(5, "standalone_server_reports_itself_as_master");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     assert_eq!(wire.say("SET k v"), "+OK\\r\\n");
@@ -125,8 +127,8 @@ fn a_single_replica_is_told_of_as_one() {
 }
 
 #[test]
-fn settings_come_from_a_file_and_flags_before_it() {
-    let _watchdog = Watchdog::minutes(5, "settings_come_from_a_file_and_flags_before_it");
+fn flags_override_config_file() {
+    let _watchdog = Watchdog::minutes(5, "flags_override_config_file");
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("skink.toml");
     std::fs::write(&file, "data = \"nowhere\"\nsegments = 4\nio_threads = 1\ncheckpoint_seconds = 77\n").unwrap();
@@ -138,8 +140,8 @@ fn settings_come_from_a_file_and_flags_before_it() {
 }
 
 #[test]
-fn a_start_with_wrong_settings_ends_with_2_and_says_why() {
-    let _watchdog = Watchdog::minutes(5, "a_start_with_wrong_settings_ends_with_2_and_says_why");
+fn invalid_settings_exit_with_code_2() {
+    let _watchdog = Watchdog::minutes(5, "invalid_settings_exit_with_code_2");
     let folder = tempfile::tempdir().unwrap();
     let (file, data) = (folder.path().join("skink.toml"), folder.path().join("data"));
     std::fs::write(&file, "data = \"d\"\n\nlisen = \"127.0.0.1:0\"\n").unwrap();
@@ -147,7 +149,7 @@ fn a_start_with_wrong_settings_ends_with_2_and_says_why() {
     let serve = ["serve", "--data", data];
     let cases: [(&[&str], &str); 6] = [
         (&["--config", file], "in line 3: unknown field `lisen`"),
-        (&["--config", "/nowhere/at/all"], "can't read the configuration file"),
+        (&["--config", "/nowhere/at/all"], "cannot read the configuration file"),
         (&["--replica", "1"], "--replica needs --cluster"),
         (&["--replica", "1", "--cluster", "1=localhost:1,2=localhost:1"], "replicas 1 and 2 both have the address"),
         (&["--replica", "3", "--cluster", "1=localhost:1,2=localhost:2"], "replica 3 is not in the cluster"),
@@ -162,12 +164,12 @@ fn a_start_with_wrong_settings_ends_with_2_and_says_why() {
 }
 
 #[test]
-fn status_tells_of_a_replica_that_comes_back() {
-    let _watchdog = Watchdog::minutes(5, "status_tells_of_a_replica_that_comes_back");
+fn status_shows_recovering_replica() {
+    let _watchdog = Watchdog::minutes(5, "status_shows_recovering_replica");
     let mut cluster = Cluster::start(&[]);
     assert_eq!(cluster.wire(1).say("SET key value"), "+OK\\r\\n");
     (1..=3).for_each(|replica| cluster.kill9(replica));
-    // Alone, it can't learn what it has missed.
+    // Without its peers, the replica cannot learn what it missed.
     cluster.restart(1);
     let ended = run(["status", "--connect", cluster.server(1).address()]);
     assert!(ended.text.contains("connecting") && ended.text.contains("handoff"), "{}", ended.text);

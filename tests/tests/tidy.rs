@@ -1,21 +1,21 @@
-//! Tidiness of the whole tree: what a reader relies on, and what no compiler checks.
+//! Repository-wide checks of conventions that the compiler does not enforce.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// Lines that a file may have: above it, it holds more than one idea.
+/// Maximum number of lines per file. A longer file usually has more than one responsibility.
 const MAX_LINES: usize = 800;
 
-/// Crates from the inside out: each may depend on those before it, but the last two not on each other.
+/// The crates, innermost first. Each may depend on those before it, except that the last two are independent.
 const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "tests", "benches"];
 const INNER_LAYERS: usize = 5;
 
-/// Files with unsafe blocks, one of a crate at most: each says at its top why.
+/// The files that may contain unsafe blocks, at most one per crate. Each explains why at its top.
 const UNSAFE_FILES: [&str; 2] = ["benches/src/peers/foreign.rs", "engine/src/env/map.rs"];
 
-// Words that this file is about, and must not contain itself.
+// These words are split so that this file does not match its own checks.
 const UNSAFE: &str = concat!("un", "safe");
 const BANNED: [&str; 4] =
     [concat!("to", "do!("), concat!("unimple", "mented!("), concat!("db", "g!("), concat!("#[ig", "nore")];
@@ -24,8 +24,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Files of the tree with this extension, their paths from the root, and their texts; what is built or generated
-/// is left out.
+/// Returns the root-relative path and contents of every file with `extension`, except build and fuzzing output.
 fn files(extension: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let mut folders = vec![PathBuf::new()];
@@ -48,12 +47,12 @@ fn files(extension: &str) -> Vec<(String, String)> {
     files
 }
 
-/// Fails with all that is wrong, a line each.
+/// Fails with one line per violation of `rule`, if there are any.
 fn expect_none(rule: &str, wrong: Vec<String>) {
     assert!(wrong.is_empty(), "{rule}:\n  {}", wrong.join("\n  "));
 }
 
-/// A line without what follows `//`.
+/// Strips a `//` comment from a line.
 fn code(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
@@ -67,7 +66,7 @@ fn files_are_short() {
             wrong.push(format!("{path}: {lines} lines"));
         }
     }
-    expect_none(&format!("a file has at most {MAX_LINES} lines: split it by duty"), wrong);
+    expect_none(&format!("a file has at most {MAX_LINES} lines: split it by responsibility"), wrong);
 }
 
 #[test]
@@ -79,17 +78,17 @@ fn crates_depend_inwards() {
         };
         for line in manifest.lines().filter(|line| line.starts_with("skink-")) {
             let name = line.split(['.', ' ', '=']).next().unwrap_or_default().trim_start_matches("skink-");
-            // A crate's tests may see it from outside.
+            // A crate may be its own dev-dependency.
             if !LAYERS[..number.min(INNER_LAYERS)].contains(&name) && name != *layer {
                 wrong.push(format!("{layer} on {name}"));
             }
         }
     }
-    expect_none("crates depend on those further inside alone", wrong);
+    expect_none("crates depend only on inner layers", wrong);
 }
 
 #[test]
-fn memory_is_only_touched_where_it_is_meant_to_be() {
+fn unsafe_code_is_confined_to_listed_files() {
     let is_word = |byte: Option<&u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
     let mut found = BTreeSet::new();
     for (path, text) in files("rs") {
@@ -107,7 +106,7 @@ fn memory_is_only_touched_where_it_is_meant_to_be() {
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn no_placeholders_or_ignored_tests() {
     let mut wrong = Vec::new();
     for (path, text) in files("rs") {
         for (number, line) in text.lines().enumerate() {
@@ -120,7 +119,7 @@ fn nothing_is_left_for_later() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_file_has_module_docs() {
     let is_documented =
         |text: &str| text.lines().find(|line| !line.starts_with("#![")).is_some_and(|line| line.starts_with("//! "));
     let wrong = files("rs").into_iter().filter(|(_, text)| !is_documented(text)).map(|(path, _)| path);
@@ -148,10 +147,10 @@ fn every_file_is_compiled() {
             wrong.push(path.display().to_string());
         }
     }
-    expect_none("a file that no module names is dead", wrong);
+    expect_none("every source file is declared as a module", wrong);
 }
 
-/// Where a link in a file leads; without `.` and `..`.
+/// Resolves `link` relative to the file `from`, without `.` or `..` components.
 fn resolved(from: &str, link: &str) -> PathBuf {
     let mut path = PathBuf::new();
     for component in Path::new(from).parent().unwrap_or(Path::new("")).join(link).components() {
@@ -166,7 +165,7 @@ fn resolved(from: &str, link: &str) -> PathBuf {
     path
 }
 
-/// The anchor that a heading has where Markdown is shown.
+/// Returns the anchor of a heading in rendered Markdown.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
@@ -174,7 +173,7 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn markdown_links_resolve() {
     let documents = files("md");
     let mut wrong = Vec::new();
     for (path, text) in &documents {
@@ -203,7 +202,7 @@ fn named_files_exist() {
             wrong.push(format!("{path}: {name}"));
         }
     };
-    // In documents: what stands in backticks and looks like a path in a crate.
+    // In documents, check backticked text that looks like a repository path.
     for (path, text) in files("md") {
         for name in text.split('`').skip(1).step_by(2) {
             let is_path = LAYERS.iter().chain(&["docs"]).any(|layer| name.starts_with(&format!("{layer}/")));
@@ -212,7 +211,7 @@ fn named_files_exist() {
             }
         }
     }
-    // In sources: documents.
+    // In source files, check references to documents.
     for (path, text) in files("rs") {
         for name in text.split('`').filter(|name| name.starts_with("docs/") && name.ends_with(".md")) {
             check(&path, name);
@@ -221,7 +220,7 @@ fn named_files_exist() {
     expect_none("files that are named exist", wrong);
 }
 
-/// What stands in backticks in the lines of a text between two others.
+/// Returns the backticked names in `text` between the markers `from` and `to`.
 fn named_between<'a>(text: &'a str, from: &str, to: &str) -> BTreeSet<&'a str> {
     let (_, rest) = text.split_once(from).unwrap_or_else(|| panic!("there is no {from:?}"));
     let (part, _) = rest.split_once(to).unwrap_or_else(|| panic!("there is no {to:?}"));
@@ -229,7 +228,7 @@ fn named_between<'a>(text: &'a str, from: &str, to: &str) -> BTreeSet<&'a str> {
 }
 
 #[test]
-fn the_code_map_and_the_tables_are_complete() {
+fn architecture_doc_is_complete() {
     let map = fs::read_to_string(root().join("docs/architecture.md")).expect("there is a map");
     let (files_named, threads_named) =
         (named_between(&map, "## Code map", "## Threads"), named_between(&map, "## Threads", "## Invariants"));
@@ -244,7 +243,7 @@ fn the_code_map_and_the_tables_are_complete() {
         {
             wrong.push(format!("{path} is not in the code map"));
         }
-        // Threads have these names where they are made, the number of each left out.
+        // Find thread names where the threads are spawned, ignoring any numeric suffix.
         let is_code = parts.contains(&"src") && LAYERS[..4].contains(&parts[0]) && !path.ends_with("tests.rs");
         for line in text.lines().filter(|line| is_code && (line.contains("spawn(\"") || line.contains(".name("))) {
             let name = line.split('"').nth(1).map(|name| name.split('{').next().unwrap_or(name));
@@ -253,7 +252,7 @@ fn the_code_map_and_the_tables_are_complete() {
                 wrong.push(format!("{path}: the thread {name:?} is not in the table"));
             }
         }
-        // Each invariant that somebody checks has a file of its own there.
+        // Each checked invariant has its own file in the simulator.
         if let ["tests", "tests", "simulator", "checkers", file] = parts[..] {
             let name = file.trim_end_matches(".rs").to_uppercase();
             let is_name = name.len() == 2 && name.ends_with(|last: char| last.is_ascii_digit());
@@ -263,11 +262,11 @@ fn the_code_map_and_the_tables_are_complete() {
             }
         }
     }
-    expect_none("docs/architecture.md names what there is", wrong);
+    expect_none("docs/architecture.md is complete", wrong);
 }
 
 #[test]
-fn every_fuzz_target_can_be_run_everywhere() {
+fn fuzz_target_lists_agree() {
     let in_the_tests: BTreeSet<String> = skink_fuzz::TARGETS.iter().map(|target| target.name.to_string()).collect();
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("the file is there");
     let manifest = read("fuzz/Cargo.toml");
@@ -296,5 +295,5 @@ fn every_fuzz_target_can_be_run_everywhere() {
     let comment = comment.join(" ");
     let (_, list) = comment.split_once(": ").expect("the recipe lists the targets");
     let listed = list.trim_end_matches('.').split(", ").map(str::to_string);
-    assert_eq!(listed.collect::<BTreeSet<String>>(), in_the_tests, "what the justfile lists");
+    assert_eq!(listed.collect::<BTreeSet<String>>(), in_the_tests, "targets listed in the justfile");
 }

@@ -1,4 +1,4 @@
-//! A bound on how deep decoded commands nest: a hostile payload of nested transactions must not exhaust the stack.
+//! Limits nesting while decoding, so that a hostile payload of nested transactions cannot overflow the stack.
 
 use super::Command;
 use serde::{Deserialize, Deserializer, de::Error};
@@ -9,7 +9,7 @@ thread_local! {
     static INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Clears the mark however decoding ends.
+/// Clears `INSIDE` when decoding ends, including by a panic.
 struct Inside;
 
 impl Drop for Inside {
@@ -18,10 +18,10 @@ impl Drop for Inside {
     }
 }
 
-/// Decodes a transaction's commands; a transaction among them is an error.
+/// Decodes a transaction's commands, rejecting nested transactions.
 pub(super) fn flat<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Command>, D::Error> {
     if INSIDE.replace(true) {
-        return Err(D::Error::custom("a transaction holds a transaction"));
+        return Err(D::Error::custom("nested transaction"));
     }
     let inside = Inside;
     let commands = Vec::deserialize(deserializer);
@@ -38,14 +38,14 @@ mod tests {
     }
 
     #[test]
-    fn one_level_is_decoded_and_deep_nesting_is_an_error() {
+    fn decoding_rejects_nested_transactions() {
         let flat = transaction(vec![Command::Count, Command::Flush]);
         for _ in 0..2 {
             assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&flat).unwrap()), Ok(flat.clone()));
             let nested = postcard::to_stdvec(&transaction(vec![flat.clone()])).unwrap();
             assert!(postcard::from_bytes::<Command>(&nested).is_err());
         }
-        // A transaction whose first command is a transaction, a million times over.
+        // A million transactions, each nested as the first command of the previous one.
         let head = postcard::to_stdvec(&transaction(Vec::new())).unwrap();
         let deep: Vec<u8> = [head[0], 0, 1].repeat(1_000_000);
         assert!(postcard::from_bytes::<Command>(&deep).is_err());

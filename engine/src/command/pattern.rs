@@ -11,19 +11,19 @@ use serde::{Deserialize, Serialize};
 /// A pattern over keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pattern {
-    /// `%` is any run of bytes, `_` any one byte, `\` takes the next byte as it is.
+    /// `%` matches any sequence of bytes, `_` matches one byte, and `\` escapes the next byte.
     Like(Bytes),
     /// `*`, `?`, `[abc]`, `[^a-z]` and `\` as in Redis.
     Glob(Bytes),
 }
 
 impl Pattern {
-    /// Bytes of the pattern's text.
+    /// Returns the length of the pattern's text, in bytes.
     pub fn len(&self) -> usize {
         self.text().len()
     }
 
-    /// Whether the pattern's text is empty (it then matches the empty key alone).
+    /// Returns whether the pattern's text is empty. An empty pattern matches only the empty key.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -34,7 +34,7 @@ impl Pattern {
         }
     }
 
-    /// The element at this place of the text, and the place behind it; `None` is a run of any bytes.
+    /// Parses the element at offset `at` and returns it with the next offset. An inner `None` is `*` or `%`.
     fn element(&self, at: usize) -> Option<(Option<Element>, usize)> {
         let text = self.text();
         let byte = *text.get(at)?;
@@ -53,7 +53,7 @@ impl Pattern {
         })
     }
 
-    /// The pattern, ready for many keys.
+    /// Compiles the pattern for matching many keys.
     pub fn matcher(&self) -> Matcher {
         let mut at = 0;
         Matcher::new(std::iter::from_fn(|| {
@@ -63,12 +63,12 @@ impl Pattern {
         }))
     }
 
-    /// Whether the key matches. For many keys there is [`Pattern::matcher`].
+    /// Returns whether the key matches. To match many keys, use [`Pattern::matcher`].
     pub fn matches(&self, key: &[u8]) -> bool {
         self.matcher().matches(key)
     }
 
-    /// The bytes that every matching key starts with.
+    /// Returns the prefix that every matching key starts with.
     pub fn literal_prefix(&self) -> Vec<u8> {
         let mut prefix = Vec::new();
         let mut at = 0;
@@ -80,7 +80,8 @@ impl Pattern {
     }
 }
 
-/// The class that begins behind a bracket, and the place behind it. One that does not end goes on to the end of the text.
+/// Parses the character class that starts at `at`, just after `[`, and returns it with the next offset. An unterminated
+/// class extends to the end of the text.
 fn class(text: &[u8], at: usize) -> (Box<Set>, usize) {
     let is_negated = text.get(at) == Some(&b'^');
     let start = at + usize::from(is_negated);
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn like_has_its_two_wildcards_and_an_escape() {
+    fn like_supports_wildcards_and_escape() {
         assert!(like("user:%", "user:1") && like("user:%", "user:") && !like("user:%", "use"));
         assert!(like("%b%", "abc") && like("a_c", "abc") && !like("a_c", "ac"));
         assert!(like(r"50\%", "50%") && !like(r"50\%", "50x"));
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_has_the_bytes_between_its_ends() {
+    fn class_range_includes_both_ends() {
         let ends = [0, 1, 62, 63, 64, 65, 127, 128, 191, 192, 254, 255];
         for (low, high) in ends.iter().flat_map(|low| ends.map(|high| (*low, high))) {
             let matcher = Pattern::Glob(vec![b'[', low, b'-', high, b']'].into()).matcher();
@@ -141,18 +142,18 @@ mod tests {
     }
 
     #[test]
-    fn glob_is_as_in_redis() {
+    fn glob_matches_redis_semantics() {
         assert!(glob("h?llo", "hello") && glob("h*llo", "heeeello") && glob("*", ""));
         assert!(glob("h[ae]llo", "hallo") && !glob("h[ae]llo", "hillo"));
         assert!(glob("h[^e]llo", "hallo") && !glob("h[^e]llo", "hello"));
         assert!(glob("h[a-b]llo", "hbllo") && !glob("h[a-b]llo", "hcllo"));
         assert!(glob(r"a\*c", "a*c") && !glob(r"a\*c", "abc"));
-        assert!(!glob("a[", "a["), "an open class holds nothing");
-        assert!(glob(r"[\.-_]", "-") && !glob(r"[\.-_]", ":"), "what is escaped begins no range");
+        assert!(!glob("a[", "a["), "an empty unterminated class matches nothing");
+        assert!(glob(r"[\.-_]", "-") && !glob(r"[\.-_]", ":"), "an escaped byte does not start a range");
     }
 
     #[test]
-    fn the_literal_prefix_ends_at_the_first_wildcard() {
+    fn literal_prefix_ends_at_first_wildcard() {
         assert_eq!(Pattern::Like("user:%".into()).literal_prefix(), b"user:");
         assert_eq!(Pattern::Glob(r"a\*b*".into()).literal_prefix(), b"a*b");
     }

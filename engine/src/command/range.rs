@@ -8,22 +8,22 @@ use std::ops::Bound;
 /// A range of keys in byte order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// Where it starts.
+    /// The lower bound.
     pub start: Bound<Bytes>,
-    /// Where it ends.
+    /// The upper bound.
     pub end: Bound<Bytes>,
 }
 
 impl Range {
-    /// All keys.
+    /// Returns the range of all keys.
     pub fn all() -> Range {
         Range { start: Bound::Unbounded, end: Bound::Unbounded }
     }
 
-    /// The keys that start with `prefix`.
+    /// Returns the range of keys that start with `prefix`.
     pub fn prefix(prefix: &[u8]) -> Range {
         let mut end = prefix.to_vec();
-        // The first key after all that start with the prefix: drop trailing 0xff, raise the last byte.
+        // To get the exclusive end, drop trailing 0xff bytes and increment the last remaining byte.
         while let Some(last) = end.pop() {
             if last < 0xff {
                 end.push(last + 1);
@@ -36,7 +36,7 @@ impl Range {
         }
     }
 
-    /// The keys that are in both ranges.
+    /// Returns the intersection of two ranges.
     pub fn intersect(self, other: Range) -> Range {
         let start = match (self.start, other.start) {
             (Bound::Unbounded, one) | (one, Bound::Unbounded) => one,
@@ -67,7 +67,7 @@ impl Range {
         Range { start, end }
     }
 
-    /// Whether the key is at or after the start.
+    /// Returns whether the key satisfies the lower bound.
     pub fn starts_at_or_before(&self, key: &[u8]) -> bool {
         match &self.start {
             Bound::Unbounded => true,
@@ -76,7 +76,7 @@ impl Range {
         }
     }
 
-    /// Whether the key is at or before the end.
+    /// Returns whether the key satisfies the upper bound.
     pub fn ends_at_or_after(&self, key: &[u8]) -> bool {
         match &self.end {
             Bound::Unbounded => true,
@@ -85,7 +85,7 @@ impl Range {
         }
     }
 
-    /// Whether the range holds the key.
+    /// Returns whether the key is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.starts_at_or_before(key) && self.ends_at_or_after(key)
     }
@@ -94,23 +94,23 @@ impl Range {
 /// A read over a range, in key order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {
-    /// The keys to look at.
+    /// The range to read.
     pub range: Range,
-    /// Which of them to take.
+    /// If set, only matching keys are returned.
     pub pattern: Option<Pattern>,
-    /// Most entries to return; at most [`MAX_RANGE_LIMIT`] are.
+    /// The most entries to return, capped at [`MAX_RANGE_LIMIT`].
     pub limit: u32,
     /// Whether to return the values too.
     pub with_values: bool,
 }
 
 impl RangeQuery {
-    /// A query over a range with values and without a pattern.
+    /// Creates a query that returns values and has no pattern.
     pub fn new(range: Range, limit: u32) -> RangeQuery {
         RangeQuery { range, pattern: None, limit, with_values: true }
     }
 
-    /// The range, narrowed to the pattern's literal prefix.
+    /// Returns the range, narrowed to the pattern's literal prefix.
     pub fn narrowed(&self) -> Range {
         match &self.pattern {
             Some(pattern) => self.range.clone().intersect(Range::prefix(&pattern.literal_prefix())),
@@ -118,7 +118,7 @@ impl RangeQuery {
         }
     }
 
-    /// The limit that holds.
+    /// Returns the limit, capped at [`MAX_RANGE_LIMIT`].
     pub fn effective_limit(&self) -> usize {
         self.limit.min(MAX_RANGE_LIMIT) as usize
     }
@@ -138,7 +138,7 @@ mod tests {
     use std::ops::Bound;
 
     #[test]
-    fn a_prefix_range_holds_exactly_the_prefixed_keys() {
+    fn prefix_range_contains_exactly_prefixed_keys() {
         let range = Range::prefix(b"a\xff");
         assert!(range.contains(b"a\xff") && range.contains(b"a\xffz"));
         assert!(!range.contains(b"a\xfe") && !range.contains(b"b"));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_intersection_holds_what_both_hold() {
+    fn intersection_contains_keys_in_both_ranges() {
         let keys: Vec<Vec<u8>> = (b'a'..=b'f').map(|byte| vec![byte]).collect();
         let bounds =
             |byte: u8| [Bound::Unbounded, Bound::Included(vec![byte].into()), Bound::Excluded(vec![byte].into())];

@@ -1,17 +1,17 @@
-//! What a command is answered with.
+//! Replies to commands, and command errors.
 
 use crate::position::Revision;
 use bytes::Bytes;
 use thiserror::Error;
 
-/// A value with what is known of its version.
+/// A value with its revision and expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versioned {
     /// The value.
     pub value: Bytes,
-    /// The command that wrote it.
+    /// The revision of the command that wrote it.
     pub revision: Revision,
-    /// When it expires, in milliseconds since 1970; 0 for never.
+    /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
     pub expires_at_ms: u64,
 }
 
@@ -20,34 +20,34 @@ pub struct Versioned {
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// Its value and version; the value is empty where the query asked for keys alone.
+    /// The key's version. The value is empty if the query asked for keys only.
     pub version: Versioned,
 }
 
-/// The answer to [`Command::TimeToLive`](super::Command::TimeToLive).
+/// The reply to [`Command::TimeToLive`](super::Command::TimeToLive).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeToLive {
     /// There is no such key.
     Missing,
     /// The key does not expire.
     Never,
-    /// The key expires at this time (milliseconds since 1970), in so many milliseconds.
+    /// The key has an expiry.
     Expires {
-        /// Absolute time.
+        /// The expiry time, in milliseconds since the Unix epoch.
         at_ms: u64,
-        /// From the command's time on.
+        /// Milliseconds remaining at the command's time.
         in_ms: u64,
     },
 }
 
-/// What a command is answered with. Every replica computes the same reply to the same command.
+/// The reply to a command. Every replica computes the same reply to the same command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// Done, nothing to say.
+    /// The command succeeded and has no result.
     Done,
-    /// The write took place as this revision.
+    /// The write succeeded with this revision.
     Written(Revision),
-    /// There is no such key, or the write was not to happen.
+    /// The key does not exist, or the write's mode or condition was not met.
     Missing,
     /// A value.
     Value(Versioned),
@@ -55,42 +55,44 @@ pub enum Reply {
     Values(Vec<Option<Versioned>>),
     /// Raw bytes (part of a value).
     Bytes(Bytes),
-    /// A count, a sum, a length, or 1 and 0 for done and not done.
+    /// A count, a sum, a length, or a boolean as 1 or 0.
     Integer(i64),
-    /// The time that a key has left.
+    /// A key's remaining lifetime.
     TimeToLive(TimeToLive),
-    /// Entries of a range in key order, and the key after which to go on if there may be more.
+    /// One page of a range read, in key order.
     Entries {
         /// The entries.
         entries: Vec<Entry>,
-        /// Start excluded of the query that continues this one.
+        /// If there may be more entries, the exclusive start key of the next page.
         next: Option<Bytes>,
     },
-    /// Keys of a scan, and the cursor with which to go on; 0 at the end.
+    /// One step of a scan.
     Scanned {
         /// The keys.
         keys: Vec<Bytes>,
-        /// The next cursor.
+        /// The cursor for the next step, or 0 at the end.
         cursor: u64,
     },
-    /// A transaction's replies, in its commands' order.
+    /// The replies to a transaction's commands, in order.
     Transaction(Vec<Reply>),
-    /// A transaction's precondition did not hold; nothing happened.
+    /// A precondition failed, so the transaction had no effect.
     Aborted,
-    /// An all-or-nothing transaction failed at this command; nothing happened.
+    /// A command in an all-or-nothing transaction failed, so the transaction had no effect.
     RolledBack {
         /// Index of the command in the transaction.
         index: usize,
         /// Why it failed.
         error: CommandError,
     },
-    /// The command failed without an effect.
+    /// The command failed and had no effect.
     Failed(CommandError),
 }
 
 impl Reply {
-    /// Bytes of values that it carries, and of keys where a range was read. Scans don't count: where one goes on is
-    /// not the same at all replicas, and a limit on this decides whether a transaction takes place (E2).
+    /// Returns the number of value bytes in the reply, plus the key bytes of a range read.
+    ///
+    /// Scans are excluded: their results differ between replicas, and a limit on this number decides whether a
+    /// transaction commits (E2).
     pub fn values_len(&self) -> usize {
         match self {
             Reply::Value(version) => version.value.len(),
@@ -104,100 +106,101 @@ impl Reply {
         }
     }
 
-    /// Whether the reply is an error.
+    /// Returns whether the reply is an error.
     pub fn is_failure(&self) -> bool {
         matches!(self, Reply::Failed(_) | Reply::RolledBack { .. })
     }
 }
 
-/// Where a file does not hold what was written to it.
+/// The location and description of corruption in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     /// The file.
     pub path: std::path::PathBuf,
-    /// Where in it, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// What is wrong.
+    /// A description of the corruption.
     pub what: String,
 }
 
-/// Why a command failed: every replica comes to the same error (it is a reply, not a fault).
+/// Why a command failed. This is a reply, not a fault: every replica computes the same error.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CommandError {
     /// CREATE of a key that exists.
-    #[error("the key exists already; use UPDATE to change it")]
+    #[error("the key already exists; use UPDATE to change it")]
     KeyExists,
     /// UPDATE of a key that does not exist.
-    #[error("the key does not exist; use CREATE to make it")]
+    #[error("the key does not exist; use CREATE to add it")]
     KeyMissing,
     /// The condition on value or revision did not hold.
     #[error("the condition does not hold{}", match .revision { Some(revision) => format!("; the key's revision is {}", revision.get()), None => "; the key does not exist".to_string() })]
     ConditionFailed {
-        /// The key's present revision, if it exists.
+        /// The key's current revision, if it exists.
         revision: Option<Revision>,
     },
     /// The value is not a decimal 64-bit integer.
     #[error("value is not an integer or out of range")]
     NotAnInteger,
-    /// The sum does not fit.
+    /// The sum overflows a 64-bit integer.
     #[error("increment or decrement would overflow")]
     IntegerOverflow,
     /// A key is too long.
     #[error("the key has {len} bytes; at most {max} are allowed")]
     KeyTooLong {
-        /// Its length.
+        /// The key's length, in bytes.
         len: usize,
         /// The limit.
         max: usize,
     },
     /// A value is, or would become, too long.
     #[error(
-        "the value would have {len} bytes; at most {max} are allowed (--max-value-mb, when a data directory is made)"
+        "the value would have {len} bytes; at most {max} are allowed (--max-value-mb, fixed at data directory creation)"
     )]
     ValueTooLong {
-        /// Its length.
+        /// The value's length, in bytes.
         len: u64,
         /// The limit.
         max: usize,
     },
-    /// More keys than one command may name.
+    /// The command references too many keys.
     #[error("the command names more than {max} keys")]
     TooManyKeys {
         /// The limit.
         max: usize,
     },
-    /// The reply would carry more bytes of values than one may.
+    /// The reply would contain too many value bytes.
     #[error("the reply would have more than {max} bytes; ask for fewer keys at a time")]
     ReplyTooLong {
         /// The limit.
         max: usize,
     },
-    /// A transaction would make more bytes of values out of present ones than one may.
+    /// A transaction would rewrite too many bytes of existing or zero-padded values.
     #[error(
-        "the transaction would write more than {max} bytes, as APPEND, SETRANGE and EXPIRE each write the whole value anew; \
-         nothing of it has happened: send it in parts"
+        "the transaction would write more than {max} bytes, as APPEND, SETRANGE and EXPIRE each rewrite the whole \
+         value; it had no effect: split it into smaller transactions"
     )]
     TooMuchRewritten {
         /// The limit.
         max: usize,
     },
-    /// In place of a reply for which there is no room among those of its batch, or those that clients have not read.
+    /// Replaces a reply that exceeded the memory limit for its batch's replies, or for replies that clients have not
+    /// read.
     #[error("the reply was dropped: too much memory is held by large replies that clients have not read yet")]
     ReplyLost,
-    /// In place of the reply to a read behind a write that met damage, as [`Fault::Corrupt`](crate::error::Fault::Corrupt) has it. Other
-    /// replicas execute no such read.
+    /// Replaces the reply to a read that followed a write and hit corruption; mirrors
+    /// [`Fault::Corrupt`](crate::error::Fault::Corrupt). Other replicas do not execute such a read.
     #[error("{} is damaged at offset {}: {}", .0.path.display(), .0.offset, .0.what)]
     Damaged(Box<Damage>),
-    /// A transaction that is whole or nothing would be answered with a part of what it reads.
-    #[error("there are more rows than one reply holds: add LIMIT {count}, and read on with AND KEY > the last one")]
+    /// A range read in an all-or-nothing transaction would return only part of the requested rows.
+    #[error("there are more rows than one reply holds: add LIMIT {count}, and continue with AND KEY > the last key")]
     TooManyRows {
-        /// How many it would hold.
+        /// The number of rows that fit.
         count: usize,
     },
-    /// The expiry is not a time that can be stored.
+    /// The expiry time is out of range.
     #[error("invalid expire time")]
     InvalidExpiry,
     /// A transaction inside a transaction.
-    #[error("a transaction cannot hold another one")]
+    #[error("transactions cannot be nested")]
     NestedTransaction,
 }

@@ -1,4 +1,4 @@
-//! Decoding without copies: bytes of a command can be a part of the payload that it was decoded from.
+//! Zero-copy decoding: a command's byte fields can be slices of the payload that it was decoded from.
 
 use bytes::Bytes;
 use serde::de::{Error, Visitor};
@@ -7,11 +7,12 @@ use std::cell::RefCell;
 use std::fmt;
 
 thread_local! {
-    /// What is being decoded, as serde has no way to hand it to fields.
+    /// The payload being decoded. It is thread-local because serde cannot pass context to field deserializers.
     static PAYLOAD: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
 }
 
-/// Lets what `decode` decodes from this payload share its memory, so that the payload stays as long as any of it.
+/// Runs `decode` so that byte fields decoded from `payload` share its memory. Any such field keeps the whole payload
+/// alive.
 pub fn share<T>(payload: &Bytes, decode: impl FnOnce() -> T) -> T {
     struct Forget;
     impl Drop for Forget {
@@ -24,7 +25,7 @@ pub fn share<T>(payload: &Bytes, decode: impl FnOnce() -> T) -> T {
     decode()
 }
 
-/// Decodes bytes: a part of the payload that is [shared](share), where there is one that they are from, else a copy.
+/// Decodes a byte field as a slice of the [shared](share) payload if it lies within one, and otherwise as a copy.
 ///
 /// # Errors
 /// Those of the deserializer.
@@ -32,7 +33,7 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
     deserializer.deserialize_bytes(BytesVisitor)
 }
 
-/// Decodes keys with values in the same way.
+/// Decodes key-value pairs in the same way.
 pub(super) fn entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(Bytes, Bytes)>, D::Error> {
     #[derive(Deserialize)]
     struct Part(#[serde(deserialize_with = "bytes")] Bytes);
@@ -69,7 +70,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_value_is_a_part_of_its_payload_while_that_is_decoded_and_a_copy_else() {
+    fn values_share_payload_only_inside_share() {
         let command = Command::PutMany { entries: vec![("key".into(), "value".into())], only_if_none_exists: false };
         let payload = Bytes::from(postcard::to_allocvec(&command).unwrap());
         let decode = |bytes: &[u8]| postcard::from_bytes::<Command>(bytes).unwrap();
@@ -82,6 +83,6 @@ mod tests {
         let copy = Bytes::copy_from_slice(&payload);
         let elsewhere = share(&payload, || decode(&copy));
         assert!(!is_shared(&elsewhere) && elsewhere == command);
-        assert!(!is_shared(&decode(&payload)), "nothing is left behind");
+        assert!(!is_shared(&decode(&payload)), "sharing must end when `share` returns");
     }
 }

@@ -1,13 +1,14 @@
-//! What commands weigh: in the log, in the state, in their replies. Servers bound by it what they hold at a time.
+//! Size estimates for commands and replies. Servers use them to bound the data in flight.
 
 use super::{Command, Condition, Entry, Pattern, Reply, Versioned};
 use bytes::Bytes;
 
 impl Command {
-    /// Bytes that the command takes in the log at most, encoded and with its keys' digests, for limits and batch sizes.
+    /// Returns an upper bound on the command's encoded size in the WAL, including its key digests. Used for limits and
+    /// batch sizing.
     ///
-    /// A length or a number takes up to 10 bytes, a tag one, a digest 6: what is added to the bytes of keys and
-    /// values is the sum of those, rounded up.
+    /// A length or number takes up to 10 bytes, a tag 1 and a digest 6. The constants added to the key and value
+    /// lengths are sums of these, rounded up.
     pub fn size(&self) -> usize {
         let keys_len = |keys: &[Bytes]| keys.iter().map(|key| key.len() + 12).sum::<usize>();
         let condition_len = |condition: &Option<Condition>| match condition {
@@ -40,7 +41,7 @@ impl Command {
         }
     }
 
-    /// Calls `visit` with the keys whose whole values are part of the reply, once for each time.
+    /// Calls `visit` with each key whose value may be returned in the reply, once per occurrence.
     pub fn answered_keys<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Command::Read { key } | Command::ReadPart { key, .. } => visit(key),
@@ -53,7 +54,7 @@ impl Command {
         }
     }
 
-    /// The key whose whole value the command writes anew without carrying it; none of a transaction.
+    /// Returns the key whose whole value the command rewrites without carrying it. Returns `None` for a transaction.
     pub fn rewritten_key(&self) -> Option<&Bytes> {
         match self {
             Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => Some(key),
@@ -61,7 +62,8 @@ impl Command {
         }
     }
 
-    /// Bytes of values that the command writes without carrying them, about, where `len_of` tells how long a key's value is now.
+    /// Estimates the value bytes that the command writes without carrying them. `len_of` returns a key's current value
+    /// length.
     pub fn rewritten_len(&self, len_of: &impl Fn(&[u8]) -> usize) -> u64 {
         match self {
             Command::Transaction(transaction) => {
@@ -72,12 +74,12 @@ impl Command {
         }
     }
 
-    /// Whether it walks over keys that it does not name; not of a transaction.
+    /// Returns whether the command iterates over keys that it does not list. Returns `false` for a transaction.
     pub fn is_over_ranges(&self) -> bool {
         matches!(self, Command::ReadRange(_) | Command::CountRange(_) | Command::Scan { .. })
     }
 
-    /// Bytes by which a value may become longer through the command, at most.
+    /// Returns an upper bound on the bytes by which the command can grow a value.
     pub fn growth(&self) -> u64 {
         match self {
             Command::WritePart { offset, bytes, .. } => offset.saturating_add(bytes.len() as u64),
@@ -91,7 +93,7 @@ impl Command {
 }
 
 impl Reply {
-    /// Bytes that the reply takes in memory, about.
+    /// Estimates the reply's size in memory, in bytes.
     pub fn size(&self) -> usize {
         let value_len = |version: &Option<Versioned>| version.as_ref().map_or(0, |version| version.value.len());
         let parts = match self {
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_and_what_grows_is_counted() {
+    fn counts_returned_keys_and_growth() {
         let many = Command::ReadMany { keys: vec!["a".into(), "b".into(), "a".into()] };
         assert_eq!(answered(&many), ["a", "b", "a"]);
         let put = Put::new(PutMode::Upsert, "k", vec![1; 1000]);
@@ -142,7 +144,7 @@ mod tests {
         assert_eq!(Command::Read { key: "k".into() }.growth(), 0);
     }
     #[test]
-    fn replies_weigh_what_they_carry() {
+    fn reply_size_reflects_contents() {
         let versioned = Versioned { value: vec![1; 1000].into(), revision: Revision::ZERO, expires_at_ms: 0 };
         let value = Reply::Value(versioned.clone());
         assert!((1000..1200).contains(&value.size()));

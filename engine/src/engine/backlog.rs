@@ -1,66 +1,69 @@
-//! The backlog: bytes of segments that are in memory alone, and how many there may be (`docs/decisions/0044-a-bounded-backlog.md`).
+//! Bounds the backlog: the dirty segment bytes that exist only in memory.
 //!
 //! ```text
 //! 0 ------------- allowance ------------------------- ceiling ------------------------------>
-//!   stays in memory         written in turns with the log      overdue: written without a rest
+//!   stays in memory         written, alternating with WAL      overdue: written unthrottled
 //! ```
 //!
-//! The system writes all of it at once when it sees fit, and the log waits for as long as that takes. A burst or a hand-off raises the ceiling. It
-//! comes down again with the backlog, and by one allowance a second at least: what those have left is not overdue all at once.
+//! Left alone, the kernel eventually writes all dirty pages at once and stalls the WAL until it is done. A burst or a
+//! hand-off raises the ceiling. The ceiling then falls with the backlog, and by at least one allowance per second, so
+//! the accumulated bytes do not all become overdue at once.
 
 use std::time::Duration;
 
-/// How many times the allowance may stay while the log needs all that the disk can write.
+/// The backlog limit, in allowances, while the WAL needs the disk's full bandwidth.
 pub(super) const BURST: u64 = 8;
-/// Time without a burst after which there may be another one. A load that lasts has short breaks, too.
+/// The cool-down after a burst before another one is allowed. Sustained load has short gaps too.
 pub(super) const CALM: Duration = Duration::from_secs(1);
 
-/// What the disk is needed for, besides.
+/// The load that competes with writeback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Load {
-    /// Writes of the log that leave it time, or none.
+    /// The WAL is idle or leaves spare disk bandwidth.
     Usual,
-    /// Long writes of the log, or a state that is given: not slowed down if it is soon over.
+    /// Large WAL writes, or serving a hand-off. Writeback yields to it as long as it is brief.
     Burst,
-    /// A state is handed over. It comes faster than the disk takes it, and clients wait for that: it is written when all is here.
+    /// Receiving a hand-off. Data arrives faster than the disk can write it and clients are waiting, so writeback is
+    /// deferred until the hand-off ends.
     Adoption,
 }
 
-/// How soon the backlog is to be written.
+/// How urgently the backlog must be written back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// Not yet.
+    /// Writeback is deferred.
     PutOff,
-    /// In turns with the log.
+    /// Writeback alternates with the WAL.
     Due,
-    /// Before anything else in the background.
+    /// Writeback takes priority over all other background work.
     Overdue,
 }
 
-/// What is remembered of the backlog.
+/// Tracks the backlog's ceiling over time.
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// Bytes of all segments together that may stay.
+    /// Dirty bytes allowed across all segments.
     allowance: u64,
     ceiling: u64,
-    /// When that was set.
+    /// When `ceiling` was last updated.
     looked: Duration,
-    /// While there is to be no burst: when there last was a reason for that.
+    /// The start of the cool-down, while bursts are not allowed.
     burst_spent: Option<Duration>,
 }
 
 impl Backlog {
-    /// Of which so many bytes may stay.
+    /// Creates a tracker that allows `allowance` dirty bytes.
     pub(super) fn new(allowance: u64) -> Backlog {
         Backlog { allowance, ceiling: 0, looked: Duration::ZERO, burst_spent: None }
     }
 
-    /// What goes on now is not going to be over soon.
+    /// Marks the current load as sustained, so that it does not count as a burst.
     pub(super) fn spend_burst(&mut self, now: Duration) {
         self.burst_spent = Some(now);
     }
 
-    /// It is so many `bytes` now. A compaction adds a `segment` of so many at once, which is no reason to hurry.
+    /// Updates the ceiling for a backlog of `bytes` and returns the urgency. A compaction dirties about `segment` bytes
+    /// at once, so that much extra does not make the backlog overdue.
     pub(super) fn look(&mut self, bytes: u64, segment: u64, load: Load, now: Duration) -> Urgency {
         if load == Load::Burst && (self.burst_spent.is_some() || bytes >= BURST * self.allowance) {
             self.spend_burst(now);
@@ -84,7 +87,7 @@ mod tests {
     use super::Urgency::{Due, Overdue, PutOff};
     use super::{Backlog, Duration, Load, Urgency};
 
-    /// With an allowance of 100 and segments of 10, looked at twice a second.
+    /// Checks the urgency of samples taken every 500 ms, with an allowance of 100 and a segment size of 10.
     fn course(looks: &[(u64, Load, Urgency)]) {
         let mut backlog = Backlog::new(100);
         for (number, (bytes, load, urgency)) in (0..).zip(looks) {
@@ -93,28 +96,28 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_is_all_of_the_state_has_a_ceiling_too() {
+    fn ceiling_applies_to_single_huge_segment() {
         let look = |bytes| Backlog::new(100).look(bytes, 1 << 40, Usual, Duration::ZERO);
         assert_eq!([look(950), look(951)], [Due, Overdue]);
     }
 
     #[test]
-    fn the_ceiling_does_not_follow_a_backlog_that_grows() {
+    fn ceiling_does_not_follow_growing_backlog() {
         course(&[(0, Usual, Due), (160, Usual, Due), (500, Usual, Overdue), (161, Usual, Overdue)]);
     }
 
     #[test]
-    fn what_a_hand_off_has_left_is_not_overdue_unless_it_grows() {
+    fn handoff_backlog_is_overdue_only_when_growing() {
         course(&[(9000, Adoption, PutOff), (9000, Usual, Due), (5000, Usual, Due), (5011, Usual, Overdue)]);
     }
 
     #[test]
-    fn nor_may_it_stay() {
+    fn handoff_backlog_must_shrink() {
         course(&[(9000, Adoption, PutOff), (9000, Usual, Due), (9000, Usual, Overdue), (8900, Usual, Due)]);
     }
 
     #[test]
-    fn a_burst_that_lasts_gets_no_second_one_by_a_short_break() {
+    fn short_gap_does_not_allow_second_burst() {
         course(&[
             (799, Burst, PutOff),
             (800, Burst, Due),
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_second_burst_before_the_first_one_is_made_up_for() {
+    fn second_burst_waits_for_drained_backlog() {
         let calm = (101, Usual, Due);
         course(&[(799, Burst, PutOff), (800, Burst, Due), calm, calm, calm, (501, Burst, Overdue)]);
     }

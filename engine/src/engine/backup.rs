@@ -1,6 +1,7 @@
-//! Backup: a checkpoint, copied elsewhere.
+//! Backups: copies of a checkpoint outside the data directory.
 //!
-//! A checkpoint's folder can be copied by any program. This copies less: each segment file up to the length that counts.
+//! Any program can copy a checkpoint folder. This module copies less: each segment file only up to its length in the
+//! cut.
 
 use super::lender::lent_len;
 use super::source::{OpenFile, allocate_copy, copy_to_new};
@@ -16,32 +17,33 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes that are copied at a time.
+/// The size of the copy buffer, in bytes.
 const COPY_STEP: usize = 1 << 20;
 
-/// What a backup holds.
+/// Summary of a completed backup.
 #[derive(Debug, Clone, Copy)]
 pub struct BackupInfo {
-    /// The last instance that is in it.
+    /// The last instance included.
     pub instance: Instance,
-    /// Keys in it.
+    /// The number of keys.
     pub live_records: u64,
-    /// Bytes of its segment files.
+    /// The total size of the segment files, in bytes.
     pub bytes: u64,
 }
 
 impl Engine {
-    /// Copies the newest checkpoint into a folder that does not exist yet, and checks every record on the way. The manifest
-    /// comes last, so that a copy that was cut short is no backup.
+    /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an
+    /// interrupted copy is never mistaken for a backup.
     ///
     /// # Errors
-    /// The folder exists, or would be inside of a data directory; its disk has no room; damage; faults of the disk. Nothing is left then, but folders that were made above it, and what others have put there.
+    /// Fails if the folder exists or is inside a data directory, if its disk lacks space, on corruption, or on an IO
+    /// error. The partial copy is then removed; newly created parent folders and files added by other programs remain.
     pub fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
         self.backup_after(folder, || Ok(()))
     }
 
-    /// The same, after calling `take_checkpoint`. That happens only once the folder is created and its disk is known to have
-    /// room, so a refused backup does not rotate the kept checkpoints.
+    /// Like [`Engine::backup`], but calls `take_checkpoint` first. The call happens only after the folder is created
+    /// and the free space is checked, so a refused backup does not rotate the retained checkpoints.
     ///
     /// # Errors
     /// Those of [`Engine::backup`] and of `take_checkpoint`.
@@ -54,44 +56,42 @@ impl Engine {
         if disk.metadata(folder).is_ok() {
             return Err(exists(folder));
         }
-        // Once its folders are made, it could lead anywhere.
+        // The checks cannot tell where such a path leads until the missing folders exist.
         if folder.ancestors().any(|above| above.ends_with("..") && disk.metadata(above).is_err()) {
             let shown = folder.display();
             return Err(Fault::Refused(format!(
-                "{shown} goes up from a folder that does not exist; name it without \"..\""
+                "{shown} has \"..\" after a folder that does not exist; use a path without \"..\""
             )));
         }
         if Directory::holds(disk, folder) {
             let shown = folder.display();
-            return Err(Fault::Refused(format!(
-                "{shown} would be inside of a data directory; name a folder elsewhere"
-            )));
+            return Err(Fault::Refused(format!("{shown} is inside a data directory; choose a folder outside it")));
         }
         let mut claim = Claim::make(disk, folder, (self.environment.random)())?;
         let copied = self.check_room_for_backup(folder, &self.segment_cuts()).and_then(|()| {
             take_checkpoint()?;
-            // It stays while it is copied, which takes minutes where the state is large; later checkpoints don't wait for that.
+            // The pin keeps the checkpoint during the copy, which can take minutes, without blocking later checkpoints.
             self.copy_checkpoint(&self.newest_checkpoint()?, &mut claim)
         });
-        // It may be on the disk of the data directory, and is of no use.
+        // A partial copy is useless and may be taking space on the data directory's disk.
         if copied.is_err()
             && let Err(fault) = claim.remove()
         {
-            tracing::warn!(%fault, "what there is of a backup that failed can't be removed");
+            tracing::warn!(%fault, "failed to remove an incomplete backup");
         }
         if let Err(fault) = self.drop_unread_folders() {
-            // The backup is good all the same, and the next checkpoint tries again.
-            tracing::warn!(%fault, "the checkpoint that was copied can't be removed");
+            // The backup is still valid, and the next checkpoint retries the removal.
+            tracing::warn!(%fault, "failed to remove a retired checkpoint after the backup");
         }
         copied
     }
 
     fn check_room_for_backup(&self, folder: &Path, cuts: &[SegmentCut]) -> Result<(), Fault> {
-        let free = self.environment.disk.free_bytes(folder).map_err(Fault::io("looking at", folder))?;
+        let free = self.environment.disk.free_bytes(folder).map_err(Fault::io("checking free space at", folder))?;
         let needed = cuts.iter().map(lent_len).sum::<u64>() + self.room_for_writes();
         if free < needed {
             return Err(Fault::Refused(format!(
-                "the disk of {} has {} MiB free, and the backup needs {} MiB; make room, or name a folder on another one",
+                "the disk of {} has {} MiB free, and the backup needs {} MiB; free some space or use another disk",
                 folder.display(),
                 free >> 20,
                 needed.div_ceil(1 << 20)
@@ -107,11 +107,11 @@ impl Engine {
         for (id, cut) in manifest.files() {
             let name = Place::segment_name(id, cut.generation);
             copy_to_new(&self.place, id, &cut, &source.open(&name)?, &claim.next(&name)?)?;
-            // Whoever reads from the backup needs it, or all of the segment. There need not be one.
+            // The image is optional, but without it a reader of the backup must scan the whole segment.
             let image = Place::image_name(id, cut.generation);
             if let Ok(source) = source.open(&image) {
                 match copy_image(&self.place, id, &cut, &source, &claim.next(&image)?) {
-                    Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "the backup does without this image"),
+                    Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "backup skips a corrupt index image"),
                     result => result?,
                 }
             }
@@ -123,24 +123,27 @@ impl Engine {
 }
 
 fn exists(folder: &Path) -> Fault {
-    Fault::Refused(format!("{} exists already; name a new folder", folder.display()))
+    Fault::Refused(format!("{} already exists; choose a new folder", folder.display()))
 }
 
-/// A backup's folder, and what it has put there. It is known by its path alone, and a copy takes minutes: somebody may remove it meanwhile, and
-/// another backup may make it again. So its *sign*, the file that becomes the manifest, holds a number until then, which is looked at before each step.
+/// An exclusive claim on a backup folder, and the files written to it.
+///
+/// The folder is identified only by its path. During a long copy an operator may remove it and another backup may
+/// recreate it. To detect that, the marker file (`sign`), which later becomes the manifest, holds a random number that
+/// is checked before each step.
 struct Claim<'a> {
     disk: &'a dyn Disk,
     folder: &'a Path,
-    /// The sign, and what it holds.
+    /// The marker file. `mark` is its expected content.
     file: Arc<dyn DiskFile>,
     mark: Vec<u8>,
-    /// A write to it has failed: what it holds is not known.
+    /// Whether a write to the marker file failed, leaving its content unknown.
     is_torn: bool,
     files: Vec<PathBuf>,
 }
 
 impl<'a> Claim<'a> {
-    /// Makes the folder. Another backup may have the same name.
+    /// Creates and claims the folder. A concurrent backup may be using the same path.
     fn make(disk: &'a dyn Disk, folder: &'a Path, number: u64) -> Result<Claim<'a>, Fault> {
         disk.create_folder(folder).map_err(Fault::io("creating", folder))?;
         let has_more_than = |count| Ok(disk.list(folder).map_err(Fault::io("listing", folder))?.len() > count);
@@ -150,7 +153,7 @@ impl<'a> Claim<'a> {
         }
         let file = match disk.open(&sign, Open::CreateNew) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Err(exists(folder)),
-            // Only an empty one goes so.
+            // `remove_folder` only removes an empty folder.
             made => made.inspect_err(|_| drop(disk.remove_folder(folder))).map_err(Fault::io("creating", &sign))?,
         };
         let mark = number.to_le_bytes().to_vec();
@@ -160,7 +163,7 @@ impl<'a> Claim<'a> {
             let _ = disk.remove_file(&sign).and_then(|()| disk.remove_folder(folder));
             return Err(fault);
         }
-        // The other one may have come to its end meanwhile.
+        // A concurrent backup may have completed since the first listing.
         if has_more_than(1)? {
             disk.remove_file(&sign).map_err(Fault::io("removing", &sign))?;
             return Err(exists(folder));
@@ -182,14 +185,14 @@ impl<'a> Claim<'a> {
 
     fn lost(&self) -> Fault {
         let shown = self.folder.display();
-        Fault::Refused(format!("{shown} was removed or replaced while the backup was made; take it again"))
+        Fault::Refused(format!("{shown} was removed or replaced during the backup; run the backup again"))
     }
 
     fn check(&self) -> Result<(), Fault> {
         if self.holds(&Self::sign(self.folder), &self.mark)? { Ok(()) } else { Err(self.lost()) }
     }
 
-    /// Where a file of this name is to be made.
+    /// Checks the claim, then registers and returns the path for a new file called `name`.
     fn next(&mut self, name: &str) -> Result<PathBuf, Fault> {
         self.check()?;
         let path = self.folder.join(name);
@@ -197,7 +200,7 @@ impl<'a> Claim<'a> {
         Ok(path)
     }
 
-    /// Writes the manifest. Through the file that was made at the beginning: in a folder that was replaced, that reaches nobody.
+    /// Writes the manifest through the original marker file handle, so that it cannot end up in a replaced folder.
     fn finish(&mut self, manifest: Vec<u8>) -> Result<(), Fault> {
         let (sign, path) = (Self::sign(self.folder), Manifest::path(self.folder));
         self.check()?;
@@ -205,7 +208,7 @@ impl<'a> Claim<'a> {
         self.file.write_all_at(&manifest, 0).map_err(Fault::io("writing", &sign))?;
         (self.mark, self.is_torn) = (manifest, false);
         self.file.sync_data().map_err(Fault::sync(&sign))?;
-        // The names of all files, before the one that says that they are there.
+        // The data files' directory entries must be durable before the manifest's.
         self.disk.sync_folder(self.folder).map_err(Fault::sync(self.folder))?;
         self.check()?;
         self.disk.rename(&sign, &path).map_err(Fault::io("renaming", &sign))?;
@@ -213,20 +216,21 @@ impl<'a> Claim<'a> {
         self.disk.sync_folder(self.folder).map_err(Fault::sync(self.folder))
     }
 
-    /// Removes its files, the manifest first, and the folder unless others have put something there.
+    /// Removes the backup's files, manifest first, and then the folder unless it contains foreign files.
     fn remove(self) -> Result<(), Fault> {
         let is_others = |file: PathBuf| matches!(self.holds(&file, &self.mark), Ok(false));
         if !self.is_torn && is_others(Self::sign(self.folder)) && is_others(Manifest::path(self.folder)) {
             return Err(self.lost());
         }
-        // Over a network, a file that is open keeps a name.
+        // On a network file system, an open file keeps a directory entry after it is unlinked.
         drop(self.file);
         self.files.iter().rev().try_for_each(|file| crate::files::remove_gently(self.disk, file))?;
         self.disk.remove_folder(self.folder).map_err(Fault::io("removing", self.folder))
     }
 }
 
-/// Copies a segment's image, durably, and checks it. One that is damaged or can't be read is [`Fault::Corrupt`], and leaves nothing behind.
+/// Copies an index image durably and verifies it. If the source is corrupt or unreadable, removes the copy and returns
+/// [`Fault::Corrupt`].
 pub(super) fn copy_image(
     place: &Place,
     id: SegmentId,
@@ -235,11 +239,11 @@ pub(super) fn copy_image(
     to: &Path,
 ) -> Result<(), Fault> {
     let (disk, (from, _)) = (place.environment.disk.as_ref(), source);
-    // Checked where it was copied to: there, the disk is one to map files of.
+    // Verify the copy rather than the source: the source's file system may not be safe to memory-map.
     let damage = match copy(disk, source, to).and_then(|()| check_image_file(place, id, cut.generation, to)) {
         Err(Fault::Corrupt { offset, what, .. }) => Fault::corrupt(from, offset, what),
         Err(Fault::Io { path, source, .. }) if path == *from => {
-            Fault::corrupt(from, 0, format!("it can't be read: {source}"))
+            Fault::corrupt(from, 0, format!("the file is unreadable: {source}"))
         }
         result => return result.map(drop),
     };
@@ -247,7 +251,7 @@ pub(super) fn copy_image(
     Err(damage)
 }
 
-/// Copies a file, durably.
+/// Copies a file and syncs the copy.
 pub(super) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
     let len = source.len().map_err(Fault::io("reading", from))?;
     let target = disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
@@ -257,7 +261,7 @@ pub(super) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Res
     while at < len {
         let step = (len - at).min(buffer.len() as u64) as usize;
         source.read_exact_at(&mut buffer[..step], at).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => Fault::corrupt(from, at, format!("it ends before its length of {len}")),
+            ErrorKind::UnexpectedEof => Fault::corrupt(from, at, format!("the file is shorter than {len} bytes")),
             _ => Fault::io("reading", from)(error),
         })?;
         target.write_all_at(&buffer[..step], at).map_err(Fault::io("writing", to))?;

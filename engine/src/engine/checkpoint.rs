@@ -1,4 +1,4 @@
-//! Cut and checkpoint: a consistent point of the whole state, and making it durable.
+//! Cuts and checkpoints. A cut is a consistent point of the whole state; a checkpoint makes it durable.
 
 use super::kept::{CheckpointFolder, KeptCheckpoint};
 use super::pace::{Pace, WRITEBACK_STEP};
@@ -18,55 +18,56 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Checkpoints that are kept in any case where there is room.
+/// The number of checkpoints retained when disk space allows.
 const KEPT: usize = 2;
 
-/// Bytes at the end of a file that are left to its sync: a step of their own would wait for the disk once more.
+/// A file tail of up to this many bytes is left to the final sync: a separate step would cost another disk round trip.
 const SYNC_REST: u64 = 128 << 10;
 
-/// Time after which files that were written back are synced, however few they are: the longer one waits, the more was appended to it.
+/// The longest delay before written-back files are synced, even if their group is not full. The longer a file waits,
+/// the more newly appended data its sync must write.
 const SYNC_SOON: Duration = Duration::from_millis(100);
 
 /// A consistent point of the whole state: a length per segment.
 #[derive(Debug, Clone)]
 pub struct Cut {
-    /// The last instance that is in it.
+    /// The last instance included.
     pub instance: Instance,
-    /// That instance's time.
+    /// The time of that instance, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Where the log goes on after it.
+    /// The WAL position at which replay resumes.
     pub log_position: LogPosition,
-    /// The ids that the order had delivered.
+    /// The deduplication window: the batch ids delivered so far.
     pub proxies: Vec<ProxyPosition>,
-    /// What the order keeps with it.
+    /// Opaque consensus state to store with the checkpoint.
     pub ordering: Vec<u8>,
-    /// Where each segment stands.
+    /// The generation, length and totals of each segment.
     pub segments: Vec<SegmentCut>,
-    /// How many files had been replaced.
+    /// The number of files ever queued as garbage when the cut was taken.
     replaced: u64,
 }
 
-/// What making a checkpoint took.
+/// Statistics of a completed checkpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckpointInfo {
-    /// Its instance.
+    /// The last instance included.
     pub instance: Instance,
-    /// Bytes that were appended to segment files since the checkpoint before.
+    /// Bytes appended to segment files since the previous checkpoint.
     pub new_bytes: u64,
-    /// Keys in it.
+    /// The number of keys.
     pub live_records: u64,
     /// Sum of the segments' digests.
     pub digest: u64,
-    /// How long it took.
+    /// The time taken.
     pub duration: Duration,
 }
 
 impl Engine {
-    /// Takes a cut. Call it when no command is in flight; it reads one length per segment and locks none of them.
-    /// `ordering` is what the order keeps with the checkpoint, opaque here.
+    /// Takes a cut by reading one length per segment, without locking any segment. No command may be in flight.
+    /// `ordering` is opaque consensus state to store with the checkpoint.
     ///
     /// # Panics
-    /// If that is longer than [`MAX_ORDERING_LEN`]: the checkpoint could not be read.
+    /// Panics if `ordering` is longer than [`MAX_ORDERING_LEN`], which would make the checkpoint unreadable.
     pub fn cut(
         &self,
         instance: Instance,
@@ -75,7 +76,7 @@ impl Engine {
         proxies: Vec<ProxyPosition>,
         ordering: Vec<u8>,
     ) -> Cut {
-        assert!(ordering.len() <= MAX_ORDERING_LEN, "the order keeps little with a checkpoint");
+        assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
         let no_swap = self.layout.lock();
         let segments = self.freeze();
         self.name_generations();
@@ -89,19 +90,20 @@ impl Engine {
         Cut { instance, time_ms, log_position, proxies, ordering, segments, replaced }
     }
 
-    /// The process ends: from now on checkpoints may take all that the disk gives.
+    /// Disables the writeback throttle for all later checkpoints. Used at shutdown.
     pub fn hurry(&self) {
         self.hurries.store(true, Ordering::Relaxed);
     }
 
-    /// Makes a cut durable as a checkpoint, then lets go of what no kept checkpoint needs: older checkpoints, segment
-    /// files, log files. For one thread in the background. `is_clean_stop` says that the log ends at the cut's position.
+    /// Makes a cut durable as a checkpoint, then removes older checkpoints and the segment and WAL files that no
+    /// retained checkpoint needs. Call it from a single background thread. `is_clean_stop` records that the WAL ends at
+    /// the cut's position.
     ///
-    /// A cut that is older than the newest checkpoint, as a donor's was installed meanwhile, is made durable by that one,
-    /// and the answer is about it.
+    /// If a donor's newer checkpoint was installed after the cut was taken, it already covers the cut, and the result
+    /// describes that checkpoint.
     ///
     /// # Errors
-    /// A full disk: the checkpoints before stay, try again later. Other faults: stop.
+    /// On a full disk, earlier checkpoints stay intact and the caller can retry later. Any other fault is fatal.
     pub fn checkpoint(&self, cut: &Cut, is_clean_stop: bool) -> Result<CheckpointInfo, Fault> {
         let started = self.environment.clock.elapsed();
         let _one_at_a_time = self.checkpointing.lock();
@@ -113,14 +115,14 @@ impl Engine {
             self.abandon(cut);
             return self.newest_info(started);
         }
-        // What it names must be here.
+        // An on-demand restore must first copy every segment that the cut references.
         while self.bring_lent()? {}
         let last = self.background.lock().checkpoints.last().map(|checkpoint| Arc::clone(&checkpoint.segments));
         let mut pace = match is_clean_stop || self.hurries.load(Ordering::Relaxed) {
             true => Pace::new(self, 0),
             false => Pace::beside_the_log(self, self.wants_space()),
         };
-        // Segments may be compacted meanwhile: the cut, which is pending, keeps their files.
+        // Segments may be compacted meanwhile; the pending cut keeps their old files alive.
         let new_bytes = self.sync_segments(cut, last.as_deref(), &mut pace)?;
         let mut background = self.background.lock();
         let manifest = Manifest {
@@ -144,7 +146,7 @@ impl Engine {
             log_position: cut.log_position,
             segments: Arc::new(cut.segments.clone()),
         });
-        // A cut that was taken since is still to come.
+        // Later cuts are still waiting for their checkpoints.
         self.pending_cuts.lock().retain(|pending| pending.instance > cut.instance);
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
         let pace = Mutex::new(pace);
@@ -158,13 +160,13 @@ impl Engine {
         })
     }
 
-    /// A cut never becomes a checkpoint: what it names may go.
+    /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.
     pub fn abandon(&self, cut: &Cut) {
         let _no_swap = self.layout.lock();
         self.pending_cuts.lock().retain(|pending| pending.instance != cut.instance);
     }
 
-    /// What is known of the newest checkpoint, which was not made now.
+    /// Describes the newest existing checkpoint, for calls that write no new one.
     fn newest_info(&self, started: Duration) -> Result<CheckpointInfo, Fault> {
         let newest = self.newest_checkpoint()?;
         let manifest = newest.manifest();
@@ -177,8 +179,8 @@ impl Engine {
         })
     }
 
-    /// Lets go of what the checkpoints before the newest ones needed. The newest one counts by now: what a full disk keeps from
-    /// going is left to the next one.
+    /// Applies checkpoint retention. The newest checkpoint is already durable, so a full disk or a permission error is
+    /// only logged, and the next checkpoint finishes the cleanup.
     pub(super) fn drop_old_checkpoints(
         &self,
         background: &mut Background,
@@ -188,14 +190,14 @@ impl Engine {
         let keep = if self.is_short_of_space(background) { 1 } else { KEPT };
         match self.drop_old(background, keep, replaced, between) {
             Err(fault) if fault.is_transient() || fault.is_permission_denied() => {
-                tracing::warn!(%fault, "not all that is older than the checkpoint could be removed");
+                tracing::warn!(%fault, "failed to remove some obsolete files after the checkpoint");
                 Ok(())
             }
             result => result,
         }
     }
 
-    /// Makes the segment files that changed durable up to the cut; answers with the bytes that are new.
+    /// Syncs the changed segment files up to the cut and returns the number of new bytes.
     fn sync_segments(&self, cut: &Cut, before: Option<&Vec<SegmentCut>>, pace: &mut Pace) -> Result<u64, Fault> {
         let mut new_bytes = 0;
         let mut group = SyncGroup::new(self.environment.disk.as_ref());
@@ -229,8 +231,8 @@ impl Engine {
         Ok(new_bytes)
     }
 
-    /// Writes the file of a segment back from an offset on, in steps. A sync writes all the rest at once, also what was appended since the cut: so
-    /// that comes in steps as well.
+    /// Writes back a segment file in steps, from `start` to the end of the file. This includes data appended after the
+    /// cut, which the following sync would otherwise write all at once.
     fn write_back(
         &self,
         id: SegmentId,
@@ -241,7 +243,7 @@ impl Engine {
     ) -> Result<(), Fault> {
         let path = self.place.segment_path(id, generation);
         let end = file.len().map_err(Fault::io("asking for the length of", &path))?;
-        // If the segment is compacted meanwhile, the end of this file becomes a hole.
+        // If the segment is compacted meanwhile, the tail of this file is deallocated.
         let is_hole = |at| {
             self.segments[id.index()].cut().generation != generation
                 && self.environment.disk.metadata(&path).is_ok_and(|metadata| metadata.allocated <= at)
@@ -257,7 +259,7 @@ impl Engine {
                     installed.give_to_disk(installed.length());
                     break;
                 }
-                // What was written behind is stepped over, in whole pieces as it was written.
+                // Skip what write-behind has already written, which it does in whole `POPULATE_STEP` units.
                 let written = installed.given() / POPULATE_STEP * POPULATE_STEP;
                 if at < written {
                     at = written;
@@ -272,7 +274,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes a checkpoint's folder: links to its files, which are durable, and its manifest. It counts when it has its name.
+    /// Creates a checkpoint folder with the manifest and hard links to the already durable segment files. The final
+    /// rename commits the checkpoint.
     pub(super) fn write_folder(
         &self,
         background: &mut Background,
@@ -299,7 +302,7 @@ impl Engine {
             Ok(())
         })();
         if result.is_err() {
-            // Best effort: the next start removes it, too.
+            // Best effort: the next startup also removes it.
             let _ = files::remove_folder(disk, &new_folder);
         }
         result

@@ -1,10 +1,10 @@
-//! Making a data directory: an empty one, or around a checkpoint that comes from elsewhere.
+//! Creates a data directory, either empty or from an existing checkpoint.
 //!
 //! ```text
 //! FORMAT (being made, being restored) -> folders -> log -> segment files -> MANIFEST -> FORMAT (complete)
 //! ```
 //!
-//! Each step is durable before the next one. So FORMAT says at any moment whether the directory counts.
+//! Each step is durable before the next one starts, so FORMAT always tells whether the directory is complete.
 
 use super::open::{EngineOptions, Identity, MAX_SEGMENTS};
 use crate::directory::{Directory, Format, Stage};
@@ -20,14 +20,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes of a log file that the longest value must leave: for the other arguments of its command, and for frames.
+/// Bytes that a WAL file needs in addition to the longest value, for the command's other arguments and for framing.
 const LOG_FILE_SPARE: u64 = (1 << 16) + 4 * BLOCK as u64;
 
 impl EngineOptions {
-    /// Checks that a data directory can be made with these.
+    /// Validates the options for a new data directory.
     ///
     /// # Errors
-    /// Refused: which of them to change.
+    /// Returns [`Fault::Refused`], naming the option to change.
     pub fn check(&self) -> Result<(), Fault> {
         if !(1..=MAX_SEGMENTS).contains(&self.segments) {
             return Err(Fault::Refused("the number of segments must be 1 to 4096".into()));
@@ -36,8 +36,8 @@ impl EngineOptions {
     }
 }
 
-/// Makes a new data directory, with a checkpoint of the empty state. The log's writer and everybody else must share
-/// the log's files, which know what is being made and what is in use.
+/// Creates a data directory with a checkpoint of the empty state. All users of the WAL must share the returned
+/// [`LogFiles`], which tracks the files that are being created or are in use.
 pub(super) fn create(
     environment: &Environment,
     directory: &Directory,
@@ -69,7 +69,7 @@ pub(super) fn create(
     Ok((complete(environment, directory, format)?, log_files, writer))
 }
 
-/// Checks that log files of this length can be made, and hold the longest value.
+/// Checks that `log_file_len` is a valid WAL file length and fits the longest value.
 pub(super) fn check_log_file_len(log_file_len: u64, max_value_len: u32) -> Result<(), Fault> {
     let refuse = |what: String| Err(Fault::Refused(what));
     if !log_file_len.is_multiple_of(BLOCK as u64) || log_file_len < 8 * BLOCK as u64 {
@@ -77,8 +77,8 @@ pub(super) fn check_log_file_len(log_file_len: u64, max_value_len: u32) -> Resul
     }
     if u64::from(max_value_len) + LOG_FILE_SPARE > log_file_len {
         return refuse(format!(
-            "values of up to {} MiB don't fit log files of {} MiB with 80 KiB to spare: make log files longer \
-             (--log-file-mb) or the longest value shorter (--max-value-mb)",
+            "values of up to {} MiB don't fit WAL files of {} MiB with 80 KiB to spare: increase --log-file-mb or \
+             decrease --max-value-mb",
             max_value_len >> 20,
             log_file_len >> 20
         ));
@@ -86,14 +86,14 @@ pub(super) fn check_log_file_len(log_file_len: u64, max_value_len: u32) -> Resul
     Ok(())
 }
 
-/// The usual length of a log file, or as much as the longest value needs.
+/// Returns the default WAL file length, or a larger one if the longest value requires it.
 pub(super) fn fitting_log_file_len(max_value_len: u32) -> u64 {
     let needed = (u64::from(max_value_len) + LOG_FILE_SPARE).next_multiple_of(1 << 20);
     needed.max(EngineOptions::default().log_file_len)
 }
 
-/// Makes a data directory with one checkpoint, and a new log that begins where the checkpoint says. `fill` puts the
-/// checkpoint's files into its folder, each durable. The directory can't be opened until it is marked [`complete`].
+/// Creates a data directory with one checkpoint and an empty WAL. `fill` must write the checkpoint's files durably into
+/// the folder it is given. The directory cannot be opened until it is marked [`complete`].
 pub(super) fn make(
     environment: &Environment,
     directory: &Directory,
@@ -113,11 +113,11 @@ pub(super) fn make(
     disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
     disk.sync_folder(&directory.checkpoints()).map_err(Fault::sync(&directory.checkpoints()))?;
     fill(&folder)?;
-    // Nothing is in the log yet, whatever the state has seen.
+    // The new WAL is empty, whatever position the source checkpoint had.
     let manifest = Manifest { log_position: writer.durable(), is_clean_stop: true, ..manifest };
     files::write_atomically(disk, &Manifest::path(&folder), &manifest.encode())?;
     if stage == Stage::BeingRestored {
-        // Its note in the outline spares the first start a search of the whole file.
+        // This adds an entry to the WAL's sidecar index, so the first startup need not scan the whole file.
         writer.reserve(0)?;
     }
     Ok((format, log_files, writer))

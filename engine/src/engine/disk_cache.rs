@@ -1,10 +1,11 @@
-//! The disk's own cache (`docs/decisions/0052-the-disks-cache.md`).
+//! Bounds the unflushed data in the disk's volatile write cache.
 //!
 //! ```text
-//! dirty pages --write back--> the disk's cache --any durable write, of whatever file--> stable
+//! dirty pages --writeback--> disk write cache --durable write to any file--> stable storage
 //! ```
 //!
-//! The next durable write waits for all that is in there. A log that is written empties it all the time; where it is not, whoever writes back does.
+//! A durable write waits for the whole cache to be flushed. An active WAL flushes it continuously. While the WAL is
+//! idle, writeback must flush the cache itself, or the next commit would stall.
 
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
@@ -13,14 +14,14 @@ use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes that are written back without a flush: some milliseconds for who comes next.
+/// The most bytes written back between flushes. Flushing this much delays the next durable write by a few milliseconds.
 pub(super) const MAX_UNFLUSHED: u64 = 4 << 20;
 
-/// What all share who write back to the disk of a data directory.
+/// Flush accounting shared by all writeback to the data directory's disk.
 pub(super) struct DiskCache {
     disk: Arc<dyn Disk>,
     log_files: Arc<LogFiles>,
-    /// A file that never changes, so that its sync is a flush and no more.
+    /// A file that never changes, so syncing it does nothing but flush the disk cache.
     unchanged: PathBuf,
     unflushed: Mutex<Unflushed>,
 }
@@ -28,7 +29,7 @@ pub(super) struct DiskCache {
 #[derive(Default)]
 struct Unflushed {
     bytes: u64,
-    /// How often the log had been written when the last of them came.
+    /// The WAL's write counter when `bytes` was last updated.
     log_writes: u64,
 }
 
@@ -37,22 +38,22 @@ impl DiskCache {
         DiskCache { disk, log_files, unchanged, unflushed: Mutex::default() }
     }
 
-    /// Writes a part of a file back. It promises nothing.
+    /// Writes back a range of a file. This does not guarantee durability.
     ///
     /// # Errors
-    /// A failed write or flush. Both are as final as a failed sync, since the system may tell of what it lost only once: stop.
+    /// A failed write or flush is fatal, like a failed sync: the kernel may report lost data only once.
     pub(super) fn write_back(&self, file: &dyn DiskFile, path: &Path, offset: u64, len: u64) -> Result<(), Fault> {
         file.write_back(offset, len).map_err(Fault::sync(path))?;
         if !self.is_full_with(len) {
             return Ok(());
         }
-        // To do without it, as for want of descriptors, only costs time.
+        // Skipping the flush, for example when out of file descriptors, only costs latency.
         let Ok(unchanged) = self.disk.open(&self.unchanged, Open::Read) else { return Ok(()) };
-        // What may be lost is of the file that was written.
+        // Attribute a failure to the file that was written, since its data is what may be lost.
         unchanged.sync_data().map_err(Fault::sync(path))
     }
 
-    /// Whether a flush is due after so many bytes more; it is taken to be done then.
+    /// Adds `len` unflushed bytes and returns whether a flush is due. If it is, resets the count.
     fn is_full_with(&self, len: u64) -> bool {
         let (log_writes, mut unflushed) = (self.log_files.writes().0, self.unflushed.lock());
         let bytes = len + if log_writes == unflushed.log_writes { unflushed.bytes } else { 0 };
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_write_after_a_pause_does_not_wait_for_all_that_was_written_behind() {
+    fn write_behind_flushes_in_steps() {
         let (engine, _, disk) = open(KEYS);
         let mut behind = WriteBehind::new(&engine);
         while behind.go_on(&engine).unwrap().again_in.is_some() {}
@@ -107,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn nor_for_a_long_file_of_a_checkpoint() {
+    fn checkpoint_flushes_in_steps() {
         let (engine, _, disk) = open(KEYS);
         checkpoint(&engine);
         assert_is_flushed_in_steps(&disk);
     }
 
     #[test]
-    fn nor_for_a_checkpoint_that_is_received() {
+    fn incoming_checkpoint_flushes_in_steps() {
         let ((donor, ..), (engine, _, disk)) = (open(KEYS), open(0));
         checkpoint(&donor);
         let manifest = donor.newest_checkpoint().unwrap().manifest().clone();
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_syncs_a_long_file_in_steps() {
+    fn backup_syncs_in_steps() {
         let (engine, _, disk) = open(KEYS);
         checkpoint(&engine);
         disk.set_faults(Faults { syncs_until_failure: Some(3), ..Faults::default() });
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_written_leaves_nothing_to_flush() {
+    fn active_wal_makes_flush_unnecessary() {
         let (engine, mut opened, _) = open(0);
         let mut are_due = |has_log_write: bool| {
             [(); 4].map(|()| {
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_fails_is_final() {
+    fn failed_flush_is_fatal() {
         let (engine, _, disk) = open(KEYS);
         disk.set_faults(Faults { syncs_until_failure: Some(0), ..Faults::default() });
         let fault = WriteBehind::new(&engine).go_on(&engine).unwrap_err();

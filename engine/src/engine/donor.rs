@@ -1,7 +1,7 @@
-//! Donors: the newest checkpoint, read piece by piece while it is sent to another replica.
+//! The donor's side of a checkpoint transfer: pins the newest checkpoint and reads it in chunks.
 //!
-//! What is read are the files of segments, up to where they count, and the manifest. Images stay: a receiver indexes
-//! what it got.
+//! The donor sends the manifest and each segment file up to its length in the cut. Index images are not sent; the
+//! receiver builds its own.
 
 use super::kept::CheckpointFolder;
 use super::source::OpenFile;
@@ -14,11 +14,13 @@ use crate::segment::{Place, too_short};
 use std::io;
 use std::sync::Arc;
 
-/// Most bytes that one read gives.
+/// The most bytes returned by one read.
 const MAX_READ: usize = 1 << 20;
 
-/// A checkpoint whose files stay as long as this lives. Later checkpoints are taken, and let go of log files and of
-/// older checkpoints, as if it were not there; its own folder goes with the first one after it was dropped.
+/// A checkpoint whose files stay on disk until this value is dropped.
+///
+/// The pin does not block later checkpoints, nor the removal of WAL files and other checkpoints. Once unpinned, a
+/// retired checkpoint's folder is removed by the next checkpoint at the latest.
 pub struct PinnedCheckpoint {
     environment: Environment,
     folder: Arc<CheckpointFolder>,
@@ -29,12 +31,13 @@ impl Engine {
     /// Pins the newest checkpoint.
     ///
     /// # Errors
-    /// Its manifest is damaged, or the disk fails.
+    /// Fails if the manifest is corrupt, or on an IO error.
     pub fn newest_checkpoint(&self) -> Result<PinnedCheckpoint, Fault> {
         self.pin_newest(&self.background.lock())
     }
 
-    /// The same, for a thread that must not wait: `None` while a checkpoint is put in place and older files go, which can take seconds.
+    /// Non-blocking version of [`Engine::newest_checkpoint`]. Returns `None` while a checkpoint is being committed and
+    /// old files are being removed, which can take seconds.
     ///
     /// # Errors
     /// Those of [`Engine::newest_checkpoint`].
@@ -42,7 +45,7 @@ impl Engine {
         self.background.try_lock().map(|background| self.pin_newest(&background)).transpose()
     }
 
-    /// Under the lock it is neither replaced nor given up.
+    /// The `background` lock keeps the checkpoint from being replaced or retired while it is being pinned.
     fn pin_newest(&self, background: &Background) -> Result<PinnedCheckpoint, Fault> {
         let Some(newest) = background.checkpoints.last() else {
             return Err(Fault::Refused("there is no checkpoint yet".into()));
@@ -54,28 +57,29 @@ impl Engine {
 }
 
 impl PinnedCheckpoint {
-    /// What it says of itself.
+    /// Returns the checkpoint's manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Opens one of its files.
+    /// Opens a file of the checkpoint.
     pub(super) fn open(&self, name: &str) -> Result<OpenFile, Fault> {
         let (path, file) = self.folder.open(self.environment.disk.as_ref(), name);
         let file = file.map_err(Fault::io("opening", &path))?;
         Ok((path, file))
     }
 
-    /// The segments that have a file, with the length that counts of each.
+    /// Returns the segments that have a file, each with its length in the cut, in bytes.
     pub fn files(&self) -> Vec<(SegmentId, u64)> {
         self.manifest.files().map(|(id, cut)| (id, cut.length)).collect()
     }
 
-    /// Bytes of a segment's file: `len` of them, fewer at the end of what counts, and 1 MiB at most. They are not checked
-    /// here; a receiver checks every record.
+    /// Reads up to `len` bytes of a segment file, limited to 1 MiB and to the end of the cut. The bytes are not
+    /// verified here; the receiver verifies every record.
     ///
     /// # Errors
-    /// Refused: there is nothing at that offset. The file is shorter than it must be, or the disk fails.
+    /// Returns [`Fault::Refused`] if `offset` is outside the cut. Also fails if the file is truncated, or on an IO
+    /// error.
     pub fn read(&self, segment: SegmentId, offset: u64, len: usize) -> Result<Vec<u8>, Fault> {
         let cut = self.manifest.segments.get(segment.index()).filter(|cut| offset < cut.length);
         let Some(cut) = cut else {
@@ -104,7 +108,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn who_must_not_wait_gets_no_checkpoint_while_another_one_is_put_in_place() {
+    fn nonblocking_pin_yields_during_checkpoint_commit() {
         let (environment, ..) = environment(1, 4 << 20);
         let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();

@@ -1,4 +1,4 @@
-//! Executing commands: lock what a command touches, evaluate it, make room, apply its effects.
+//! Command execution: lock the segments, evaluate the command, reserve space, apply the effects.
 
 use super::Engine;
 use super::view::Locked;
@@ -13,14 +13,14 @@ use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Executes a command: wholly, or, where it answers with a fault, not at all.
+    /// Executes a command atomically: if it returns a fault, the command had no effect.
     ///
-    /// Commands that touch the same keys must be executed in the order of their revisions (E1); others may run at
-    /// the same time. For an exception see [`Engine::note_ahead`].
+    /// Commands that touch the same keys must be executed in revision order (E1); others may run concurrently. See
+    /// [`Engine::note_ahead`] for an exception.
     ///
     /// # Errors
-    /// A full disk: try again when there is room. Damage or a failed disk: the state must not be used further for
-    /// writes.
+    /// On a full disk, retry once space is available. After corruption or an IO error, the caller must not write to the
+    /// engine again.
     pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
         if matches!(command, Command::Count) {
             return Ok(Reply::Integer(i64::try_from(self.key_count()).unwrap_or(i64::MAX)));
@@ -36,27 +36,28 @@ impl Engine {
         Ok(outcome.reply)
     }
 
-    /// Executes a command that only reads, beside the order; `None` if it met a version that is [in doubt](ReadTime::doubts).
+    /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose
+    /// expiry is [uncertain](ReadTime::doubts).
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     ///
     /// # Panics
-    /// If the command writes.
+    /// Panics if the command writes.
     pub fn read_beside(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         read_beside(command, &self.lock_for(command)?, time, self.format().shape.max_value_len as usize)
     }
 
-    /// Something of this instance is about to be executed ahead of order. [Blind](Command::is_blind) commands of earlier instances may follow it on the
-    /// same keys: they leave newer versions as they are (Thomas' write rule).
+    /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
+    /// earlier instances may then follow it on the same keys, and leave newer versions unchanged (Thomas' write rule).
     pub fn note_ahead(&self, instance: Instance) {
         self.ahead.fetch_max(instance.get(), Ordering::Relaxed);
     }
 
-    /// Reads one key without copying: `f` gets its version as of `now_ms`.
+    /// Reads one key without copying, passing the version visible at `now_ms` to `f`.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     #[inline]
     pub fn read<T>(&self, key: &[u8], now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         let hash = self.hash(key);
@@ -65,8 +66,9 @@ impl Engine {
         Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
     }
 
-    /// Bytes of a key's value, expired or not, which is not read; 0 where there is none, or it is damaged. Where somebody has its
-    /// segment for long, the most that it can be.
+    /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
+    /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
+    /// promptly.
     pub fn value_len(&self, key: &[u8]) -> usize {
         let hash = self.hash(key);
         let segment = &self.segments[hash.segment(self.place.segments).index()];
@@ -75,7 +77,8 @@ impl Engine {
         guard.installed().newest(hash, key).ok().flatten().map_or(0, |record| record.head.value_len as usize)
     }
 
-    /// The revision of a key's version, expired or removed ones too; `None` where there is none, or it can't be told.
+    /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
+    /// no version or it cannot be read.
     pub fn revision_of(&self, key: &[u8]) -> Option<Revision> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
@@ -97,7 +100,7 @@ impl Engine {
                 needed.dedup();
                 if let (&[id], Some(hash)) = (needed.as_slice(), last) {
                     let guard = self.lock_segment(id.index())?;
-                    // It comes while the command is looked at.
+                    // Prefetch the index slot, so that it loads while evaluation starts.
                     if let Some(slot) = guard.installed().slot_of(hash) {
                         slot.ask();
                     }
@@ -124,7 +127,7 @@ impl Engine {
 
     fn apply(&self, locked: &mut Locked<'_>, effects: &Effects, revision: Revision) -> Result<(), Fault> {
         let mut rest = &effects[..];
-        // The one fault that can happen is met before anything changes.
+        // Reserving space is the only step that can fail, so do it before changing anything.
         match effects.as_slice() {
             [Effect::Flush, after @ ..] => {
                 let room = room_for(locked, after);
@@ -157,18 +160,18 @@ impl Engine {
         Ok(())
     }
 
-    /// Empties every segment: each goes on with a new generation, whose file is made by its first write.
+    /// Empties every segment by switching it to a new generation, whose file is created by the first write.
     fn flush(&self, locked: &mut Locked<'_>, room_for_rest: &[u64]) -> Result<(), Fault> {
         let no_cut = self.layout.lock();
         let generation = self.new_generation()?;
         let mut new: Vec<Installed> = Vec::with_capacity(locked.guards.len());
         for (guard, &len) in locked.guards.iter().zip(room_for_rest) {
             let mut installed = Installed::empty(&self.place, guard.id(), generation);
-            // What follows in the same transaction must not fail either.
+            // Reserve space for the rest of the transaction, which must not fail either.
             let room = if len > 0 { installed.reserve(len) } else { Ok(()) };
             new.push(installed);
             if let Err(fault) = room {
-                // Files of a refused flush would make a full disk fuller.
+                // Do not leave the files of a failed flush on an already full disk.
                 for begun in &new {
                     let path = self.place.segment_path(begun.id(), begun.generation());
                     crate::files::remove_gently(self.environment.disk.as_ref(), &path)?;
@@ -192,14 +195,14 @@ impl Engine {
             }
         }
         drop(no_cut);
-        // What is mapped is not removed in steps.
+        // Unmap the old files first: a mapped file is not removed incrementally.
         drop(replaced);
         self.flushed.lock().extend(unnamed);
         Ok(())
     }
 }
 
-/// To sort the keys that came since the images were made reads all of them.
+/// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index image.
 fn needs_key_order(command: &Command) -> bool {
     match command {
         Command::Transaction(transaction) => transaction.commands.iter().any(needs_key_order),
@@ -207,7 +210,7 @@ fn needs_key_order(command: &Command) -> bool {
     }
 }
 
-/// The effects of a command, but for puts of keys that have a newer version.
+/// Drops the puts whose key already has a newer version.
 fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> Result<Effects, Fault> {
     let mut left = Effects::new();
     for effect in effects {
@@ -230,7 +233,8 @@ fn effect_len(effect: &Effect) -> u64 {
     }
 }
 
-/// Bytes that effects append to each of the locked segments: reserving is not cumulative.
+/// Returns the total bytes that `effects` append to each locked segment. Reservations do not add up, so each segment
+/// must reserve its total in one call.
 fn room_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
     let mut sums = vec![0_u64; locked.guards.len()];
     for effect in effects {

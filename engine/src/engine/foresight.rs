@@ -1,9 +1,9 @@
-//! What is executed next, told ahead, so that the processor's waits for memory are one and not three for each command.
+//! Prefetches memory for upcoming commands, so that their CPU cache misses overlap.
 //!
-//! Under uniform keys nothing that a command touches is in a cache: neither the slot of its key in the index, nor the record, nor
-//! where the address of either is looked up. Each of these waits needs the one before. Those of several commands
-//! don't depend on each other, but between two commands stand locks, which end all waits before they go on. So first all
-//! slots are asked for, then all records that they lead to, with no lock in between.
+//! With uniformly distributed keys, a command misses the cache three times: on its index slot, on its record, and on
+//! the address translation for them. Within one command each miss depends on the previous one. Misses of different
+//! commands are independent, but the lock operations between commands serialize them. This module therefore prefetches
+//! all index slots first and then all the records they point to, with no lock operation in between.
 
 use super::Engine;
 use crate::command::{Access, Command};
@@ -11,13 +11,14 @@ use crate::env::map::{CAN_ASK, Needed, ask_for};
 use crate::key::KeyHash;
 use smallvec::SmallVec;
 
-/// Keys that are told of at once: as many as the caches next to the processor hold records for, and more than it can wait for.
+/// The most keys prefetched at once. Their records fit in the CPU's nearest caches, and the number exceeds the misses
+/// that the CPU can have outstanding.
 const MAX_KEYS: usize = 32;
 
 impl Engine {
-    /// Asks the processor for the memory that commands need which are executed next, in the same thread.
+    /// Prefetches the memory needed by the commands that this thread will execute next.
     ///
-    /// It changes nothing and waits for no lock: what is not installed, or in use, is left alone, and so are the keys after
+    /// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, and all keys after
     /// the first 32.
     pub fn foresee<'c>(&self, commands: impl Iterator<Item = &'c Command>) {
         let mut keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = SmallVec::new();
@@ -31,9 +32,9 @@ impl Engine {
         self.foresee_keys(&keys);
     }
 
-    /// The same, of keys.
+    /// Like [`Engine::foresee`], but takes key hashes.
     pub fn foresee_keys(&self, keys: &[(KeyHash, Access)]) {
-        // One by itself has nothing to wait for at the same time.
+        // A single key has no other misses to overlap with.
         if keys.len() < 2 || !CAN_ASK {
             return;
         }
@@ -59,7 +60,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn what_is_not_installed_or_in_use_is_left_alone() {
+    fn prefetch_skips_locked_and_uninstalled_segments() {
         let (environment, _, _) = environment(1, 4 << 20);
         let options =
             EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 1000, ..EngineOptions::default() };
@@ -80,7 +81,7 @@ mod tests {
         let (engine, _) = open();
         engine.foresee(puts.iter());
         assert_eq!(engine.installed_count(), 0);
-        // A lock that was waited for would never come.
+        // This would deadlock if prefetching waited for a lock.
         let _held: Vec<_> = engine.segments.iter().map(|segment| segment.lock(&engine.place).unwrap()).collect();
         engine.foresee(puts.iter());
     }

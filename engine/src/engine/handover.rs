@@ -1,8 +1,8 @@
-//! Handing over versions: from a pinned cut at one replica to the present state of another that is behind.
+//! Engine support for a hand-off, which copies versions from a donor's pinned cut into a lagging replica's live state.
 //!
-//! A donor reads versions of single keys by their hash, or of a segment's keys in the order of their digests. The receiver
-//! puts them in place of what it has, and removes what the donor did not have. Revisions come with them, so that both states
-//! add up to the same digest (S3).
+//! The donor reads single keys by hash, or a segment's keys in digest order. The receiver replaces its own versions
+//! with them and deletes the keys that the donor does not have. Versions keep their revisions, so both states end up
+//! with the same digest (S3).
 
 use super::Engine;
 use super::range::PinnedCut;
@@ -20,11 +20,11 @@ use std::sync::atomic::Ordering;
 pub struct Version<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its value.
+    /// The value.
     pub value: &'a [u8],
-    /// Who wrote it.
+    /// The revision of the command that wrote it.
     pub revision: Revision,
-    /// When it expires, in milliseconds since 1970; 0 for never.
+    /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
     pub expires_at_ms: u64,
 }
 
@@ -34,32 +34,33 @@ impl<'a> Version<'a> {
     }
 }
 
-/// What a walk over a cut finds of a key.
+/// The result for one key in a scan of a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found<'a> {
-    /// It was removed: this key.
+    /// The given key was deleted.
     Removed(&'a [u8]),
-    /// It has a version, which is not needed and was not read.
+    /// The key has a version that the caller does not need, so it was not read.
     Unread,
-    /// Its version, expired or not.
+    /// The key's version, which may have expired.
     Version(Version<'a>),
 }
 
-/// Which keys a walk over a cut visits.
+/// Selects the keys that a scan of a cut visits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Among {
-    /// All of them.
+    /// All keys.
     All,
-    /// Those that were written or removed after an instance, and some whose records lie next to theirs; the others' records are not read. The
-    /// instance must not be before the segment's [`untraced`](PinnedCut::untraced), or some are missing.
+    /// Keys written or deleted after the instance, plus some whose records are adjacent to theirs. Other records are
+    /// not read. The instance must not precede the segment's [tombstone horizon](PinnedCut::untraced), or deletions
+    /// will be missed.
     ChangedSince(Instance),
 }
 
 impl PinnedCut {
-    /// Visits the versions of all keys that have a hash, expired ones too.
+    /// Visits the version of every key with the given hash, including expired keys.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn versions_with(&self, hash: KeyHash, visit: &mut dyn FnMut(KeyHash, Version<'_>)) -> Result<(), Fault> {
         let segment = hash.segment(self.segment_count());
         let (file, length) = self.file(segment.index())?;
@@ -75,12 +76,13 @@ impl PinnedCut {
         Ok(())
     }
 
-    /// Visits a segment's keys from a digest on, in the order of digests: who wrote each one last, and what is known of it.
-    /// It ends after about `limit` keys, or `max_bytes` of what was read, but not within a digest. Answers with the digest, up to
-    /// 2^32, before which all were visited.
+    /// Visits a segment's keys in digest order, starting at digest `from`, passing each key's last revision and state.
+    ///
+    /// Stops after about `limit` keys or `max_bytes` bytes read, but never between keys with the same digest. Returns
+    /// the exclusive end of the digests visited, which is 2^32 at the end of the segment.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn versions(
         &self,
         segment: SegmentId,
@@ -131,21 +133,21 @@ impl PinnedCut {
         Ok(covered)
     }
 
-    /// The last instance in which a key of a segment may have been removed without a trace of it in the cut.
+    /// Returns the segment's tombstone horizon: the last instance whose deletions may have no tombstone in the cut.
     ///
     /// # Errors
-    /// The segment is gone, as a checkpoint was installed.
+    /// Fails if installing a checkpoint has replaced the pinned segment.
     pub fn untraced(&self, segment: SegmentId) -> Result<Instance, Fault> {
         let since_start = self.with(segment.index(), |installed| Ok(installed.untraced().instance()))?;
         Ok(since_start.max(self.engine().untraced()))
     }
 
-    /// Keys of a segment, expired ones too.
+    /// Returns the number of keys in a segment, including expired keys.
     pub fn key_count(&self, segment: SegmentId) -> u64 {
         self.totals(segment).live_records
     }
 
-    /// Bytes that a version of a segment takes on average, 0 where there is none.
+    /// Returns the mean size of a segment's live records in bytes, or 0 if it has none.
     pub fn mean_version_len(&self, segment: SegmentId) -> u64 {
         let totals = self.totals(segment);
         totals.live_bytes / totals.live_records.max(1)
@@ -153,11 +155,11 @@ impl PinnedCut {
 }
 
 impl Engine {
-    /// Puts a version in the place of what there is of its key, unless that is as new: for that, tombstones must be
-    /// [kept](Engine::set_adopting).
+    /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
+    /// [retained](Engine::set_adopting).
     ///
     /// # Errors
-    /// A full disk: nothing has changed. Damage, or a failed disk.
+    /// On a full disk, nothing is changed. Also fails on corruption or an IO error.
     pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
         let hash = self.hash(version.key);
         let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
@@ -171,10 +173,10 @@ impl Engine {
         guard.append(hash, version.key, &content)
     }
 
-    /// Removes keys, as of a revision.
+    /// Deletes keys by writing tombstones with the given revision.
     ///
     /// # Errors
-    /// A full disk: the rest is still there. Damage, or a failed disk.
+    /// On a full disk, the remaining keys are not deleted. Also fails on corruption or an IO error.
     pub fn disown(&self, keys: &[Bytes], revision: Revision) -> Result<(), Fault> {
         for key in keys {
             let hash = self.hash(key);
@@ -185,10 +187,10 @@ impl Engine {
         Ok(())
     }
 
-    /// The keys that have a hash and were written up to an instance, expired ones too.
+    /// Returns the keys with the given hash that were last written at or before `upto`, including expired keys.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<Bytes>, Fault> {
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let installed = guard.installed();
@@ -202,11 +204,12 @@ impl Engine {
         Ok(keys)
     }
 
-    /// Visits the keys of a segment with digests in a range, expired ones too. Of those that were written or removed behind an instance it
-    /// tells the hash alone. It ends after about `limit` keys, and answers with the digest before which all were visited.
+    /// Visits the keys of a segment whose digests are in a range, including expired keys. For keys written or deleted
+    /// after `upto`, passes only the hash. Stops after about `limit` keys and returns the exclusive end of the digests
+    /// visited.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn keys_between(
         &self,
         segment: SegmentId,
@@ -227,19 +230,19 @@ impl Engine {
         guard.installed().scan_between(digests, limit, Reading::Heads, found)
     }
 
-    /// The last instance in which keys may have been removed without a trace in any segment: that of the checkpoint at which
-    /// the state began, or of what was put in its place.
+    /// Returns the tombstone horizon of the whole engine: the instance of the startup checkpoint, or of the last event
+    /// that replaced the state.
     fn untraced(&self) -> Instance {
         Instance::new(self.untraced.load(Ordering::Acquire)).unwrap_or_default()
     }
 
-    /// The state as of an instance came from elsewhere: of keys that were removed up to there is no trace.
+    /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
     pub fn begins_at(&self, instance: Instance) {
         self.untraced.fetch_max(instance.get(), Ordering::AcqRel);
     }
 
-    /// From now on a state is handed over to this engine; or no longer. Meanwhile nothing is compacted, so that tombstones stay and nothing
-    /// older takes their place, and nothing is written behind.
+    /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
+    /// suspended, so that tombstones survive and older versions cannot resurrect deleted keys.
     pub fn set_adopting(&self, is_adopting: bool) {
         self.is_adopting.store(is_adopting, Ordering::Release);
     }

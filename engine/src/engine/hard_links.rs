@@ -1,7 +1,7 @@
 //! Data directories that share their files with a hard-link copy (`cp -al`).
 //!
-//! Log and segment files are written in place, so two directories must never both run on them. A linked `FORMAT` file is the sign
-//! of such a copy: Skink never links it, and a linked checkpoint, which nobody writes to, does not include it.
+//! WAL and segment files are written in place, so two directories must never both run on them. A linked `FORMAT` file
+//! identifies such a copy: Skink never links it, and a linked checkpoint, which is read-only, does not include it.
 //!
 //! | the copy was made | what happens |
 //! | --- | --- |
@@ -17,7 +17,7 @@ use crate::files;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The paths under which the directory has one file; the content is taken from the first.
+/// All paths of one file within the directory. The content is copied from the first.
 type Names = Vec<PathBuf>;
 
 fn is_linked(disk: &dyn Disk, path: &Path) -> bool {
@@ -45,7 +45,7 @@ pub(super) fn unshare(environment: &Environment, directory: &Directory, format: 
         )));
     }
     tracing::warn!(data = %root.display(), bytes, "the data directory shares its files with a hard-link copy; copying them");
-    // A start ignores and removes a file of this name.
+    // Startup ignores and removes a file with this name.
     let temporary = directory.segments().join("spare-0000.0.seg");
     for names in &shared {
         replace_with_copy(disk, names, &temporary).inspect_err(|_| drop(disk.remove_file(&temporary)))?;
@@ -90,7 +90,7 @@ fn replace_with_copy(disk: &dyn Disk, names: &[PathBuf], temporary: &Path) -> Re
 /// directory keeps changing. Their checkpoints stay valid backups. Costs one `stat` if there is no copy.
 ///
 /// # Errors
-/// Faults of the disk.
+/// Fails on an IO error.
 pub fn disown_linked_copies(engine: &Engine) -> Result<(), Fault> {
     let (disk, path) = (engine.environment.disk.as_ref(), engine.directory.format());
     if !is_linked(disk, &path) {

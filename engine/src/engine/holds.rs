@@ -1,7 +1,8 @@
 //! Holds: checkpoint folders that stay in place while an external program copies them.
 //!
 //! ```text
-//! held and kept --newer checkpoints--> detached: keeps its folder, but not the log --release, timeout, low disk--> given up
+//! held and retained --newer checkpoints--> detached: keeps its folder, not the WAL --release, timeout, low disk-->
+//! retired
 //! ```
 //!
 //! The file `HOLDS` lists the holds with their deadlines, so that they survive a restart and `verify` knows which checkpoints
@@ -30,9 +31,9 @@ const MAGIC: &[u8; 8] = b"SKINKHLD";
 const MAX_FILE_LEN: u64 = 4096;
 
 struct Hold {
-    /// By the monotonic clock.
+    /// Measured by the monotonic clock.
     deadline: Duration,
-    /// The folder, once the checkpoint is no longer one of the kept ones.
+    /// The folder, once the checkpoint is no longer retained.
     detached: Option<Arc<CheckpointFolder>>,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct Holds {
 }
 
 impl Holds {
-    /// The holds that the previous process recorded. Those that have expired meanwhile are released by the next maintenance.
+    /// Loads the holds recorded by the previous process. The next maintenance step releases any that have expired.
     pub(super) fn load(environment: &Environment, directory: &Directory) -> Holds {
         let (now, now_ms) = (environment.clock.elapsed(), environment.clock.now_ms());
         let hold = |(instance, deadline_ms): (Instance, u64)| {
@@ -116,7 +117,7 @@ impl Engine {
     /// Checks that a checkpoint could be held now, so that a refused request need not take one.
     ///
     /// # Errors
-    /// Refused: the disk is low on space, or too many checkpoints are held.
+    /// Returns [`Fault::Refused`] if the disk is low on space or too many checkpoints are held.
     pub fn check_hold(&self) -> Result<(), Fault> {
         self.check_hold_with(&self.background.lock())
     }
@@ -139,7 +140,7 @@ impl Engine {
     /// Keeps the newest checkpoint's folder in place for at most `timeout`, capped at [`MAX_HOLD`], and returns it.
     ///
     /// # Errors
-    /// Those of [`Engine::check_hold`]; faults of the disk.
+    /// Those of [`Engine::check_hold`], and IO errors.
     pub fn hold_checkpoint(&self, timeout: Duration) -> Result<PathBuf, Fault> {
         // A checkpoint in progress may be about to replace the newest folder.
         let _no_checkpoint = self.checkpointing.lock();
@@ -154,7 +155,7 @@ impl Engine {
     /// Ends all holds.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn release_holds(&self) -> Result<(), Fault> {
         self.release(&mut self.background.lock(), Release::Requested)
     }

@@ -1,11 +1,12 @@
-//! The images that a checkpoint gets (`docs/decisions/0037-images-at-the-cut.md`).
+//! Index images for checkpoints.
 //!
 //! ```text
 //! 0              covered                 cut
-//! |-- the image ---|-- tail: read, checked and indexed by the first command on the segment after a start --|
+//! |-- index image --|-- tail: verified and indexed on first use after a restart --|
 //! ```
 //!
-//! So a long tail gets an image as of the cut, and the image of a cut stays until that is a checkpoint, also where the segment is compacted meanwhile.
+//! To keep restarts fast, a segment with a long tail gets a new image as of the cut. That image is kept until the cut
+//! becomes a checkpoint, even if the segment is compacted meanwhile.
 
 use super::Engine;
 use crate::env::Open;
@@ -23,15 +24,16 @@ use std::path::Path;
 pub(super) struct LinkedImages {
     /// The segments that have one.
     pub(super) all: BTreeSet<SegmentId>,
-    /// Images that the checkpoint is the first to have: of which segment and cut.
+    /// The segment and cut of each image that no earlier checkpoint has.
     pub(super) new: Vec<(SegmentId, SegmentCut)>,
 }
 
 impl Engine {
-    /// Makes images where installing would have to index more than `tail` bytes, however little that saves.
+    /// Rebuilds the index image of every installed segment with more than `tail` unindexed bytes, however small the
+    /// benefit.
     ///
     /// # Errors
-    /// Faults of the disk, damage.
+    /// Fails on corruption or an IO error.
     pub fn refresh_images(&self, tail: u64) -> Result<(), Fault> {
         for (index, segment) in self.segments.iter().enumerate() {
             let wants = segment.lock_installed().is_some_and(|guard| guard.installed().tail_after_image() > tail);
@@ -42,20 +44,21 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes an image of a segment, as of a cut or of now.
+    /// Builds a segment's index image as of `cut`, or of the current state if there is none.
     pub(super) fn refresh(&self, index: usize, cut: Option<&SegmentCut>) -> Result<(), Fault> {
         let _one_at_a_time = self.imaging.lock();
         refresh_at(&self.segments[index], cut).map(drop)
     }
 
-    /// A segment's part of the oldest cut that is no checkpoint yet and names its present file. An image that covers more is of no use to that.
+    /// Returns the segment's part of the oldest pending cut that references its current file. That cut cannot use an
+    /// image that extends beyond it.
     pub(super) fn awaited_cut(&self, index: usize) -> Option<SegmentCut> {
         let generation = self.segments[index].cut().generation;
         let pending = self.pending_cuts.lock();
         pending.iter().map(|it| it.segments[index]).find(|cut| cut.generation == generation && cut.length > 0)
     }
 
-    /// Makes an image as of a segment's cut, where that is worth it and there is room.
+    /// Builds a segment's index image as of `cut`, if that is worthwhile and the disk is not full.
     pub(super) fn image_cut(&self, index: usize, cut: &SegmentCut) -> Result<(), Fault> {
         let (_one_at_a_time, segment) = (self.imaging.lock(), &self.segments[index]);
         let wants = segment.lock_installed().is_some_and(|guard| guard.installed().wants_image_for(cut));
@@ -63,21 +66,22 @@ impl Engine {
             return Ok(());
         }
         match NextImage::of(segment, Some(cut)) {
-            // The checkpoint does not need that record. What becomes of damage is for reads and the scrubber to say.
-            Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "a checkpoint gets no new image of a segment"),
+            // The checkpoint can proceed without the image. Reads and the scrubber handle the corruption.
+            Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "checkpoint skips a segment's index image"),
             next => _ = next?.map(|next| next.put_in_place(segment)).transpose()?,
         }
         Ok(())
     }
 
-    /// The same before a segment is compacted, after which nothing can be done about the image of its old file.
+    /// Prepares the image for a pending cut before the segment is compacted, after which its old file cannot be
+    /// indexed.
     pub(super) fn prepare_image_of_old(&self, index: usize) -> Result<(), Fault> {
         let Some(cut) = self.awaited_cut(index) else { return Ok(()) };
         self.image_cut(index, &cut)?;
         self.has_image_for(index, &cut).map(drop)
     }
 
-    /// Tells the cuts that can use the image of a generation that was replaced. It stays where it is for as long as the file does.
+    /// Marks the pending cuts that can use a replaced generation's image. The image stays as long as its segment file.
     pub(super) fn leave_image(&self, index: usize, replaced: &Replaced) {
         for pending in self.pending_cuts.lock().iter_mut() {
             let cut = pending.segments[index];
@@ -94,8 +98,8 @@ impl Engine {
         Ok(is_left || self.segments[index].has_image_for(cut)?)
     }
 
-    /// Links, of each segment, the image that covers the most of its cut and no more, and makes them durable: a backup must not hold half of one.
-    /// An image is a help: without one, installing the segment takes longer.
+    /// Links each segment's best image that does not extend beyond the cut, and syncs the new ones so that a backup
+    /// never contains a partial image. Images are optional: a segment without one only takes longer to install.
     pub(super) fn link_images(
         &self,
         manifest: &Manifest,
@@ -127,7 +131,8 @@ impl Engine {
         Ok(linked)
     }
 
-    /// The newest checkpoint has these: the next one takes them from there, and need not sync them.
+    /// Records that the newest checkpoint contains these images. The next one links them from there without syncing
+    /// them.
     pub(super) fn images_are_kept(&self, images: &[(SegmentId, SegmentCut)]) {
         for (id, cut) in images {
             if let Some(mut guard) = self.segments[id.index()].lock_installed() {

@@ -1,12 +1,12 @@
-//! Receiving: a donor's checkpoint, into a folder of its own, where it counts for nothing.
+//! Receives a donor's checkpoint into a staging folder, without affecting the state.
 //!
 //! ```text
-//! begin: its manifest fits, there is room -> write, in order within each segment -> finish: all of it is there, checked, synced
-//!                                                      |  dropped: the room is given back
+//! begin: check manifest and free space -> write, in order within each segment -> finish: complete, verified, synced
+//!                                                      |  dropped: the files are removed
 //! ```
 //!
-//! Nothing that a donor sends is believed before it was checked. A donor numbers generations as it likes, so each segment
-//! gets a generation of this directory, and its file a header page that says so. Its records are the donor's, byte for byte.
+//! Nothing from the donor is trusted until it is verified. The donor's generation numbers are unrelated to local ones,
+//! so each segment gets a local generation and a matching header page. The records are copied byte for byte.
 
 use super::Engine;
 use super::disk_cache::DiskCache;
@@ -24,37 +24,37 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A checkpoint that comes from a donor. Dropping it gives its room back.
+/// A checkpoint that is being received from a donor. Dropping it removes its files.
 ///
-/// Faults say what to do: `Refused`, what came is no good, ask another donor; `Full`, try again when there is room; others, the
-/// own disk fails. In any case the state is as it was.
+/// The kind of fault tells the caller what to do. `Refused`: the data is invalid, so try another donor. `Full`: retry
+/// once space is available. Any other: the local disk has failed. The state is unchanged in every case.
 pub struct Incoming {
     folder: IncomingFolder,
     place: Place,
     disk_cache: Arc<DiskCache>,
-    /// The donor's, but for the generations.
+    /// The donor's manifest, with local generations.
     manifest: Manifest,
     donor_generations: Vec<Generation>,
-    /// Bytes of each segment's file that are there.
+    /// Bytes received so far for each segment.
     received: Vec<u64>,
     /// The file that was written last.
     open: Option<(SegmentId, Arc<dyn DiskFile>)>,
 }
 
-/// A donor's checkpoint that is here as a whole, checked and durable: to be [installed](Engine::install).
+/// A donor's checkpoint that is complete, verified and durable, ready to be [installed](Engine::install).
 pub struct CheckedIncoming {
     pub(super) folder: IncomingFolder,
     pub(super) manifest: Manifest,
 }
 
 impl CheckedIncoming {
-    /// Removes its files; answers as the check of one does that is not to be installed.
+    /// Removes the files and returns the fault to report for a checkpoint that is no longer needed.
     pub fn discard(self) -> Fault {
-        Fault::Refused(format!("the checkpoint at instance {} is not needed any more", self.manifest.instance))
+        Fault::Refused(format!("the checkpoint at instance {} is no longer needed", self.manifest.instance))
     }
 }
 
-/// Where it lies until then. One checkpoint is received at a time.
+/// The staging folder. Only one checkpoint is received at a time.
 pub(super) struct IncomingFolder {
     environment: Environment,
     pub(super) path: PathBuf,
@@ -63,18 +63,18 @@ pub(super) struct IncomingFolder {
 
 impl Drop for IncomingFolder {
     fn drop(&mut self) {
-        // Best effort: the next one, and the next start, remove it too.
+        // Best effort: the next transfer and the next startup also remove it.
         let _ = files::remove_folder(self.environment.disk.as_ref(), &self.path);
         self.is_in_use.store(false, Ordering::Release);
     }
 }
 
 impl Engine {
-    /// Begins to receive the checkpoint that this manifest of a donor is of.
+    /// Starts receiving the checkpoint described by a donor's manifest.
     ///
     /// # Errors
-    /// Refused: it is of another cluster or shape, not newer than the last checkpoint here, or makes no sense; or another
-    /// one is being received. There is no room for it; faults of the disk.
+    /// Returns [`Fault::Refused`] if the manifest is invalid, has another cluster or shape, or is not newer than the
+    /// last local checkpoint, or if another transfer is in progress. Also fails on lack of space or an IO error.
     pub fn begin_incoming(&self, manifest: Manifest) -> Result<Incoming, Fault> {
         self.check_incoming(&manifest)?;
         if self.is_receiving.swap(true, Ordering::AcqRel) {
@@ -97,7 +97,7 @@ impl Engine {
         let mut donor_generations = Vec::with_capacity(manifest.segments.len());
         let generation = self.new_generation()?;
         for cut in &mut manifest.segments {
-            // Also where there is no file yet: the segment's first write makes one, under a name that must be new.
+            // Empty segments need an unused generation too, because their first write creates a file.
             donor_generations.push(std::mem::replace(&mut cut.generation, generation));
         }
         let received = vec![0; manifest.segments.len()];
@@ -105,82 +105,82 @@ impl Engine {
         Ok(Incoming { folder, place, disk_cache, manifest, donor_generations, received, open: None })
     }
 
-    /// Whether a donor's manifest is one that can be installed here.
+    /// Checks that a donor's manifest can be installed here.
     fn check_incoming(&self, manifest: &Manifest) -> Result<(), Fault> {
         let refuse = |what: String| Err(Fault::Refused(format!("the donor's checkpoint is refused: {what}")));
         let (ours, theirs) = (self.format.shape, manifest.shape);
         if theirs.cluster != ours.cluster {
-            return refuse(format!("it is of cluster {:016x}, this is {:016x}", theirs.cluster, ours.cluster));
+            return refuse(format!("it belongs to cluster {:016x}, not {:016x}", theirs.cluster, ours.cluster));
         }
         if theirs != ours {
             return refuse(format!(
-                "its shape is {theirs:?}, here it is {ours:?}: replicas of a cluster have one shape"
+                "its shape is {theirs:?}, expected {ours:?}: all replicas of a cluster must have the same shape"
             ));
         }
         self.check_is_newer(manifest.instance)?;
         if manifest.segments.len() != self.segments.len() || manifest.ordering.len() > MAX_ORDERING_LEN {
-            return refuse("its manifest is not one that Skink makes".into());
+            return refuse("its manifest is invalid".into());
         }
         for (number, cut) in manifest.segments.iter().enumerate() {
             let is_empty = cut.length == 0 && cut.totals == Totals::default();
             let is_file = (PAGE_LEN as u64..=self.place.capacity).contains(&cut.length) && cut.length.is_multiple_of(8);
             if !is_empty && !is_file {
-                return refuse(format!("segment {number} can't have {} bytes with {:?}", cut.length, cut.totals));
+                return refuse(format!("segment {number} has invalid length {} for {:?}", cut.length, cut.totals));
             }
         }
         Ok(())
     }
 
-    /// Whether a donor's checkpoint is ahead of this directory's.
+    /// Checks that a donor's checkpoint is newer than the last local one.
     pub(super) fn check_is_newer(&self, instance: Instance) -> Result<(), Fault> {
         let last = self.last_checkpoint();
         if instance > last {
             return Ok(());
         }
         Err(Fault::Refused(format!(
-            "the donor's checkpoint is refused: it is at instance {instance}, the last one here at {last}"
+            "the donor's checkpoint is refused: it is at instance {instance}, and the local one is already at {last}"
         )))
     }
 }
 
 impl Incoming {
-    /// The last instance that will be in it.
+    /// Returns the last instance included in the checkpoint.
     pub fn instance(&self) -> Instance {
         self.manifest.instance
     }
 
-    /// What is to be asked for next: a segment whose file is not here as a whole, and the bytes of it that are missing.
+    /// Returns what to request next: the first incomplete segment and its missing byte range.
     pub fn missing(&self) -> Option<(SegmentId, Range<u64>)> {
         let mut files = self.manifest.files().map(|(id, cut)| (id, self.received[id.index()]..cut.length));
         files.find(|(_, missing)| !missing.is_empty())
     }
 
-    /// Takes bytes of a segment's file, which go on where the last ones ended.
+    /// Writes the next chunk of a segment file. `offset` must be the end of that segment's previous chunk.
     ///
     /// # Errors
-    /// Refused: they are out of order, too many, or of another file. A full disk: the same bytes can be written again when
-    /// there is room. Other faults of the disk.
+    /// Returns [`Fault::Refused`] if the chunk is out of order, too long, or from another file. On a full disk, the
+    /// same chunk can be retried once space is available. Also fails on an IO error.
     pub fn write(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), Fault> {
         let refuse = |what: &str| {
-            let from = format!("{} bytes of segment {segment} from {offset} on", bytes.len());
-            Err(Fault::Refused(format!("what the donor sent is refused: {from}, {what}")))
+            let from = format!("{} bytes of segment {segment} at offset {offset}", bytes.len());
+            Err(Fault::Refused(format!("the donor's data is refused: {from}, {what}")))
         };
         let Some(cut) = self.manifest.segments.get(segment.index()).copied() else {
-            return refuse("which there is none of");
+            return refuse("no such segment");
         };
         let received = self.received[segment.index()];
         if offset != received {
-            return refuse(&format!("where {received} is next"));
+            return refuse(&format!("expected offset {received}"));
         }
         if bytes.len() as u64 > cut.length - received {
-            return refuse(&format!("where it ends at {}", cut.length));
+            return refuse(&format!("but the segment ends at {}", cut.length));
         }
         let in_header = (PAGE_LEN as u64).saturating_sub(offset).min(bytes.len() as u64) as usize;
         let (header, body) = bytes.split_at(in_header);
         if !header.is_empty() {
             let expected = self.place.header_page(segment, self.donor_generations[segment.index()]);
             if expected[offset as usize..][..in_header] != *header {
-                return refuse("which are not those of its header");
+                return refuse("header mismatch");
             }
         }
         if !body.is_empty() {
@@ -197,7 +197,7 @@ impl Incoming {
             _ => self.open(segment, &path)?,
         };
         file.write_all_at(body, offset).map_err(Fault::io("writing", &path))?;
-        // Written back at once, at the pace of the disk: syncing all of it in the end would stall the log for seconds.
+        // Write back each chunk immediately: syncing everything at the end would stall the WAL for seconds.
         self.disk_cache.write_back(file.as_ref(), &path, offset, body.len() as u64)?;
         self.open = Some((segment, file));
         Ok(())
@@ -208,19 +208,19 @@ impl Incoming {
         self.folder.path.join(Place::segment_name(segment, generation))
     }
 
-    /// Opens a segment's file. What comes first makes it: with room for all of it, and its own header.
+    /// Opens a segment's file. The first chunk creates it, preallocated to its full length and with a local header.
     fn open(&self, segment: SegmentId, path: &Path) -> Result<Arc<dyn DiskFile>, Fault> {
         let disk = self.place.environment.disk.as_ref();
         if self.received[segment.index()] > PAGE_LEN as u64 {
             return disk.open(path, Open::ReadWrite).map_err(Fault::io("opening", path));
         }
-        self.make(segment, disk, path).map_err(Fault::io("making", path))
+        self.make(segment, disk, path).map_err(Fault::io("creating", path))
     }
 
     fn make(&self, segment: SegmentId, disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let cut = self.manifest.segments[segment.index()];
         match disk.remove_file(path) {
-            // Left over from an attempt that the disk had no room for.
+            // Left over from an attempt that failed on a full disk.
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -231,11 +231,11 @@ impl Incoming {
         Ok(file)
     }
 
-    /// Checks that all of it came, every record and every total; makes it durable. Reads all of it, so not for a thread that
-    /// others wait for.
+    /// Checks that the checkpoint is complete, verifies every record and total, and syncs the files. This reads the
+    /// whole checkpoint, so do not call it on a latency-sensitive thread.
     ///
     /// # Errors
-    /// Refused: something is missing or wrong. Faults of the disk.
+    /// Returns [`Fault::Refused`] if data is missing or corrupt. Also fails on an IO error.
     pub fn finish(mut self) -> Result<CheckedIncoming, Fault> {
         self.open = None;
         if let Some((segment, missing)) = self.missing() {
@@ -248,12 +248,12 @@ impl Incoming {
         for (segment, cut) in self.manifest.files() {
             let path = self.path(segment);
             if cut.length == PAGE_LEN as u64 {
-                // All header, so that nothing was written yet.
-                self.make(segment, disk, &path).map_err(Fault::io("making", &path))?;
+                // The file consists of its header only, so `write` has not created it.
+                self.make(segment, disk, &path).map_err(Fault::io("creating", &path))?;
             }
             check_segment_file(&self.place, segment, &cut, &path, &mut |_| Ok(())).map_err(|fault| match fault {
                 Fault::Corrupt { offset, what, .. } => Fault::Refused(format!(
-                    "what the donor sent is refused: segment {segment} is damaged at offset {offset}: {what}"
+                    "the donor's data is refused: segment {segment} is damaged at offset {offset}: {what}"
                 )),
                 fault => fault,
             })?;
@@ -265,7 +265,7 @@ impl Incoming {
 }
 
 impl CheckedIncoming {
-    /// What it says of itself, with generations of this directory.
+    /// Returns the checkpoint's manifest, with local generations.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }

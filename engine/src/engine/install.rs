@@ -1,11 +1,11 @@
-//! Installing a donor's checkpoint: it becomes this directory's newest one, and the state in memory follows.
+//! Installs a donor's checkpoint as this directory's newest one, and switches the in-memory state to it.
 //!
 //! ```text
-//! files into segments/ -> links and MANIFEST into checkpoints/<instance>.new -> its name, durably -> all segments wait at its cut
-//!             a start finds the old state                                     |       a start finds the new one
+//! move files to segments/ -> links and MANIFEST in checkpoints/<instance>.new -> durable rename -> reset all segments
+//!             a restart finds the old state                                           |  a restart finds the new one
 //! ```
 //!
-//! The state in memory changes after what is durable did: nothing in between can fail.
+//! The in-memory state changes after the durable state, and no step in between can fail.
 
 use super::incoming::CheckedIncoming;
 use super::kept::{CheckpointFolder, KeptCheckpoint};
@@ -20,19 +20,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Installs a donor's checkpoint: it is this directory's newest one, and the state is the one that it holds. Call it
-    /// when no command is in flight; a checkpoint that is being made ends first, and a cut that still waits for its
-    /// checkpoint is given up. No segment is read: each is installed by the first command that needs it.
+    /// Installs a donor's checkpoint as the newest one and replaces the state with its contents.
     ///
-    /// A start goes on in the log at `log_position`, at which the log must be durable; `ordering` is what the order keeps
-    /// with the checkpoint, in place of what the donor's kept.
+    /// No command may be in flight. Waits for a checkpoint in progress and abandons any pending cuts. No segment is
+    /// read here; each is installed by the first command that needs it.
+    ///
+    /// After a restart, replay resumes at `log_position`, up to which the WAL must be durable. `ordering` is the
+    /// consensus state to store with the checkpoint in place of the donor's.
     ///
     /// # Errors
-    /// Refused: a checkpoint or a cut here is not older. A full disk: the state is as it was, and the checkpoint has to be
-    /// received again. Other faults of the disk: stop; the next start finds the old state or the new one.
+    /// Returns [`Fault::Refused`] if a local checkpoint or cut is at least as new. On a full disk, the state is
+    /// unchanged and the checkpoint must be received again. Other IO errors are fatal; a restart finds either the old
+    /// or the new state.
     ///
     /// # Panics
-    /// If the checkpoint was received for another engine, or `ordering` is too long.
+    /// Panics if the checkpoint was received for another engine, or if `ordering` is too long.
     pub fn install(
         &self,
         incoming: CheckedIncoming,
@@ -40,22 +42,20 @@ impl Engine {
         ordering: Vec<u8>,
     ) -> Result<CheckpointInfo, Fault> {
         let started = self.environment.clock.elapsed();
-        assert_eq!(incoming.folder.path, self.directory.incoming(), "it was received for this directory");
-        assert!(ordering.len() <= MAX_ORDERING_LEN, "the order keeps little with a checkpoint");
+        assert_eq!(incoming.folder.path, self.directory.incoming(), "checkpoint was received for another directory");
+        assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
         let _one_at_a_time = self.checkpointing.lock();
         let mut background = self.background.lock();
         let manifest = Manifest { log_position, is_clean_stop: false, ordering, ..incoming.manifest.clone() };
         self.check_is_newer(manifest.instance)?;
         if self.lent_count() > 0 {
-            return Err(Fault::Refused(
-                "segments are still to come from the backup that this directory is restored from".into(),
-            ));
+            return Err(Fault::Refused("an on-demand restore is still copying segments from the backup".into()));
         }
         if let Some(pending) = self.pending_cuts.lock().last()
             && pending.instance >= manifest.instance
         {
             return Err(Fault::Refused(format!(
-                "the donor's checkpoint at instance {} is refused: the state here is at {} or above",
+                "the donor's checkpoint at instance {} is refused: the local state is already at {} or later",
                 manifest.instance, pending.instance
             )));
         }
@@ -64,7 +64,7 @@ impl Engine {
             .move_into_place(&incoming.folder.path, &manifest)
             .and_then(|()| self.write_folder(&mut background, &folder, &manifest, None));
         if let Err(fault) = durable {
-            // Where it is a full disk, nothing was named yet, and what was moved would be in the way.
+            // After a full disk no manifest references the moved files, and they would only waste space.
             self.remove_files(&manifest);
             return Err(fault);
         }
@@ -78,8 +78,8 @@ impl Engine {
         });
         self.last_checkpoint.store(manifest.instance.get(), Ordering::Release);
         match self.drop_old_checkpoints(&mut background, replaced, crate::files::NO_JOB) {
-            // A refusal would say that the state is as it was. The next checkpoint meets the same.
-            Err(fault @ Fault::Refused(_)) => tracing::error!(%fault, "what was here before is not removed"),
+            // `Refused` would tell the caller that the state is unchanged. The next checkpoint hits the same fault.
+            Err(fault @ Fault::Refused(_)) => tracing::error!(%fault, "failed to remove the replaced state's files"),
             result => result?,
         }
         Ok(CheckpointInfo {
@@ -91,31 +91,31 @@ impl Engine {
         })
     }
 
-    /// Moves the files that were received to those of the state: under names of new generations, which nobody uses.
+    /// Moves the received files into `segments/`. Their generations are new, so their names are not in use.
     fn move_into_place(&self, incoming: &Path, manifest: &Manifest) -> Result<(), Fault> {
-        // What an earlier process received may have had the same names: what is moved are these files.
+        // An earlier process may have received files with the same names. Sync so that the renames move these files.
         self.environment.disk.sync_folder(incoming).map_err(Fault::sync(incoming))?;
         for (id, cut) in manifest.files() {
             let from = incoming.join(Place::segment_name(id, cut.generation));
             let to = self.place.segment_path(id, cut.generation);
             self.environment.disk.rename(&from, &to).map_err(Fault::io("renaming", &from))?;
         }
-        // A file of an earlier process may have had the name, and a power cut would bring it back: the manifest would
-        // speak of another one.
+        // A file of an earlier process may have had the same name. Without this sync, a power loss could bring it back
+        // in place of the file that the manifest describes.
         let folder = self.directory.segments();
         self.environment.disk.sync_folder(&folder).map_err(Fault::sync(&folder))
     }
 
-    /// Best effort: they are removed after the next start, too.
+    /// Removes the moved segment files. Best effort: they are also removed after the next startup.
     fn remove_files(&self, manifest: &Manifest) {
         for (id, cut) in manifest.files() {
             let _ = files::remove_gently(self.environment.disk.as_ref(), &self.place.segment_path(id, cut.generation));
         }
     }
 
-    /// Puts the state of a checkpoint in the place of the present one; answers with how many files were ever replaced.
+    /// Resets every segment to the checkpoint's cut and returns the number of files ever queued as garbage.
     fn wait_at(&self, manifest: &Manifest, folder: &Path) -> u64 {
-        // An image that is being made would be removed between its making and its mapping.
+        // Otherwise an image being built could be removed after it is written but before it is mapped.
         let _no_new_image = self.imaging.lock();
         if self.pins.are_there() {
             self.install_for_pins();
@@ -138,17 +138,17 @@ impl Engine {
         self.pending_cuts.lock().clear();
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((garbage, no_cut, held));
-        // Unmapped when no lock is held.
+        // Unmap the old files without holding the locks.
         drop(old_generations);
         replaced
     }
 
-    /// Pinned cuts read generations that are installed. Where one can't be, a pinned cut finds it gone, and the checkpoint
-    /// is installed nevertheless: it may be the cure.
+    /// Installs all segments, because pinned cuts can only read installed generations. If one fails, the pinned cut
+    /// loses that segment, but the checkpoint is still installed: it may be what repairs the segment.
     fn install_for_pins(&self) {
         for index in 0..self.segments.len() {
             if let Err(fault) = self.lock_segment(index) {
-                tracing::warn!(%fault, "a pinned cut loses a segment to the checkpoint that is installed");
+                tracing::warn!(%fault, "installing a checkpoint makes a segment of a pinned cut unreadable");
             }
         }
     }

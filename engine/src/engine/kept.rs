@@ -1,11 +1,12 @@
-//! The checkpoints that are kept, and what is still read of those that are not.
+//! Checkpoint retention.
 //!
 //! ```text
-//! kept --two newer ones--> given up: it has lost its name, and with it any claim on the log --nobody reads it--> removed
+//! retained --two newer checkpoints--> retired ("given up"): renamed, no longer keeps the WAL --no readers--> removed
 //! ```
 //!
-//! A folder that is read has whoever reads it among its holders. It is renamed under them, and is a [leftover](super::leftovers) when they
-//! are gone, until the next checkpoint at the latest: a donor keeps the files of one checkpoint, and neither log files nor later checkpoints.
+//! Readers hold a reference to a checkpoint's folder, which may be renamed while they read. After the last reader is
+//! gone, a retired folder is [obsolete](super::leftovers) and is removed by the next checkpoint at the latest. A donor
+//! therefore pins the files of one checkpoint, but neither WAL files nor later checkpoints.
 
 use super::{Background, Engine};
 use crate::env::{Disk, DiskFile, Open};
@@ -18,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A checkpoint that counts.
+/// A retained checkpoint, from which a restart can recover.
 pub(super) struct KeptCheckpoint {
     pub(super) instance: Instance,
     pub(super) folder: Arc<CheckpointFolder>,
@@ -26,7 +27,7 @@ pub(super) struct KeptCheckpoint {
     pub(super) segments: Arc<Vec<SegmentCut>>,
 }
 
-/// A checkpoint's folder, under the name that it has now.
+/// Tracks the path of a checkpoint's folder across renames.
 pub(super) struct CheckpointFolder {
     path: Mutex<PathBuf>,
 }
@@ -36,17 +37,17 @@ impl CheckpointFolder {
         Arc::new(CheckpointFolder { path: Mutex::new(path) })
     }
 
-    /// Where it is, for whoever keeps it from being renamed meanwhile.
+    /// Returns the current path. The caller must prevent a concurrent rename.
     pub(super) fn path(&self) -> PathBuf {
         self.path.lock().clone()
     }
 
-    /// Its path, to rename it: it is not opened meanwhile.
+    /// Locks the path for a rename, blocking [`Self::open`] meanwhile.
     pub(super) fn lock(&self) -> MutexGuard<'_, PathBuf> {
         self.path.lock()
     }
 
-    /// Opens one of its files to read; also says where that is.
+    /// Opens a file of the checkpoint for reading, and also returns its path.
     pub(super) fn open(&self, disk: &dyn Disk, name: &str) -> (PathBuf, io::Result<Arc<dyn DiskFile>>) {
         let folder = self.path.lock();
         let path = folder.join(name);
@@ -59,24 +60,25 @@ fn is_unread(folder: &Arc<CheckpointFolder>) -> bool {
     Arc::strong_count(folder) == 1
 }
 
-/// `n` of a folder that is named `instance.n.old`.
+/// Parses `n` from a folder named `<instance>.<n>.old`.
 pub(super) fn given_up_number(folder: &Path) -> Option<u64> {
     let (_, number) = folder.file_name()?.to_str()?.strip_suffix(".old")?.rsplit_once('.')?;
     number.parse::<u32>().ok().map(u64::from)
 }
 
 impl Background {
-    /// Whether a checkpoint was given up that is read no more.
+    /// Returns whether any retired checkpoint has no readers.
     pub(super) fn has_unread(&self) -> bool {
         self.given_up.iter().any(is_unread)
     }
 
-    /// Removes a file of such a checkpoint, or at last its folder; whether there was one.
+    /// Removes one file of a retired checkpoint without readers, or finally its folder. Returns whether it removed
+    /// anything.
     pub(super) fn remove_one(&mut self, disk: &dyn Disk) -> Result<bool, Fault> {
         let Some(at) = self.given_up.iter().position(is_unread) else { return Ok(false) };
         let folder = self.given_up[at].path();
         if self.to_remove.is_empty() {
-            // If it can't be listed, its removal says why.
+            // If listing fails, removing the folder below reports the error.
             self.to_remove = disk.list(&folder).unwrap_or_default().iter().map(|name| folder.join(name)).collect();
         }
         match self.to_remove.pop() {
@@ -91,10 +93,12 @@ impl Background {
 }
 
 impl Engine {
-    /// Lets go of what no kept checkpoint needs: older checkpoints, segment files among the first `replaced` that were
-    /// replaced, log files. Beside a busy log that takes seconds: `between` is called after each segment file.
+    /// Retains the newest `keep` checkpoints and removes what they do not need: older checkpoints, the first `replaced`
+    /// garbage files, and old WAL files. This takes seconds when the WAL is busy, so `between` is called after each
+    /// segment file.
     ///
-    /// Beside many clients, the folders that are given up now are left to [`Engine::remove_leftover`]. They have the last names of what was replaced.
+    /// Under heavy client load, newly retired folders are left to [`Engine::remove_leftover`]. They hold the last links
+    /// to the replaced files, so removing them is the expensive part.
     pub(super) fn drop_old(
         &self,
         background: &mut Background,
@@ -109,8 +113,8 @@ impl Engine {
             self.drop_unread(background, between)?;
         }
         self.remove_flushed()?;
-        // Nothing refers any more to files of generations that were replaced before the cut: the kept checkpoints have
-        // names of their own. Not under the lock, a flush wants it.
+        // Files replaced before the cut can be unlinked, because retained checkpoints have their own hard links.
+        // Release the lock first: a flush command needs it.
         let garbage = self.garbage.lock().take(replaced);
         for path in garbage {
             files::remove_gently(disk, &path)?;
@@ -122,13 +126,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Lets go of checkpoints before the newest one, and not of the log: who reads that is told only of new checkpoints. Answers
-    /// whether there were any.
+    /// Removes checkpoints older than the newest one and returns whether there were any. Leaves the WAL intact, because
+    /// its readers are only notified of new checkpoints.
     pub(super) fn drop_older_checkpoints(&self) -> Result<bool, Fault> {
         let mut background = self.background.lock();
         let has_older = background.checkpoints.len() > 1 || background.has_unread();
         if has_older {
-            // Those that count no more may be enough.
+            // Removing already retired checkpoints may free enough space.
             if !background.has_unread() {
                 self.give_up_all_but(&mut background, 1)?;
             }
@@ -137,7 +141,7 @@ impl Engine {
         Ok(has_older)
     }
 
-    /// Bytes of the segment files that only the checkpoint before the newest one has.
+    /// Returns the size of the segment files that the previous checkpoint has and the newest one does not, in bytes.
     pub(super) fn bytes_of_older_checkpoint(&self) -> u64 {
         let background = self.background.lock();
         let [.., older, newest] = &background.checkpoints[..] else { return 0 };
@@ -149,7 +153,7 @@ impl Engine {
         while background.checkpoints.len() > keep {
             let oldest = &background.checkpoints[0];
             if !background.holds.detach(oldest.instance, &oldest.folder) {
-                // It counts as long as it has its name: on some file systems a full disk fails a rename.
+                // Keep it in the list until the rename succeeds: on some file systems a rename fails on a full disk.
                 self.give_up(background, Arc::clone(&oldest.folder))?;
             }
             background.checkpoints.remove(0);
@@ -157,14 +161,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes checkpoints that were given up and are read no more.
+    /// Removes retired checkpoints that have no readers.
     pub(super) fn drop_unread_folders(&self) -> Result<(), Fault> {
         self.drop_unread(&mut self.background.lock(), NO_JOB)
     }
 
     pub(super) fn drop_unread(&self, background: &mut Background, between: Job<'_>) -> Result<(), Fault> {
         background.to_remove.clear();
-        // Only under the lock do folders find new readers.
+        // Folders gain readers only under the `background` lock.
         for folder in std::mem::take(&mut background.given_up) {
             if !is_unread(&folder) {
                 background.given_up.push(folder);
@@ -175,13 +179,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes its name from a folder that counts by it, durably, before anything in it goes: a crash never leaves half of
-    /// it under that name, and no start goes on from a checkpoint whose log is gone.
+    /// Retires a checkpoint by durably renaming its folder before any of its files is removed. A crash therefore never
+    /// leaves a partial checkpoint under a valid name, and startup never uses a checkpoint whose WAL is gone.
     pub(super) fn give_up(&self, background: &mut Background, folder: Arc<CheckpointFolder>) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
         background.given_up_count += 1;
         let mut path = folder.lock();
-        // Its instance may have come up twice, and both may be read.
+        // Two checkpoints can have the same instance, and both may have readers, so number the name.
         let old = path.with_extension(format!("{}.old", background.given_up_count));
         disk.rename(&path, &old).map_err(Fault::io("renaming", &path))?;
         *path = old;
@@ -191,8 +195,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Gives a new checkpoint's folder the name that counts, durably. One at the same instance (nothing was ordered
-    /// since) is replaced; until that is durable, the old one can come back: it may be the only one.
+    /// Commits a new checkpoint by durably renaming its folder. An existing checkpoint at the same instance is
+    /// replaced. It stays recoverable until the rename is durable, because it may be the only one.
     pub(super) fn put_in_place(
         &self,
         background: &mut Background,
@@ -223,9 +227,9 @@ impl Engine {
         match (at, old) {
             (Some(at), Some(old)) => {
                 background.checkpoints.remove(at);
-                // Somebody may have removed its folder.
+                // An operator may have removed the old folder.
                 match if is_replacing { self.give_up(background, old) } else { Ok(()) } {
-                    // Its folder is in the way of the next one now, until a start removes it.
+                    // Retrying cannot help: the old folder blocks the next replacement until a restart removes it.
                     Err(Fault::Full { action, path, source }) => Err(Fault::Io { action, path, source }),
                     Err(fault) if fault.is_permission_denied() => Err(Fault::Refused(fault.to_string())),
                     result => result,
@@ -236,10 +240,10 @@ impl Engine {
     }
 }
 
-/// Extension of a checkpoint's folder while another one takes its name.
+/// The extension of a checkpoint folder while a new checkpoint takes over its name.
 pub(super) const REPLACED: &str = "replaced";
 
-/// A sync that fails is final: whether the names are durable is not known then.
+/// Syncs a folder. A failure is fatal, because it leaves the durability of the entries unknown.
 fn sync_names(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
     disk.sync_folder(folder).map_err(Fault::sync(folder))
 }

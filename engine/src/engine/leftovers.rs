@@ -1,7 +1,9 @@
-//! What the process before left among the segment files, and the checkpoint does not name; and checkpoints that were given up.
+//! Removes obsolete files ("leftovers"): retired checkpoints, and segment files of the previous process that the
+//! checkpoint does not reference.
 //!
-//! To remove gigabytes takes seconds, and even to rename hundreds of files takes a good part of a start. So they stay where they are until somebody has
-//! time, and this process numbers its generations from behind theirs. Only what has a name that may be needed is put aside at once.
+//! Removing gigabytes takes seconds, and even renaming hundreds of files slows startup noticeably. Obsolete files
+//! therefore stay in place until a background thread removes them, and this process numbers its generations above
+//! theirs. Startup moves a file aside only if its name may be needed.
 
 use super::Engine;
 use super::names;
@@ -18,21 +20,21 @@ use crate::segment::Place;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// No process numbers its generations from behind a higher one: few would be left.
+/// Obsolete files with a higher generation are moved aside: numbering above them would leave too few generations.
 const HIGHEST: Generation = Generation(u32::MAX / 2);
 
-/// Files in the folder of segments that nobody needs.
+/// The obsolete files in `segments/`.
 #[derive(Default)]
 pub(super) struct Leftovers {
     names: Vec<String>,
-    /// All of them are removed, and what was put aside.
+    /// Whether all of them, and everything that was moved aside, have been removed.
     are_gone: bool,
-    /// Of their generations.
+    /// The highest generation among them.
     pub(super) highest: Generation,
 }
 
 impl Leftovers {
-    /// Removes one of them, or at last all that was put aside; whether there is more to do.
+    /// Removes one file or, when none is left, everything that was moved aside. Returns whether work remains.
     pub(super) fn remove_one(&mut self, environment: &Environment, directory: &Directory) -> Result<bool, Fault> {
         let Some(name) = self.names.last() else {
             if !self.are_gone {
@@ -48,11 +50,13 @@ impl Leftovers {
 }
 
 impl Engine {
-    /// Removes some of what the process before left, and this one does not need: segment files that the checkpoint does not name, images, and what was
-    /// received in vain; or a file of a checkpoint that was given up. Answers whether there is more. For a thread in the background, as it may be much.
+    /// Performs one step of removing obsolete files and returns whether work remains. Call it from a background thread.
+    ///
+    /// Obsolete files are those of retired checkpoints, and what the previous process left behind: unreferenced segment
+    /// files, index images and unfinished checkpoint transfers.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn remove_leftover(&self) -> Result<bool, Fault> {
         let has_removed = self.background.lock().remove_one(self.environment.disk.as_ref())?;
         let has_more = has_removed || self.leftovers.lock().remove_one(&self.environment, &self.directory)?;
@@ -60,19 +64,20 @@ impl Engine {
         Ok(has_more)
     }
 
-    /// Whether that has anything to do.
+    /// Returns whether [`Engine::remove_leftover`] has work to do.
     pub fn has_leftovers(&self) -> bool {
         let are_gone = self.leftovers.lock().are_gone;
         !are_gone || self.background.lock().has_unread()
     }
 
-    /// Whether a checkpoint leaves older ones to it. A busy log would not give it the time.
+    /// Returns whether a checkpoint leaves retired folders to [`Engine::remove_leftover`]. Not when the WAL saturates
+    /// the disk, since background removal would then get too little time.
     pub(super) fn is_removal_put_off(&self) -> bool {
         self.log_is() == LogIs::InDemand && !self.hurries.load(Ordering::Relaxed) && self.can_keep_leftovers()
     }
 
-    /// Whether that can be put off: the disk has room for all that is live once more, as a hand-off or a replay may write it, and no whole checkpoint
-    /// needs any.
+    /// Returns whether removing obsolete files can be deferred. That requires space for a second copy of the live data,
+    /// which a hand-off or a replay may write, and that no checkpoint transfer needs the space.
     pub fn can_keep_leftovers(&self) -> bool {
         let has_incoming = self.environment.disk.metadata(&self.directory.incoming_aside()).is_ok();
         !has_incoming
@@ -81,14 +86,14 @@ impl Engine {
     }
 }
 
-/// Gives files of a folder their names, or ones like them, in another that is removed in the background.
+/// Moves files into `aside`, a folder that is removed in the background. Adds a random suffix to names that are taken.
 fn put_aside(environment: &Environment, folder: &Path, names: &[String], aside: &Path) -> Result<(), Fault> {
     if names.is_empty() {
         return Ok(());
     }
     let disk = environment.disk.as_ref();
     disk.create_folder(aside).map_err(Fault::io("creating", aside))?;
-    // Those of an earlier start may not be removed yet: to write over one would be to remove it here.
+    // Files from an earlier startup may still be there. Overwriting one would incur the cost of removing it now.
     let taken = disk.list(aside).map_err(Fault::io("listing", aside))?;
     for name in names {
         let (from, mut to) = (folder.join(name), name.clone());
@@ -100,8 +105,10 @@ fn put_aside(environment: &Environment, folder: &Path, names: &[String], aside: 
     Ok(())
 }
 
-/// Brings the folder of segment files in line with the checkpoint: missing files are linked from it. An empty segment has no file, and
-/// what a backup lends is neither here nor in the checkpoint: a file of such a name has been begun, and is put aside.
+/// Reconciles `segments/` with the checkpoint, linking missing files from it, and returns the obsolete files.
+///
+/// Empty segments and those still in an on-demand restore's backup have no file here or in the checkpoint. A file with
+/// such a segment's name is incomplete and is moved aside.
 pub(super) fn tidy(place: &Place, manifest: &Manifest, aside: &Path) -> Result<Leftovers, Fault> {
     let disk = place.environment.disk.as_ref();
     let folder = place.folder.as_ref();

@@ -1,12 +1,14 @@
-//! Restoring on demand: the directory can be opened at once, and the backup lends what is not here yet.
+//! On-demand restore: the directory opens immediately, and segments are read from the backup (the "lender") until they
+//! are copied. A segment that has not been copied yet is called "lent".
 //!
 //! ```text
-//! restore: log, MANIFEST, and BACKUP, which says where the segments are
-//! opened:  a command that needs a segment reads it in the backup, and appends to its file here
-//!          in the background each one is copied, checked, and linked into the checkpoint; after the last one BACKUP goes
+//! restore: writes the WAL, MANIFEST, and the file BACKUP with the backup's path
+//! opened:  commands read a segment from the backup and append to its local file
+//!          each segment is copied, verified and linked into the checkpoint in the background; then BACKUP is removed
 //! ```
 //!
-//! Until then there is no other checkpoint: a start finds this one, the log behind it, and the segments that are linked in it.
+//! No other checkpoint is taken until then. A restart finds this checkpoint, the segments linked into it so far, and
+//! the WAL after it.
 
 use super::pace::Pace;
 use super::source::{BackupFolder, copy_segment, open};
@@ -24,28 +26,28 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKBAK";
-/// Bytes of its file, at most.
+/// The maximum size of the `BACKUP` file, in bytes.
 const MAX_LEN: u64 = 64 << 10;
 
-/// The backup that lends segments.
+/// The contents of the `BACKUP` file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Lender {
-    /// Its folder.
+    /// The absolute path of the backup.
     folder: String,
 }
 
-/// Notes durably that what is not here is in a backup.
+/// Durably records the backup from which missing segments are read.
 pub(super) fn note(environment: &Environment, directory: &Directory, folder: &Path) -> Result<(), Fault> {
     let named = folder.to_str().filter(|_| folder.is_absolute());
     let Some(named) = named else {
         let shown = folder.display();
-        return Err(Fault::Refused(format!("{shown} can't be noted: name the backup by its whole path, in UTF-8")));
+        return Err(Fault::Refused(format!("cannot record {shown}: the backup's path must be absolute and UTF-8")));
     };
     let bytes = page::encode(MAGIC, &Lender { folder: named.to_string() });
     files::write_atomically(environment.disk.as_ref(), &directory.lender(), &bytes)
 }
 
-/// Refuses a checkpoint in its data directory: the server there removes it when there are newer ones.
+/// Refuses a checkpoint that is inside a data directory, because that directory's server will eventually remove it.
 pub(super) fn check_that_it_stays(environment: &Environment, folder: &Path) -> Result<(), Fault> {
     let above = folder.parent().and_then(Path::parent);
     if above.is_some_and(|above| environment.disk.metadata(&above.join("FORMAT")).is_ok()) {
@@ -58,7 +60,7 @@ pub(super) fn check_that_it_stays(environment: &Environment, folder: &Path) -> R
     Ok(())
 }
 
-/// The backup that lends what is not in a data directory, if one does.
+/// Returns the backup of an unfinished on-demand restore, if there is one.
 pub(crate) fn lender_of(environment: &Environment, directory: &Directory) -> Result<Option<PathBuf>, Fault> {
     let path = directory.lender();
     let bytes = match environment.disk.read(&path, MAX_LEN) {
@@ -69,19 +71,20 @@ pub(crate) fn lender_of(environment: &Environment, directory: &Directory) -> Res
     Ok(Some(lender.folder.into()))
 }
 
-/// Room that a segment takes here when it is borrowed, with its image.
+/// Estimates the disk space needed by a copy of a segment and its index image, in bytes.
 pub(super) fn lent_len(cut: &SegmentCut) -> u64 {
     cut.length + 16 * cut.totals.live_records
 }
 
-/// All is here.
+/// Durably removes the `BACKUP` file once all segments have been copied.
 fn forget(environment: &Environment, directory: &Directory) -> Result<(), Fault> {
     let path = directory.lender();
     environment.disk.remove_file(&path).map_err(Fault::io("removing", &path))?;
     environment.disk.sync_folder(directory.root()).map_err(Fault::sync(directory.root()))
 }
 
-/// What of the newest checkpoint is still to come from a backup, which must be there.
+/// Determines which segments of the newest checkpoint are still only in the backup, and checks that the backup is
+/// available.
 pub(super) fn lent(
     environment: &Environment,
     directory: &Directory,
@@ -94,7 +97,7 @@ pub(super) fn lent(
     let missing = manifest.files().filter(|(id, cut)| !here.contains(&*Place::segment_name(*id, cut.generation)));
     let missing: BTreeSet<_> = missing.map(|(id, _)| id).collect();
     if missing.is_empty() {
-        // The process before may have ended before it had made the last name durable.
+        // The previous process may have died before it synced the last link.
         environment.disk.sync_folder(checkpoint).map_err(Fault::sync(checkpoint))?;
         forget(environment, directory)?;
         return Ok(Lent::default());
@@ -102,44 +105,45 @@ pub(super) fn lent(
     let refused = |what: &str| {
         let (count, root, folder) = (missing.len(), directory.root().display(), folder.display());
         Fault::Refused(format!(
-            "{count} segments of {root} are still in the backup {folder} alone, which it is restored from: {what}; \
-             put that backup back, or restore another one into another folder"
+            "{count} segments of {root} are still in the backup {folder} and not yet copied: {what}; \
+             put that backup back, or restore another backup into a new folder"
         ))
     };
     let images = match BackupFolder::open(environment, &folder) {
-        // Not by instance, which the restore has advanced.
+        // Do not compare instances: the restore has advanced the local one.
         Ok((_, found)) if (found.shape.seed, &found.segments) == (manifest.shape.seed, &manifest.segments) => {
             found.images
         }
-        Ok(_) => return Err(refused("another backup is there")),
+        Ok(_) => return Err(refused("the folder now holds another backup")),
         Err(fault @ Fault::Io { .. }) => return Err(fault),
         Err(fault) => return Err(refused(&fault.to_string())),
     };
     tracing::info!(
         backup = %folder.display(),
         segments = missing.len(),
-        "segments are read from the backup until they are copied: leave it where it is"
+        "reading segments from the backup until they are copied; do not move or remove it"
     );
     Ok(Lent::new(folder, missing, images))
 }
 
 impl Engine {
-    /// Segments that are still in the backup alone from which the directory is restored.
+    /// Returns the number of segments that an on-demand restore has yet to copy from the backup.
     pub fn lent_count(&self) -> usize {
         self.place.lent.count()
     }
 
-    /// Bytes that the files of segments will take which are still in the backup alone, and which no command has needed yet.
+    /// Returns the disk space still to be allocated for segments that are in the backup and not yet installed, in
+    /// bytes.
     pub(super) fn lent_bytes(&self) -> u64 {
         let waits = |segment: &&Segment| !segment.is_installed() && self.place.lent.has(segment.id());
         if self.lent_count() == 0 { 0 } else { self.segments.iter().filter(waits).map(|it| lent_len(&it.cut())).sum() }
     }
 
-    /// Copies one segment that a backup lends; answers whether there was one.
+    /// Copies one segment from the backup. Returns `false` if none was left to copy.
     pub(super) fn bring_lent(&self) -> Result<bool, Fault> {
         let (lent, disk) = (&self.place.lent, self.environment.disk.as_ref());
         let Some(id) = lent.first() else { return Ok(false) };
-        // Makes its file, if no command has.
+        // Installing the segment creates its local file, unless a command already has.
         drop(self.lock_segment(id.index())?);
         let newest = self.background.lock().checkpoints.last().map(|it| (it.folder.path(), it.segments[id.index()]));
         let Some((checkpoint, cut)) = newest else { unreachable!("a directory is opened at a checkpoint") };
@@ -154,25 +158,25 @@ impl Engine {
             Ok(())
         })?;
         target.sync_data().map_err(Fault::sync(&to))?;
-        // Else a power cut could leave a file there that an earlier process began.
+        // Otherwise a power loss could bring back an incomplete file of an earlier process under this name.
         disk.sync_folder(&self.place.folder).map_err(Fault::sync(&self.place.folder))?;
         self.keep_borrowed_image(&checkpoint.join(Place::image_name(id, cut.generation)), |image| {
             check_image_file(&self.place, id, cut.generation, image)
         })?;
         disk.hard_link(&to, &checkpoint.join(&name)).map_err(Fault::io("linking", &to))?;
         disk.sync_folder(&checkpoint).map_err(Fault::sync(&checkpoint))?;
-        // After a flush it is another file that commands use.
+        // After a flush command, the segment may no longer use this generation.
         if let Some(borrowed) = self.lock_segment(id.index())?.generation_mut(cut.generation) {
             borrowed.give_back(&cut)?;
         }
         if lent.is_here(id) == 0 {
             forget(&self.environment, &self.directory)?;
-            tracing::info!(backup = %lent.folder().display(), "all is copied from the backup, which is not needed any more");
+            tracing::info!(backup = %lent.folder().display(), "restore complete; the backup is no longer needed");
         }
         Ok(true)
     }
 
-    /// Makes an image durable that was copied when its segment was borrowed, or removes it where it is damaged.
+    /// Syncs the index image that was copied when its segment was installed, or removes the image if it is corrupt.
     fn keep_borrowed_image(&self, path: &Path, check: impl Fn(&Path) -> Result<(), Fault>) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
         if check(path).is_err() {

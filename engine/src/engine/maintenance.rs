@@ -1,4 +1,4 @@
-//! Maintenance: compaction and images, one segment at a time, and the scrubber.
+//! Background maintenance, one segment at a time: compaction, index images and scrubbing.
 
 use super::pace::LogIs;
 use super::{Background, Engine};
@@ -10,70 +10,74 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Segment files on the disk, in percent of what is live, above which a checkpoint is taken to let go of replaced ones.
+/// Segment file size, as a percentage of live data, above which a checkpoint is taken to free replaced files.
 const SPACE_PERCENT: u64 = 225;
-/// The same, above which only one checkpoint is kept; and beside many clients, where that much more is dead.
+/// The percentage above which only one checkpoint is retained. The second value applies under heavy client load, when
+/// compaction tolerates more dead data.
 const KEEP_PERCENT: u64 = 190;
 const KEEP_PERCENT_SHARED: u64 = 215;
-/// Eighths of a segment file that must be dead for it to be compacted; while the disk is not free, and while a cut is pinned for long or the state
-/// catches up, as nothing is freed then; and on a full disk, or where the file is nearly as long as one can be.
+/// The dead fraction of a segment file, in eighths, that triggers compaction. `PUT_OFF` applies while the disk is in
+/// use, and during a long-lived pin or catch-up, when compaction frees nothing. `FULL` applies on a full disk and to a
+/// file near its maximum length.
 const DEAD_EIGHTHS: u64 = 4;
 const DEAD_EIGHTHS_PUT_OFF: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
-/// The same of the file whose turn it is, as too much of all together is dead.
+/// The threshold for the file with the most dead bytes, once the total across all files is too high.
 const DEAD_EIGHTHS_IN_TURN: u64 = 2;
-/// Below this, space is no reason for anything, in bytes.
+/// Disk usage below this many bytes never triggers a checkpoint or reduces retention.
 const SPACE_FLOOR: u64 = 128 << 20;
 
-/// How long a segment with damage is left out, at most: on a full disk it does not grow.
+/// The longest time that maintenance skips a corrupt segment. On a full disk the segment cannot grow to end the pause.
 const DAMAGE_PAUSE: Duration = Duration::from_secs(300);
 
-/// Whether the disk has time for what compaction writes.
+/// How much disk bandwidth is available for compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskIs {
-    /// It has.
+    /// The disk is idle.
     Free,
-    /// It has, but many clients wait for it: half as much again may be dead.
+    /// There is spare bandwidth, but many clients wait for the disk. Compaction tolerates 50% more dead data.
     Shared,
-    /// It has yet to take what was written: half of all may be dead.
+    /// Writeback is pending. Compaction tolerates half of all data being dead.
     Busy,
-    /// It does not keep up with that: no file is compacted before three quarters of it are dead.
+    /// Writeback is falling behind. A file is not compacted until three quarters of it are dead.
     Behind,
 }
 
-/// What the state takes on the disk, log aside.
+/// Disk usage of the state, excluding the WAL.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpaceReport {
-    /// Bytes of segment files and images, those that only checkpoints name included.
+    /// Bytes of segment files and index images, including those that only checkpoints reference.
     pub files: u64,
-    /// Bytes of the records of live keys.
+    /// Bytes of live records.
     pub live: u64,
 }
 
 impl Engine {
-    /// Does one piece of work in the background, if there is any: answers whether there was. `pause` is called with
-    /// bytes copied, to throttle.
+    /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
+    /// bytes copied, so that the caller can throttle.
     ///
     /// # Errors
-    /// A full disk: try again later. Damage: that segment is left out for five minutes, or until it has grown by a quarter, as the damaged record may be dead
-    /// by then; one that is to come from a backup is not. Other faults: stop.
+    /// On a full disk, retry later. After corruption, the segment is skipped for five minutes or until it has grown by
+    /// a quarter, by when the corrupt record may be dead; a segment still to be copied from a backup is not skipped.
+    /// Any other fault is fatal.
     pub fn maintain(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.maintain_with(DiskIs::Free, pause)
     }
 
-    /// From now on old commands write each key once at most, and no checkpoint can be taken; or no longer. Meanwhile only what is nearly all dead is
-    /// compacted: a copy frees nothing, and much of it would be dead by the end.
+    /// Marks the start or end of catch-up, during which old commands write each key at most once and no checkpoint can
+    /// be taken. In between, only mostly dead files are compacted: compaction would free no space, and much of its
+    /// output would be dead by the end.
     pub fn set_catching_up(&self, is_catching_up: bool) {
         self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
     }
 
-    /// [`Engine::maintain`], with regard to what else the disk has to write.
+    /// Like [`Engine::maintain`], but takes the disk's load into account.
     ///
     /// # Errors
-    /// The same.
+    /// Those of [`Engine::maintain`].
     pub fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.drop_retired();
-        // The checkpoint that there is needs the file that a segment has now.
+        // Finish an on-demand restore before compacting: its checkpoint needs each segment's current file.
         if self.bring_lent()? {
             return Ok(true);
         }
@@ -115,7 +119,7 @@ impl Engine {
             let is_early = !is_put_off && (is_next || has_time && (guard.is_rewritten() || hinders));
             let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
-            // One that ends without room has taken some from others meanwhile. An image only saves time later.
+            // A compaction that runs out of space has only starved other writers. Images, too, can wait on a full disk.
             let compaction = compaction && self.has_room_to_compact(installed.cut().totals.live_bytes);
             let (image, imaged, can_wait) =
                 (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());
@@ -142,14 +146,14 @@ impl Engine {
     fn compact_segment(&self, index: usize, pause: &dyn Fn(u64)) -> Result<(), Fault> {
         let segment = &self.segments[index];
         self.prepare_image_of_old(index)?;
-        // A replica to which a state is handed over since this began needs the tombstones that were left out.
+        // If a hand-off starts during the compaction, it needs the tombstones that the new file omits.
         let may_replace = || !self.is_adopting.load(Ordering::Acquire);
         let keep_old = || may_replace().then(|| self.pins.need(index, segment.cut().generation));
         let generation = self.new_generation()?;
         match compact(segment, generation, &self.layout, &keep_old, pause) {
             Ok(Some(old)) => self.let_go(index, old),
             other => {
-                // What was begun is of no use, and on a full disk it would be in the way.
+                // The partial output is useless and would waste space on a full disk.
                 let disk = self.environment.disk.as_ref();
                 files::remove_gently(disk, &self.place.segment_path(segment.id(), generation))?;
                 files::remove_gently(disk, &self.place.image_path(segment.id(), generation))?;
@@ -158,9 +162,9 @@ impl Engine {
         }
     }
 
-    /// Removes what flushes have left, and no checkpoint needs. Each leaves a file for every segment.
+    /// Removes the files replaced by flush commands that no checkpoint needs. Each flush leaves one file per segment.
     pub(super) fn remove_flushed(&self) -> Result<(), Fault> {
-        // Not under the lock, which a flush wants; nor what comes meanwhile, of which there may be no end.
+        // Take the current list: a flush needs the lock, and new files could keep arriving indefinitely.
         let mut left = std::mem::take(&mut *self.flushed.lock());
         while let Some(path) = left.last() {
             if let Err(fault) = files::remove_gently(self.environment.disk.as_ref(), path) {
@@ -172,11 +176,12 @@ impl Engine {
         Ok(())
     }
 
-    /// The segment with the most dead bytes, if it is time to compact one.
+    /// Returns the segment with the most dead bytes, if a compaction is due.
     ///
-    /// Keys are spread evenly, so all files would be half dead in the same moment, and all replicas would copy all they have. In its place
-    /// the dead of all files together are kept at what they are where `n` files get there one after the other: `(n + 1) / 2n` of the live.
-    /// Beside clients it may be more, up to as much as is live (`docs/decisions/0049-housekeeping-beside-clients.md`).
+    /// Keys are spread evenly, so all files would become half dead at the same moment and every replica would copy its
+    /// whole state at once. To stagger compactions, the total dead bytes are held at the level that results when `n`
+    /// files reach that point one after another: `(n + 1) / 2n` of the live bytes. Under client load the limit rises,
+    /// up to the live size, so that compaction takes less disk bandwidth from clients.
     fn deadest_if_due(&self, disk_is: DiskIs, damaged: &[usize]) -> Option<usize> {
         let cuts = self.segment_cuts();
         let dead = |cut: &SegmentCut| cut.length.saturating_sub(cut.totals.live_bytes);
@@ -192,9 +197,9 @@ impl Engine {
         sound().max_by_key(|index| dead(&cuts[*index])).filter(|_| is_due)
     }
 
-    /// Lets go of the files of a generation that was replaced, at once if no checkpoint names them, else with the next one.
-    /// What was written after the last cut goes at once, unless somebody reads the file: a checkpoint would have to make that
-    /// durable, too, and it can be as much again.
+    /// Disposes of a replaced generation's files: immediately if no checkpoint or pending cut references them,
+    /// otherwise at a later checkpoint. Data written after the last cut is freed immediately unless the file has
+    /// readers. A checkpoint would have to sync that data too, and it can double the file's size.
     fn let_go(&self, index: usize, mut replaced: Replaced) -> Result<(), Fault> {
         let (old, is_unread) = (replaced.generation, replaced.unmap());
         let id = self.segments[index].id();
@@ -223,36 +228,37 @@ impl Engine {
         files::remove_gently(disk, &image)
     }
 
-    /// Installs a segment, if it waits for that.
+    /// Installs a segment unless it is already installed.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn install_segment(&self, segment: usize) -> Result<(), Fault> {
         self.lock_segment(segment).map(drop)
     }
 
-    /// How long it took on average to install the segments that are installed.
+    /// Returns the mean installation time of the installed segments.
     pub fn usual_installation(&self) -> Duration {
         let times = self.segments.iter().filter_map(Segment::installation);
         let (sum, count) = times.fold((Duration::ZERO, 0), |(sum, count), took| (sum + took, count + 1));
         sum / count.max(1)
     }
 
-    /// Installs all segments that wait for it.
+    /// Installs all segments that are not installed yet.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn install_all(&self) -> Result<(), Fault> {
         (0..self.segments.len()).try_for_each(|segment| self.install_segment(segment))
     }
 
-    /// Looks for keys that have expired, from a cursor on (0 first), among some `limit` keys of segments that have keys
-    /// with an expiry; answers with them and the next cursor, 0 at the end. They are removed by a
-    /// [`Sweep`](crate::command::Command::Sweep) in the order, not here (E2). What is behind damage in a segment is passed over; see
-    /// [`Engine::take_damage`].
+    /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
+    /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
+    ///
+    /// The keys are not deleted here but by a replicated [`Sweep`](crate::command::Command::Sweep) command (E2). On
+    /// corruption the rest of the segment is skipped; see [`Engine::take_damage`].
     ///
     /// # Errors
-    /// A failed disk.
+    /// Fails on an IO error.
     pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<Bytes>, u64), Fault> {
         let mut keys = Vec::new();
         let mut look = |index: usize, digest: u32, limit, found: &mut usize| {
@@ -287,15 +293,17 @@ impl Engine {
         Ok((keys, next))
     }
 
-    /// Damage that a look for expired keys, or compaction beside a checkpoint, has met and passed over since this was last asked.
+    /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran
+    /// during a checkpoint.
     pub fn take_damage(&self) -> Option<Fault> {
         self.background.lock().untold.take()
     }
 
-    /// Checks the checksums of everything in a segment up to where it stands, and its totals (S3). It holds no lock.
+    /// Verifies a segment's record checksums, up to its current length, and its totals (S3). Holds no lock while
+    /// reading.
     ///
     /// # Errors
-    /// Damage.
+    /// Fails on corruption.
     pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
         let Some(guard) = self.segments[segment].lock_installed() else { return Ok(()) };
         let (file, cut) = (guard.installed().share(), guard.installed().cut());
@@ -303,10 +311,10 @@ impl Engine {
         file.map_or(Ok(()), |file| file.scrub(&cut, self.place.seed))
     }
 
-    /// What the state takes on the disk.
+    /// Measures the state's disk usage.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn space(&self) -> Result<SpaceReport, Fault> {
         let live = self.live_bytes();
         let background = self.background.lock();
@@ -319,7 +327,7 @@ impl Engine {
             .map(|folder| folder.path());
         for folder in [self.directory.segments(), self.directory.images()].into_iter().chain(folders) {
             for name in self.environment.disk.list(&folder).map_err(Fault::io("listing", &folder))? {
-                // Links have one name in all folders; images of different folders can differ, and are small.
+                // Hard links have the same name in every folder. Images with the same name can differ, but are small.
                 if seen.insert(name.clone()) {
                     files +=
                         self.environment.disk.metadata(&folder.join(name)).map_or(0, |metadata| metadata.allocated);
@@ -329,27 +337,26 @@ impl Engine {
         Ok(SpaceReport { files, live })
     }
 
-    /// Whether a checkpoint should be taken to let go of files that compaction replaced: they take too much of the disk
-    /// for what is live.
+    /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint
+    /// should be taken to free them.
     pub fn wants_space(&self) -> bool {
         let (total, replaced) = self.space_estimate(&self.background.lock());
         let live = self.live_bytes();
         if self.is_disk_full() {
             return replaced > 0 || self.log_files.has_old();
         }
-        // A checkpoint syncs every file that changed. Taken for less, checkpoints would leave no time for compaction.
+        // A checkpoint syncs every changed file. With a lower threshold, checkpoints would starve compaction.
         replaced > live / 2 && total > (live / 100).saturating_mul(SPACE_PERCENT).max(SPACE_FLOOR)
     }
 
-    /// Whether the older of the two kept checkpoints costs too much: the newest one then stands alone.
+    /// Returns whether space is too short to retain a second checkpoint.
     pub(super) fn is_short_of_space(&self, background: &Background) -> bool {
         let (total, _) = self.space_estimate(background);
         let percent = if self.log_is() == LogIs::InDemand { KEEP_PERCENT_SHARED } else { KEEP_PERCENT };
         self.is_disk_full() || total > (self.live_bytes() / 100).saturating_mul(percent).max(SPACE_FLOOR)
     }
 
-    /// Bytes of segment files on the disk, and how many of them are of generations that were replaced; from what is
-    /// known in memory.
+    /// Estimates, without IO, the total bytes of segment files and the part that belongs to replaced generations.
     fn space_estimate(&self, background: &Background) -> (u64, u64) {
         let present: u64 = self.segments.iter().map(|segment| segment.cut().length).sum();
         let mut replaced: hashbrown::HashMap<PathBuf, u64, std::hash::RandomState> = hashbrown::HashMap::default();

@@ -1,6 +1,6 @@
-//! The names that Skink gives in a data directory, which what a start puts aside or removes must have.
+//! Validates the file names in a data directory, so that startup only moves or removes files that Skink created.
 //!
-//! Somebody else's file is refused, and stays, before anything in its folder is touched.
+//! A foreign file is reported and left in place before anything in its folder is touched.
 
 use crate::directory::Directory;
 use crate::env::Environment;
@@ -10,10 +10,10 @@ use crate::manifest::{self, Manifest};
 use std::io;
 use std::path::Path;
 
-/// Checks the names in all folders of which files are removed; the log has a look at its own.
+/// Checks the names in every folder from which files are removed. The WAL checks its own folder.
 ///
 /// # Errors
-/// Something is not Skink's; faults of the disk.
+/// Fails on a foreign file or an IO error.
 pub(crate) fn check(environment: &Environment, directory: &Directory) -> Result<(), Fault> {
     let root = directory.root();
     for folder in [directory.images(), root.join("images.old")] {
@@ -24,14 +24,14 @@ pub(crate) fn check(environment: &Environment, directory: &Directory) -> Result<
     }
     let checkpoints = directory.checkpoints();
     for name in check_folder(environment, &checkpoints, "checkpoint", &is_checkpoint)? {
-        check_folder(environment, &checkpoints.join(name), "file of a checkpoint", &|name| {
+        check_folder(environment, &checkpoints.join(name), "checkpoint file", &|name| {
             is_file(name, &["seg", "idx"]) || name == manifest::NAME || name == manifest::NEW_NAME
         })?;
     }
     Ok(())
 }
 
-/// The names in a folder, none if it is not there.
+/// Checks and returns the names in a folder. A missing folder counts as empty.
 fn check_folder(
     environment: &Environment,
     folder: &Path,
@@ -39,13 +39,13 @@ fn check_folder(
     is_own: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<String>, Fault> {
     let foreign = |path: &Path| {
-        Fault::Refused(format!("{} is no {kind} of Skink's; move it out of the data directory", path.display()))
+        Fault::Refused(format!("{} is not a Skink {kind}; move it out of the data directory", path.display()))
     };
     let names = match environment.disk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(Fault::Refused(format!(
-                "{} is no folder; move it out of the data directory",
+                "{} is not a folder; move it out of the data directory",
                 folder.display()
             )));
         }
@@ -57,7 +57,7 @@ fn check_folder(
     }
 }
 
-/// `<segment>.<generation>.<extension>`, as [`Place`](crate::segment::Place) has it.
+/// Matches `<segment>.<generation>.<extension>`, as produced by [`Place`](crate::segment::Place).
 fn is_file(name: &str, extensions: &[&str]) -> bool {
     let mut parts = name.split('.');
     let (Some(segment), Some(generation), Some(extension), None) =
@@ -71,7 +71,7 @@ fn is_file(name: &str, extensions: &[&str]) -> bool {
         && extensions.contains(&extension)
 }
 
-/// A segment file, perhaps one that is kept to be written over, or was put aside where others had its name.
+/// Matches a segment file, including a spare kept for reuse and a file moved aside with a random suffix.
 fn is_segment(name: &str) -> bool {
     let name = name.strip_prefix("spare-").unwrap_or(name);
     let (name, suffixes) = match name.find(".seg") {
@@ -83,13 +83,13 @@ fn is_segment(name: &str) -> bool {
         && (suffixes.is_empty() || suffixes.strip_prefix('.').is_some_and(|it| it.split('.').all(is_suffix)))
 }
 
-/// The segment and the generation in the name of a segment file, or of one that is kept to be written over.
+/// Parses the segment and generation from the name of a segment file or a spare.
 pub(super) fn numbers_of_segment(name: &str) -> Option<(usize, Generation)> {
     let (segment, generation) = name.strip_prefix("spare-").unwrap_or(name).strip_suffix(".seg")?.split_once('.')?;
     Some((segment.parse().ok()?, Generation(generation.parse().ok()?)))
 }
 
-/// A checkpoint's folder, perhaps one that does not count yet, or no more.
+/// Matches a checkpoint folder, including uncommitted, replaced and retired ones.
 fn is_checkpoint(name: &str) -> bool {
     let Some((instance, rest)) = name.split_at_checked(16) else { return false };
     let is_old = || {
@@ -115,7 +115,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn what_skink_writes_is_its_own_and_nothing_else() {
+    fn only_skink_file_names_are_accepted() {
         for (segment, generation) in [(0, 0), (7, 12), (4095, u32::MAX)] {
             let segment_file = Place::segment_name(SegmentId(segment), Generation(generation));
             let put_aside = [segment_file.clone(), format!("{segment_file}.1f"), format!("{segment_file}.1f.a0")];

@@ -1,4 +1,4 @@
-//! Opening a data directory: from the newest good checkpoint, without touching a segment.
+//! Opens a data directory at its newest valid checkpoint, without reading any segment.
 
 use super::create::{create, log_files};
 use super::disk_cache::DiskCache;
@@ -22,24 +22,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
-/// What a new data directory is made with.
+/// Parameters for creating a data directory.
 #[derive(Debug, Clone, Copy)]
 pub struct EngineOptions {
     /// Number of segments, 1 to 4096.
     pub segments: u16,
-    /// Length of a log file, in bytes.
+    /// Length of a WAL file, in bytes.
     pub log_file_len: u64,
-    /// Longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub max_value_len: u32,
-    /// The cluster that it is of; without it, a cluster of its own.
+    /// The cluster that the directory belongs to. If `None`, a new directory gets a random identity.
     pub identity: Option<Identity>,
 }
 
-/// What all replicas of a cluster have in common, and no others: with it, they have one
-/// [`Shape`].
+/// Identifies a cluster. All its replicas share these values, which are part of their common [`Shape`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: u64,
     /// Seed of the key hash.
     pub seed: u64,
@@ -56,43 +55,44 @@ impl Default for EngineOptions {
     }
 }
 
-/// Most segments that a data directory can have.
+/// The maximum number of segments in a data directory.
 pub const MAX_SEGMENTS: u16 = 4096;
 /// The capacity of all segments together, in bytes: 16 of the 128 TiB that a process can map.
 const ADDRESS_BUDGET: u64 = 16 << 40;
-/// What 32-bit offsets in units of 8 bytes reach.
+/// The largest length addressable by 32-bit offsets in units of 8 bytes.
 const MAX_SEGMENT_LEN: u64 = 32 << 30;
-/// With less room on the disk, a start removes what it puts aside before it goes on.
+/// With fewer free bytes than this, startup removes obsolete files before it continues.
 pub(super) const ROOM_TO_START: u64 = 256 << 20;
 
-/// What opening found.
+/// The checkpoint and WAL found when opening a data directory.
 pub struct Opened {
-    /// The checkpoint that the state stands at.
+    /// The manifest of the checkpoint that was loaded.
     pub manifest: Manifest,
-    /// The log from there on, or its tail ([`Engine::open_at_tail`]).
+    /// The WAL after that checkpoint, or only its tail ([`Engine::open_at_tail`]).
     pub log: LogScan,
-    /// Goes on where the log ends.
+    /// A writer positioned at the end of the WAL.
     pub writer: LogWriter,
 }
 
 impl Engine {
-    /// Opens a data directory; makes a new one where there is none.
+    /// Opens a data directory, creating it if necessary.
     ///
-    /// No segment is read: each is installed by the first command that needs it. What the log has beyond the
-    /// checkpoint is to be executed by the caller.
+    /// No segment is read; each is installed by the first command that needs it. The caller must replay the WAL after
+    /// the checkpoint.
     ///
     /// # Errors
-    /// The directory can't be used, is damaged, or the disk fails.
+    /// Fails if the directory is unusable or corrupt, or on an IO error.
     pub fn open(environment: Environment, root: &Path, options: EngineOptions) -> Result<(Engine, Opened), Fault> {
         let (engine, opened) = Engine::open_at_tail(environment, root, options, None)?;
         engine.give_up_unreadable()?;
         Ok((engine, opened))
     }
 
-    /// The same; with a number, only about so many of the log's last writes are read where they can be found. Who needs the rest
-    /// [extends](LogScan::extend_back) them to the manifest's position.
+    /// Like [`Engine::open`], but if `writes` is set, scans only about that many of the last WAL writes, provided they
+    /// can be located. A caller that needs the rest [extends](LogScan::extend_back) the scan back to the manifest's
+    /// position.
     ///
-    /// Before anything is written, the caller calls [`Engine::give_up_unreadable`].
+    /// The caller must call [`Engine::give_up_unreadable`] before writing anything.
     ///
     /// # Errors
     /// Those of [`Engine::open`].
@@ -122,7 +122,7 @@ impl Engine {
                 };
                 files::all_at_once(environment.disk.as_ref(), &[&check, &|| directory.sync_names(&environment)])?;
                 let log_files = log_files(&environment, &directory, &format);
-                // Refuses what does not belong there: now, rather than when files are dropped.
+                // Detect foreign files now rather than when WAL files are removed.
                 log_files.list()?;
                 hard_links::unshare(&environment, &directory, &format)?;
                 (format, Arc::new(log_files), None)
@@ -162,25 +162,25 @@ impl Engine {
         limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
         let place = Place { lent: Arc::new(lent), ..place(&environment, &directory, &format.shape, newest) };
         let mut leftovers = leftovers::tidy(&place, &manifest, &directory.segments_aside())?;
-        let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("looking at", directory.root()))?;
+        let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("inspecting", directory.root()))?;
         let borrowed: u64 = manifest.files().filter(|(id, _)| place.lent.has(*id)).map(|(_, cut)| lent_len(&cut)).sum();
         if free < ROOM_TO_START + borrowed {
-            // A replay needs the room that it takes, and can't wait until something removes it in the background.
+            // Replay needs this space and cannot wait for background removal.
             while leftovers.remove_one(&environment, &directory)? {}
             given_up.drain(..).try_for_each(|folder| files::remove_folder(environment.disk.as_ref(), &folder))?;
         }
         let from = manifest.log_position;
-        // Whether the log makes up for a checkpoint that can't be read is to be known before that is given up.
+        // Before retiring an unreadable checkpoint, scan the whole WAL to confirm that it covers the gap.
         let writes = writes.filter(|_| unreadable.is_empty());
         let log = match writes.and_then(|writes| LogScan::of_tail(&log_files, from, writes)) {
             Some(tail) => tail,
-            // What a manifest says of the log's end is of the time when it was written.
+            // Ignore the manifest's clean-stop flag: the WAL may have grown since it was written.
             None => crate::log::scan_with(&log_files, from, writer.is_some(), &log_files.outline_from(from))?,
         };
         if log.torn > 0 {
             tracing::warn!(
                 position = log.end.get(),
-                "the log's last write was torn; it was never acknowledged and is left out"
+                "discarded a torn write at the end of the WAL; it was never acknowledged"
             );
         }
         let writer = match writer {
@@ -233,11 +233,14 @@ impl Engine {
         Ok((engine, Opened { manifest, log, writer }))
     }
 
-    /// It is certain that this start goes on without the checkpoints that it could not read. What they name is written over from now on (S1): should
-    /// one of them be readable again, it must not count. Until then they stay, for a start that fails may be followed by one that can read them.
+    /// Retires the checkpoints that were unreadable at startup. Call it once startup is certain to succeed without
+    /// them.
+    ///
+    /// The data they reference is overwritten from now on (S1), so they must not be used even if they become readable
+    /// again. They are kept until this point because a failed startup may be followed by one that can read them.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Fails on an IO error.
     pub fn give_up_unreadable(&self) -> Result<(), Fault> {
         let mut background = self.background.lock();
         for folder in std::mem::take(&mut background.unreadable) {
@@ -247,12 +250,12 @@ impl Engine {
     }
 }
 
-/// Replicas of a cluster hash alike, and what they give each other is theirs.
+/// Refuses a directory of another cluster. Replicas that exchange data must share the cluster id and the hash seed.
 fn check_identity(format: &Format, root: &Path, options: EngineOptions) -> Result<(), Fault> {
     let Shape { cluster, seed, .. } = format.shape;
     match options.identity {
         Some(identity) if identity != (Identity { cluster, seed }) => Err(Fault::Refused(format!(
-            "{} holds the data of another cluster: name the right folder, or an empty one",
+            "{} holds the data of another cluster: use this cluster's data directory or an empty one",
             root.display()
         ))),
         _ => Ok(()),
@@ -278,15 +281,15 @@ pub(crate) fn place(
     }
 }
 
-/// The checkpoints that a start finds.
+/// The checkpoints found at startup.
 struct Checkpoints {
-    /// The good ones, oldest first.
+    /// The valid checkpoints, oldest first.
     kept: Vec<KeptCheckpoint>,
-    /// Of the last of them.
+    /// The manifest of the newest valid checkpoint.
     manifest: Manifest,
-    /// Folders of those whose manifests are damaged.
+    /// Folders whose manifest is corrupt.
     unreadable: Vec<PathBuf>,
-    /// Folders that a process before has given up. They may have the last names of gigabytes.
+    /// Folders retired by an earlier process. Removing them can be slow: they may hold the last links to gigabytes.
     given_up: Vec<PathBuf>,
 }
 
@@ -299,7 +302,7 @@ fn checkpoints(environment: &Environment, directory: &Directory, format: &Format
         match Manifest::instance_of_name(&name) {
             Some(instance) => instances.push(instance),
             None if given_up_number(Path::new(&name)).is_some() => given_up.push(folder.join(name)),
-            // Begun when the process ended.
+            // An unfinished checkpoint of the previous process.
             None => files::remove_folder(disk, &folder.join(name))?,
         }
     }
@@ -329,19 +332,19 @@ fn checkpoints(environment: &Environment, directory: &Directory, format: &Format
     }
     match (newest, damage) {
         (Some(manifest), Some(fault)) => {
-            tracing::error!(%fault, instance = manifest.instance.get(), "a checkpoint is damaged; another one and the log are used");
+            tracing::error!(%fault, instance = manifest.instance.get(), "a checkpoint is damaged; recovering from another one and the WAL");
             Ok(Checkpoints { kept, manifest, unreadable, given_up })
         }
         (Some(manifest), None) => Ok(Checkpoints { kept, manifest, unreadable, given_up }),
         (None, Some(fault)) => Err(fault),
         (None, None) => Err(Fault::Refused(format!(
-            "{} holds no checkpoint: the data directory was deleted in part; restore it from a backup",
+            "{} holds no checkpoint: the data directory was partly deleted; restore it from a backup",
             folder.display()
         ))),
     }
 }
 
-/// Gives checkpoints their names back whose replacement did not get there.
+/// Restores the names of checkpoints whose replacement was interrupted before it was committed.
 fn restore_replaced(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
     for name in disk.list(folder).map_err(Fault::io("listing", folder))? {
         let replaced = folder.join(name);

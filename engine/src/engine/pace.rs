@@ -1,4 +1,5 @@
-//! How writing segments back shares the disk with the log, whose writes clients wait for (`docs/decisions/0009-checkpoints-leave-the-disk.md`).
+//! The writeback throttle. Segment writeback shares the disk with the WAL, whose writes clients wait for, so it
+//! proceeds in small steps and pauses between them.
 
 use super::backlog::Urgency;
 use super::{DiskIs, Engine};
@@ -9,45 +10,46 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Bytes of a segment file that are written back at a time.
+/// Bytes of a segment file written back per step.
 pub(super) const WRITEBACK_STEP: u64 = 256 << 10;
-/// The same where they are overdue. Each step waits behind a write of the log, which may be as long.
+/// The step size for overdue bytes. It is larger because each step queues behind a WAL write that may be as large.
 pub(super) const OVERDUE_STEP: u64 = 2 << 20;
 
-/// Time that the log is owed, for its turn on the disk to be worth taking.
+/// The shortest pause worth taking. Time owed to the WAL accumulates until it reaches this.
 const TURN: Duration = Duration::from_millis(4);
 
-/// Time without a write to the log after which nobody is taken to wait for the disk.
+/// The WAL counts as idle after this long without a write.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// Bytes of the log's usual write from which on it counts as in demand, and as busy.
+/// Typical WAL write sizes, in bytes, from which the WAL counts as `InDemand` and as `Busy`.
 const DEMANDED_WRITE: u64 = 8 << 10;
 const BUSY_WRITE: u64 = 256 << 10;
 
-/// A log of shorter writes is in demand, too, when it has gone on for so long without falling quiet, with no more time than this for each.
+/// Smaller writes also count as `InDemand` once they have continued for `STEADY` without an idle period, at a mean
+/// interval of at most `STEADY_WRITE`.
 const STEADY: Duration = Duration::from_secs(1);
 const STEADY_WRITE: Duration = Duration::from_millis(20);
 
-/// Compaction makes a checkpoint longer by one part in so many, about.
+/// Compaction may extend a checkpoint by about `1 / LATE_PART` of its duration.
 const LATE_PART: u32 = 4;
 
-/// How much clients ask of the log.
+/// The client load on the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogIs {
-    /// Little or nothing.
+    /// Little or no load.
     Quiet,
-    /// So much that it gathers behind each write, or one write follows the other: what else the disk does is taken from them.
+    /// Commands queue up for group commit, or writes follow each other steadily. Other disk IO delays clients.
     InDemand,
-    /// Its writes are so long that the disk's speed bounds what clients get, and not its latency.
+    /// Writes are so large that client throughput is limited by the disk's bandwidth rather than its latency.
     Busy,
 }
 
-/// What the log does, as far as was looked.
+/// Estimates the load on the WAL by sampling its write counter.
 #[derive(Default)]
 pub(super) struct LogWatch {
-    /// How often it had been written, and since when it is not more.
+    /// The last value of the write counter, and when activity was last seen.
     writes: (u64, Duration),
-    /// The same, when it was last found quiet.
+    /// The write counter and the time when the WAL was last seen idle.
     quiet: (u64, Duration),
 }
 
@@ -65,7 +67,7 @@ impl LogWatch {
     }
 
     fn is_steady(&self) -> bool {
-        // The count goes on when a write begins, and when it ends.
+        // The counter advances twice per write: at its start and at its end.
         let (writes, time) = ((self.writes.0 - self.quiet.0) / 2, self.writes.1.saturating_sub(self.quiet.1));
         time >= STEADY && time.as_millis() <= u128::from(writes) * STEADY_WRITE.as_millis()
     }
@@ -80,21 +82,21 @@ impl LogWatch {
     }
 }
 
-/// How writing back shares the disk with the log: one that is handed hundreds of megabytes makes the log's next writes
-/// wait behind them (8 to 18 ms each, measured).
+/// Throttles writeback in favor of the WAL. Submitting hundreds of megabytes at once makes the following WAL writes
+/// queue behind them (measured: 8 to 18 ms each).
 pub(super) struct Pace {
     clock: Arc<dyn Clock>,
     log_files: Arc<LogFiles>,
     log: LogWatch,
-    /// Time left to the log after writing back, in units of what that took.
+    /// The pause after writeback, as a multiple of the time that the writeback took.
     share: u32,
     owed: Duration,
-    /// Time since the last turn that went into work without the disk.
+    /// Time spent on CPU-only work since the last pause.
     computed: Duration,
-    /// When it began, and how much longer than the log's turns compaction took since.
+    /// When the throttle was created. `late` is the total time by which compaction has overrun the pauses since.
     begun: Duration,
     late: Duration,
-    /// Time since then that went into what was overdue.
+    /// Total time spent writing overdue bytes.
     overdue: Duration,
 }
 
@@ -116,7 +118,7 @@ impl Pace {
         }
     }
 
-    /// Where files that were replaced wait for the checkpoint, it takes half of the disk in place of a third.
+    /// Creates a throttle that uses a third of the disk's time, or half if the checkpoint is needed to free space.
     pub(super) fn beside_the_log(engine: &Engine, is_short_of_space: bool) -> Pace {
         Pace::new(engine, if is_short_of_space { 1 } else { 2 })
     }
@@ -130,7 +132,8 @@ impl Pace {
         result
     }
 
-    /// Does something that leaves the disk to the log: the next turn is that much shorter, unless there is work for it.
+    /// Runs CPU-only work. The WAL has the disk meanwhile, so the next pause is that much shorter, unless maintenance
+    /// has work to do in it.
     pub(super) fn compute<T>(&mut self, compute: impl FnOnce() -> T) -> T {
         let started = self.clock.elapsed();
         let result = compute();
@@ -138,7 +141,8 @@ impl Pace {
         result
     }
 
-    /// Writes a step of what is overdue, unless that has had two thirds of the time; whether it did. An overload has no end, and a checkpoint must.
+    /// Writes one step of overdue bytes and returns whether it did. Overdue writes get at most two thirds of the
+    /// elapsed time, so that a checkpoint finishes even under sustained overload.
     fn write_overdue(&mut self, step: impl FnOnce() -> Result<bool, Fault>) -> Result<bool, Fault> {
         let started = self.clock.elapsed();
         if 3 * self.overdue > 2 * started.saturating_sub(self.begun) {
@@ -151,12 +155,12 @@ impl Pace {
         result
     }
 
-    /// How long the disk is to be left to the log now, if that is worth a turn.
+    /// Takes the pause owed to the WAL, if it is long enough to be worthwhile.
     pub(super) fn take_turn(&mut self) -> Option<Duration> {
         (self.owed >= TURN).then(|| std::mem::take(&mut self.owed))
     }
 
-    /// Leaves the disk to the log for as long as that is owed.
+    /// Sleeps for the pause owed to the WAL, if one is due.
     pub(super) fn rest(&mut self) {
         if let Some(turn) = self.take_turn() {
             std::thread::sleep(turn);
@@ -165,7 +169,8 @@ impl Pace {
 }
 
 impl Engine {
-    /// A checkpoint has the thread that writes behind: it sees to what is overdue, unless a stop or a full disk waits for it.
+    /// Writes overdue bytes during a checkpoint, which occupies the write-behind thread. Skips them if a shutdown or a
+    /// full disk is waiting for the checkpoint.
     pub(super) fn keep_up(&self, pace: &mut Pace) -> Result<DiskIs, Fault> {
         while self.urgency() == Urgency::Overdue {
             let is_awaited = self.hurries.load(Ordering::Relaxed) || self.is_disk_full();
@@ -176,9 +181,11 @@ impl Engine {
         Ok(DiskIs::Busy)
     }
 
-    /// Gives the log its turn on the disk. The processor is free meanwhile: compaction uses it, or checkpoints one after
-    /// the other would leave it no time; but a large segment takes far longer than such a turn, and a checkpoint that waited
-    /// for all that is to be compacted would leave the order without one for minutes. What is overdue comes before both.
+    /// Pauses a checkpoint's writeback in favor of the WAL, after writing any overdue bytes.
+    ///
+    /// Compaction uses the idle CPU during the pause; otherwise back-to-back checkpoints would starve it. Compacting a
+    /// large segment takes far longer than a pause, so the overrun is limited by [`LATE_PART`]: waiting for all pending
+    /// compactions could delay the checkpoint for minutes.
     pub(super) fn leave_the_disk(&self, pace: &mut Pace) -> Result<(), Fault> {
         if pace.owed < TURN {
             return Ok(());
@@ -189,7 +196,7 @@ impl Engine {
         let has_worked = is_in_time
             && match self.maintain_with(disk_is, &|_| ()) {
                 Err(fault) if fault.is_transient() => false,
-                // The checkpoint does not need the copy.
+                // The checkpoint does not depend on the compaction.
                 Err(fault @ Fault::Corrupt { .. }) => {
                     self.background.lock().untold = Some(fault);
                     true
@@ -219,7 +226,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_is_overdue_makes_a_checkpoint_three_times_as_long_at_most() {
+    fn overdue_writes_at_most_triple_checkpoint_time() {
         let (environment, _, clock) = environment(1, 4 << 20);
         let engine = Engine::open(environment, Path::new("/data"), crate::engine::tests::options()).unwrap().0;
         let mut pace = Pace::beside_the_log(&engine, false);
@@ -235,12 +242,12 @@ mod tests {
     }
 
     #[test]
-    fn work_without_the_disk_shortens_the_next_rest_and_takes_no_turn_from_compaction() {
+    fn cpu_work_shortens_pause_without_starving_compaction() {
         let (environment, _, clock) = environment(1, 16 << 20);
         let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
         let engine = Engine::open(environment, Path::new("/data"), options).unwrap().0;
         let mut pace = Pace::beside_the_log(&engine, false);
-        // The simulated clock stands still in a rest: what is owed afterwards is how long that was.
+        // The simulated clock does not advance during a sleep, so `owed` afterwards is the length of the pause.
         let mut rest_after = |ms| {
             pace.compute(|| clock.advance(ms));
             pace.write(|| clock.advance(5));
@@ -255,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn short_writes_are_a_demand_where_they_follow_each_other_for_a_second() {
+    fn steady_small_writes_count_as_demand() {
         let (environment, _, clock) = environment(1, 16 << 20);
         let (engine, mut opened) =
             Engine::open(environment, Path::new("/data"), crate::engine::tests::options()).unwrap();
@@ -273,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_left_to_the_log_only_while_that_is_written() {
+    fn throttle_applies_only_while_wal_is_active() {
         let (environment, _, clock) = environment(1, 4 << 20);
         let options =
             EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, ..EngineOptions::default() };

@@ -1,4 +1,4 @@
-//! Which generations of segments pinned cuts read: a replaced one stays for as long as one of them names it.
+//! Tracks the segment generations that pinned cuts read. A replaced generation is kept while any of them references it.
 
 use super::Engine;
 use crate::key::Generation;
@@ -7,23 +7,23 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The pinned cuts. They change under `layout`.
+/// The pinned cuts. Changed under `layout`.
 #[derive(Default)]
 pub(super) struct Pins {
     cuts: Mutex<Vec<Arc<[SegmentCut]>>>,
-    /// How many of them are [lasting](Engine::pin_lasting).
+    /// The number of [long-lived](Engine::pin_lasting) pins.
     pub(super) lasting: AtomicUsize,
-    /// Whether something may be kept for them.
+    /// Whether a replaced generation may have been kept for a pin.
     has_kept: AtomicBool,
 }
 
 impl Pins {
-    /// Whether there are any.
+    /// Returns whether any cut is pinned.
     pub(super) fn are_there(&self) -> bool {
         !self.cuts.lock().is_empty()
     }
 
-    /// Whether one of them is going to stay for long.
+    /// Returns whether any pin is long-lived.
     pub(super) fn is_any_lasting(&self) -> bool {
         self.lasting.load(Ordering::Relaxed) > 0
     }
@@ -36,12 +36,12 @@ impl Pins {
         self.cuts.lock().retain(|pinned| !Arc::ptr_eq(pinned, cut));
     }
 
-    /// Whether a generation that is replaced must be kept for one of them. Asked under the segment's lock.
+    /// Returns whether a pinned cut needs a generation that is being replaced. The caller must hold the segment's lock.
     pub(super) fn need(&self, segment: usize, generation: Generation) -> bool {
         let cuts = self.cuts.lock();
         let is_needed = cuts.iter().any(|cut| cut[segment].generation == generation);
         if is_needed {
-            // Before the cut can go: who removes it looks at this afterwards.
+            // Set the flag while `cuts` is locked: the thread that removes the pin reads it afterwards.
             self.has_kept.store(true, Ordering::Release);
         }
         is_needed
@@ -49,7 +49,7 @@ impl Pins {
 }
 
 impl Engine {
-    /// Lets go of generations that were kept for pinned cuts which are gone.
+    /// Releases the replaced generations that no pinned cut needs any more.
     pub(super) fn drop_retired(&self) {
         if self.pins.has_kept.swap(false, Ordering::AcqRel) {
             for (number, segment) in self.segments.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Reading ranges: keys in order over all segments, at the present or at a pinned cut.
+//! Range reads: merges the keys of all segments in order, on the live state or on a pinned cut.
 
 use super::Engine;
 use super::view;
@@ -15,11 +15,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Keys that are looked up in a segment at a time, at first and at most.
+/// The initial and the maximum number of keys fetched from a segment at a time.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 
-/// Newest offsets of a segment's keys in a range, in key order: `(segment, range, limit)`.
+/// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in key order.
 type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<u64>, Fault> + 'a;
 
 /// One segment's part of a merge.
@@ -29,8 +29,8 @@ struct Lane {
     is_exhausted: bool,
 }
 
-/// Visits the keys of a range in order: each segment's file with the length that counts, `chunk(segment, range,
-/// limit)` gives newest offsets in key order. `passes` is told the segment of each tombstone on the way.
+/// Visits the keys of a range in order. `files` holds each segment's file and visible length, and `chunk` supplies
+/// record offsets in key order. `passes` is called with the segment number for each tombstone skipped.
 pub(super) fn merge(
     files: &[(Option<SegmentFile>, u64)],
     chunk: &ChunkOf<'_>,
@@ -82,7 +82,7 @@ impl Lane {
     }
 }
 
-/// A consistent point of the state that can be read while commands go on.
+/// A consistent snapshot of the state that can be read while commands execute.
 pub struct PinnedCut {
     engine: Arc<Engine>,
     instance: Instance,
@@ -92,7 +92,7 @@ pub struct PinnedCut {
 }
 
 impl Engine {
-    /// Pins the present state, as of an instance and time. Call it when no command is in flight.
+    /// Pins the current state, which is at the given instance and time. No command may be in flight.
     pub fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         let no_swap = self.layout.lock();
         let segments = self.freeze().into();
@@ -101,8 +101,9 @@ impl Engine {
         PinnedCut { engine: Arc::clone(self), instance, now_ms, segments, is_lasting: false }
     }
 
-    /// The same, to give all of it to somebody who waits. Meanwhile less is compacted, which would free nothing, and more may wait to be
-    /// written back. Not for reads of clients: of those there may be one at any moment.
+    /// Like [`Engine::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
+    /// the engine compacts less, since that would free nothing, and allows more dirty bytes. Do not use it for client
+    /// reads, which may keep some cut pinned at all times.
     pub fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         let mut cut = self.pin(instance, now_ms);
         cut.is_lasting = true;
@@ -117,7 +118,7 @@ impl Drop for PinnedCut {
         self.engine.pins.remove(&self.segments);
         drop(no_swap);
         if self.is_lasting {
-            // It may have kept all of an old state, which takes long to give back: that is left to maintenance.
+            // The pin may have kept a whole old state alive. Releasing that is slow, so leave it to maintenance.
             self.engine.pins.lasting.fetch_sub(1, Ordering::Relaxed);
         } else {
             self.engine.drop_retired();
@@ -126,18 +127,18 @@ impl Drop for PinnedCut {
 }
 
 impl PinnedCut {
-    /// The last instance that is in it.
+    /// Returns the last instance included.
     pub fn instance(&self) -> Instance {
         self.instance
     }
 
-    /// Executes a command that only reads, on the pinned state.
+    /// Executes a read-only command on the pinned state.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     ///
     /// # Panics
-    /// If the command writes.
+    /// Panics if the command writes.
     pub fn read(&self, command: &Command) -> Result<Reply, Fault> {
         let context = Context {
             revision: self.instance.revision(0),
@@ -145,42 +146,41 @@ impl PinnedCut {
             max_value_len: self.engine.format().shape.max_value_len as usize,
         };
         let outcome = evaluate(command, self, context)?;
-        assert!(outcome.effects.is_empty(), "a pinned cut is read, not written");
+        assert!(outcome.effects.is_empty(), "a pinned cut is read-only");
         Ok(outcome.reply)
     }
 
-    /// The same at a later time; `None` if it met a version that is [in doubt](ReadTime::doubts).
+    /// Like [`PinnedCut::read`], but evaluates expiry at a later time. Returns `None` if it reads a version whose
+    /// expiry is [uncertain](ReadTime::doubts).
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     ///
     /// # Panics
-    /// If the command writes.
+    /// Panics if the command writes.
     pub fn read_beside(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         read_beside(command, self, time, self.engine.format().shape.max_value_len as usize)
     }
 
-    /// The time as of which it was pinned, in milliseconds since 1970.
+    /// Returns the time of the cut, in milliseconds since the Unix epoch.
     pub fn time_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The engine whose state it is of.
     pub(super) fn engine(&self) -> &Engine {
         &self.engine
     }
 
-    /// Number of segments.
     pub(super) fn segment_count(&self) -> u16 {
         self.engine.place.segments
     }
 
-    /// What a segment holds in the cut.
+    /// Returns a segment's totals in the cut.
     pub(super) fn totals(&self, segment: SegmentId) -> Totals {
         self.segments.get(segment.index()).map_or_else(Totals::default, |cut| cut.totals)
     }
 
-    /// Runs `f` on a segment's pinned generation, locked.
+    /// Runs `f` on a segment's pinned generation, under the segment's lock.
     pub(super) fn with<T>(
         &self,
         segment: usize,
@@ -190,12 +190,12 @@ impl PinnedCut {
         let generation = self.segments[segment].generation;
         match guard.generation_mut(generation) {
             Some(installed) => {
-                // What `f` finds is then read without the lock.
+                // The records that `f` locates are read after the lock is released.
                 installed.show();
                 f(installed)
             }
             None => Err(Fault::Refused(format!(
-                "segment {segment} of the cut that was being read is gone, as a checkpoint was installed; read again"
+                "segment {segment} of the pinned cut is gone because a checkpoint was installed; retry the read"
             ))),
         }
     }
@@ -213,7 +213,7 @@ impl View for PinnedCut {
     type Error = Fault;
 
     fn stored(&self, _key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
-        unreachable!("commands on single keys are executed on the present state")
+        unreachable!("single-key commands execute on the live state")
     }
 
     fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
@@ -251,10 +251,10 @@ impl View for PinnedCut {
 }
 
 impl PinnedCut {
-    /// The version of one key in the pinned state.
+    /// Passes a key's visible version in the pinned state to `f`.
     ///
     /// # Errors
-    /// Damage, or a failed disk.
+    /// Fails on corruption or an IO error.
     pub fn read_key<T>(&self, key: &[u8], f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         let hash = KeyHash::of(key, self.engine.place.seed);
         let segment = hash.segment(self.engine.place.segments).index();

@@ -7,8 +7,7 @@
 //! A restore that fails erases what it wrote. One that is killed leaves a directory marked as half restored: no server opens it,
 //! and the next restore erases it. An on-demand restore copies no segments here; see `lender.rs`.
 //!
-//! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty log
-//! (`docs/decisions/0008-restored-directories.md`).
+//! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty WAL.
 
 use super::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use super::source::{BackupFolder, SegmentSource};
@@ -28,38 +27,37 @@ use thiserror::Error;
 /// Bytes of records per segment that a rewrite may leave for the first start to index.
 const UNINDEXED_TAIL: u64 = 256 << 10;
 
-/// How a backup is restored.
+/// Options for restoring a backup.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreOptions {
-    /// Length of a file of the new log, in bytes; without it, the usual one, or what the longest value needs.
+    /// Length of a new WAL file, in bytes. If `None`, the default length, or more if the longest value requires it.
     pub log_file_len: Option<u64>,
-    /// Whether segments stay in the backup until somebody needs them, or until they are copied while the directory is open.
+    /// Whether segments are read from the backup on demand and copied in the background once the directory is opened.
     pub is_on_demand: bool,
 }
 
-/// What was restored.
+/// Summary of a completed restore.
 #[derive(Debug)]
 pub struct RestoreInfo {
-    /// The last instance that is in it.
+    /// The last instance included.
     pub instance: Instance,
-    /// Its ordered time, in milliseconds since 1970.
+    /// The ordered time of that instance, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Keys in it.
+    /// The number of keys.
     pub live_records: u64,
-    /// Segment files.
+    /// The number of segment files.
     pub segment_files: usize,
-    /// Bytes of them.
+    /// The total size of the segment files, in bytes.
     pub bytes: u64,
-    /// Images of the backup that are damaged. They were left out, and nothing is lost: segments are indexed from their
-    /// records where there is no image.
+    /// Corrupt index images that were skipped. No data is lost: a segment without an image is indexed from its records.
     pub damaged_images: Vec<Fault>,
 }
 
-/// Why a backup was not restored.
+/// A failed restore.
 #[derive(Debug, Error)]
 #[error("{fault}")]
 pub struct RestoreError {
-    /// What is wrong.
+    /// The cause.
     pub fault: Fault,
     /// Whether the partial copy could not be erased. The next restore into the same directory erases it.
     pub is_half_restored: bool,
@@ -129,7 +127,7 @@ impl RestoreSource {
     /// # Errors
     /// Those of [`RestoreSource::open`].
     pub fn open_in(environment: &Environment, directory: &Directory, folder: &Path) -> Result<RestoreSource, Fault> {
-        // While a backup lends a segment, the file of that name in `segments/` is incomplete.
+        // During an on-demand restore, the file of an uncopied segment in `segments/` is incomplete.
         let fallback = lender::lender_of(environment, directory)?.unwrap_or_else(|| directory.segments());
         let (files, manifest) = BackupFolder::open_with(environment, folder, Some(fallback))?;
         Ok(RestoreSource { environment: environment.clone(), files, manifest })
@@ -180,7 +178,7 @@ impl RestoreSource {
         interrupt: &Interrupt,
     ) -> Result<RestoreInfo, Fault> {
         let environment = &self.environment;
-        // A server needs room for the next log file as well.
+        // A server needs space for the next WAL file as well.
         let log_files = if is_on_demand { 2 } else { 1 };
         check_room(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
         // The old cluster's members and ballots mean nothing to the new one.
@@ -277,9 +275,9 @@ fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Faul
     let (directory, format) = Directory::take(environment, root)?;
     let shown = root.display();
     match format.map(|format| format.stage) {
-        // With it, the replica would be taken for the one that it was, and have forgotten its votes.
+        // If the label stayed, the replica would rejoin under its old identity without remembering its votes.
         None if crate::label::read(environment, root)?.is_some() => Err(Fault::Refused(format!(
-            "{shown} is not empty: a replica of a cluster was started there; remove it, or name another folder"
+            "{shown} is not empty: a replica of a cluster was started there; remove it or choose another folder"
         ))),
         None => Ok(directory),
         Some(Stage::BeingRestored) => {
@@ -288,15 +286,15 @@ fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Faul
             Ok(directory)
         }
         Some(Stage::Complete) => Err(Fault::Refused(format!(
-            "{shown} is a data directory already, and nothing is restored over one; name an empty or new folder"
+            "{shown} is already a data directory, which a restore never overwrites; choose an empty or new folder"
         ))),
         Some(Stage::BeingMade) => Err(Fault::Refused(format!(
-            "{shown} is not empty: a server began to make a data directory there; remove it, or name another folder"
+            "{shown} is not empty: it holds a partly created data directory; remove it or choose another folder"
         ))),
     }
 }
 
-/// Whether all of it will fit, as far as one can tell: it is better known now than after hours.
+/// Checks the estimated space up front, so that a restore does not run out of it hours later.
 fn check_room(environment: &Environment, root: &Path, manifest: &Manifest, log_len: u64) -> Result<(), Fault> {
     let free = environment.disk.free_bytes(root).map_err(Fault::io("asking for free space at", root))?;
     let needed = manifest.files().map(|(_, cut)| lender::lent_len(&cut)).sum::<u64>() + log_len;
@@ -307,7 +305,7 @@ fn check_room(environment: &Environment, root: &Path, manifest: &Manifest, log_l
     Ok(())
 }
 
-/// A full disk is final here: nobody goes on by itself when there is room.
+/// Makes a full disk a permanent error, because a restore does not resume when space becomes available.
 fn final_fault(fault: Fault) -> Fault {
     match fault {
         Fault::Full { action, path, source } => Fault::Io { action, path, source },

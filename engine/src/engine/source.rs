@@ -1,9 +1,9 @@
-//! Where the files of segments come from that are not in place yet.
+//! Sources of segment files that are not in place yet.
 //!
-//! | source | what it is | how it brings a file |
+//! | source | description | method |
 //! | --- | --- | --- |
-//! | [`LocalCheckpoint`] | the data directory's own checkpoint | by a hard link |
-//! | [`BackupFolder`] | a checkpoint's folder, copied by whatever program | by a copy, of what was checked alone |
+//! | [`LocalCheckpoint`] | the data directory's own checkpoint | hard link |
+//! | [`BackupFolder`] | a checkpoint folder, copied by any program | copy of the verified bytes only |
 
 use super::backup::copy_image;
 use super::disk_cache::MAX_UNFLUSHED;
@@ -19,13 +19,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where the files of segments come from.
+/// A source of segment files and index images.
 pub(super) trait SegmentSource {
-    /// Puts the file of a segment at its cut into a folder, under its name. What is in it is durable, its name not yet.
+    /// Puts a segment's file, as of `cut`, into `folder`. The content is durable afterwards; the directory entry is
+    /// not.
     fn bring_segment(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault>;
 
-    /// Puts the segment's image into the folder, too, where the source has one. An image is a help: damage is an error
-    /// that leaves nothing in the folder, and the segment is good without it.
+    /// Puts the segment's index image into `folder`, if the source has one. A corrupt image returns an error and leaves
+    /// nothing in the folder; the segment is usable without it.
     fn bring_image(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault>;
 }
 
@@ -41,7 +42,7 @@ impl SegmentSource for LocalCheckpoint<'_> {
         let (from, to) = (self.folder.join(&name), folder.join(&name));
         self.place.environment.disk.hard_link(&from, &to).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Fault::Refused(format!(
-                "{} is missing, and so is {}: the data directory was deleted in part; restore it from a backup",
+                "{} is missing, and so is {}: the data directory was partly deleted; restore it from a backup",
                 to.display(),
                 from.display()
             )),
@@ -49,13 +50,13 @@ impl SegmentSource for LocalCheckpoint<'_> {
         })
     }
 
-    /// None: the checkpoint's images are used where they are.
+    /// Does nothing: a local checkpoint's images are used in place.
     fn bring_image(&self, _: SegmentId, _: &SegmentCut, _: &Path) -> Result<(), Fault> {
         Ok(())
     }
 }
 
-/// A checkpoint's folder that was copied elsewhere. Nothing in it is believed before it was checked.
+/// A copy of a checkpoint folder. Its contents are not trusted until they are verified.
 pub(super) struct BackupFolder {
     place: Place,
     folder: PathBuf,
@@ -66,10 +67,10 @@ pub(super) struct BackupFolder {
 }
 
 impl BackupFolder {
-    /// Looks at a backup: what its manifest says, and whether all that it names is there. No segment is read yet.
+    /// Reads a backup's manifest and checks that every segment file exists and is long enough. Reads no records.
     ///
     /// # Errors
-    /// It is no backup, or of another version, or not all of one; damage; faults of the disk.
+    /// Fails if the folder is not a backup, is incomplete or has another version, on corruption, or on an IO error.
     pub(super) fn open(environment: &Environment, folder: &Path) -> Result<(BackupFolder, Manifest), Fault> {
         BackupFolder::open_with(environment, folder, None)
     }
@@ -113,10 +114,10 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
             return Err(Fault::Refused(match disk.list(folder) {
                 Err(_) => format!("there is no folder {shown}"),
                 Ok(names) if names.iter().any(|name| name == "FORMAT") => format!(
-                    "{shown} is a data directory, no backup: serve it as it is, add --force-new-cluster to recover its checkpoint and \
-                     its log, or name a folder in {shown}/checkpoints"
+                    "{shown} is a data directory, not a backup: serve it, add --force-new-cluster to recover its \
+                     checkpoint and WAL, or choose a folder in {shown}/checkpoints"
                 ),
-                Ok(_) => format!("{shown} holds no MANIFEST: it is no backup, or a copy that was cut short"),
+                Ok(_) => format!("{shown} holds no MANIFEST: it is not a backup, or the copy is incomplete"),
             }));
         }
         result => result.map_err(Fault::io("reading", &path))?,
@@ -125,7 +126,7 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
     let shape = &manifest.shape;
     if shape.hash_version != HASH_VERSION || !(1..=MAX_SEGMENTS).contains(&shape.segments) {
         return Err(Fault::Refused(format!(
-            "{}: its keys are in {} segments by hash version {}, this program has hash version {HASH_VERSION}: \
+            "{}: the backup has {} segments and hash version {}, but this program has hash version {HASH_VERSION}: \
              use the program that wrote it",
             path.display(),
             shape.segments,
@@ -135,7 +136,7 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
     Ok(manifest)
 }
 
-/// A file that is open, and where it was then.
+/// An open file and its path at the time it was opened.
 pub(super) type OpenFile = (PathBuf, Arc<dyn DiskFile>);
 
 pub(super) fn open(disk: &dyn Disk, path: PathBuf) -> Result<OpenFile, Fault> {
@@ -143,7 +144,7 @@ pub(super) fn open(disk: &dyn Disk, path: PathBuf) -> Result<OpenFile, Fault> {
     Ok((path, file))
 }
 
-/// Reads a segment file, and hands on what was checked, with its offset.
+/// Reads a segment file and passes each verified chunk and its offset to `write`.
 pub(super) fn copy_segment(
     place: &Place,
     id: SegmentId,
@@ -157,11 +158,12 @@ pub(super) fn copy_segment(
         at += bytes.len() as u64;
         Ok(())
     })?;
-    assert_eq!(at, cut.length, "what was checked is what the cut counts");
+    assert_eq!(at, cut.length, "the verified length must equal the cut's length");
     Ok(())
 }
 
-/// The same into a new file, which is durable then. It is synced in steps: a log on that disk waits for one of them, not for all of the segment.
+/// Verifies and durably copies a segment into a new file. Syncs in steps, so that a WAL on the same disk waits for one
+/// step rather than the whole segment.
 pub(super) fn copy_to_new(
     place: &Place,
     id: SegmentId,
@@ -182,7 +184,8 @@ pub(super) fn copy_to_new(
     target.sync_data().map_err(Fault::sync(to))
 }
 
-/// Takes the room of a copy at once, where its file system can: some that backups go to can't, and it is not written through a map.
+/// Preallocates a copy if the file system supports it. Some backup targets do not, which is safe because the copy is
+/// not written through a memory map.
 pub(super) fn allocate_copy(file: &dyn DiskFile, len: u64, path: &Path) -> Result<(), Fault> {
     match file.allocate(len) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),

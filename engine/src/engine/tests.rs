@@ -1,4 +1,4 @@
-//! The engine on a real and on a simulated disk.
+//! Engine tests on real and simulated disks.
 
 mod backups;
 mod checkpoints;
@@ -49,7 +49,7 @@ fn keys(reply: Reply) -> Vec<String> {
 }
 
 #[test]
-fn an_overwrite_leaves_what_was_executed_ahead_of_it_as_it_is() {
+fn overwrite_preserves_newer_out_of_order_write() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     engine.note_ahead(Instance::new(5).unwrap());
@@ -62,7 +62,7 @@ fn an_overwrite_leaves_what_was_executed_ahead_of_it_as_it_is() {
 }
 
 #[test]
-fn a_flush_takes_one_generation_and_after_the_last_one_the_directory_still_opens() {
+fn directory_opens_after_flush_exhausts_generations() {
     let folder = tempfile::tempdir().unwrap();
     let open = || Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     {
@@ -73,7 +73,7 @@ fn a_flush_takes_one_generation_and_after_the_last_one_the_directory_still_opens
         }
         put(&engine, 3, "key", "value");
         let refusal = engine.execute(&Command::Flush, context(4)).unwrap_err().to_string();
-        assert!(refusal.contains("has used up the numbers of its files"), "{refusal}");
+        assert!(refusal.contains("has run out of file generation numbers"), "{refusal}");
         let cut = engine.cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, true).unwrap();
     }
@@ -81,7 +81,7 @@ fn a_flush_takes_one_generation_and_after_the_last_one_the_directory_still_opens
 }
 
 #[test]
-fn a_checkpoint_brings_the_state_back() {
+fn checkpoint_restores_state() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");
     let expected: Vec<String> = (0..3000).map(|number| format!("key:{number:05}")).collect();
@@ -115,7 +115,7 @@ fn a_checkpoint_brings_the_state_back() {
 }
 
 #[test]
-fn compaction_keeps_what_is_live_and_a_pinned_cut_keeps_what_was() {
+fn compaction_keeps_live_data_and_pinned_versions() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -125,7 +125,7 @@ fn compaction_keeps_what_is_live_and_a_pinned_cut_keeps_what_was() {
     let pinned = engine.pin(Instance::new(1000).unwrap(), 1_000);
     for round in 0..4 {
         for number in 0..1000 {
-            // Ever longer: a version of the same length would be overwritten.
+            // Grow the value each round: one of the same length would be updated in place.
             let value = vec![2; 1000 + 8 * round as usize];
             put(&engine, 2000 + round * 1000 + number, &format!("k{number:04}"), value);
         }
@@ -151,9 +151,9 @@ fn compaction_keeps_what_is_live_and_a_pinned_cut_keeps_what_was() {
     drop(pinned);
 }
 
-/// What the cut needs would stay on the disk all the same.
+/// Compacting would free little, because the data that the cut needs stays on disk anyway.
 #[test]
-fn while_a_cut_is_pinned_for_long_only_what_is_nearly_all_dead_is_compacted() {
+fn long_lived_pin_defers_compaction() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -170,14 +170,14 @@ fn while_a_cut_is_pinned_for_long_only_what_is_nearly_all_dead_is_compacted() {
     let _of_a_read = engine.pin(Instance::new(3000).unwrap(), 1_000);
     drop(pinned);
     engine.set_catching_up(true);
-    assert!(!engine.maintain(&|_| ()).unwrap(), "nor while it catches up");
+    assert!(!engine.maintain(&|_| ()).unwrap(), "also deferred while catching up");
     engine.set_catching_up(false);
-    assert!(engine.maintain(&|_| ()).unwrap(), "reads may never end");
+    assert!(engine.maintain(&|_| ()).unwrap(), "read pins must not defer compaction");
 }
 
-/// Without their tombstones, older versions that come from another replica would take their place.
+/// If their tombstones were dropped, older versions from the donor would resurrect the keys.
 #[test]
-fn keys_deleted_while_a_state_is_handed_over_stay_deleted_also_where_a_compaction_had_begun() {
+fn deletes_during_handoff_survive_running_compaction() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     for round in 0..3 {
@@ -206,9 +206,9 @@ fn keys_deleted_while_a_state_is_handed_over_stay_deleted_also_where_a_compactio
     }
 }
 
-/// Whoever reads ranges without a pause has a cut pinned at any moment.
+/// With back-to-back range reads, some cut is pinned at every moment.
 #[test]
-fn what_was_replaced_stays_only_for_cuts_that_name_it() {
+fn retired_generations_are_kept_only_while_pinned() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -233,17 +233,17 @@ fn what_was_replaced_stays_only_for_cuts_that_name_it() {
         let count = pinned.read(&Command::Count).unwrap();
         assert_eq!(count, Reply::Integer(1000));
         drop(std::mem::replace(&mut pinned, next));
-        assert_eq!(kept(), Some(0), "nobody reads what was there before the cut that is pinned");
+        assert_eq!(kept(), Some(0), "generations older than the pinned cut are freed");
     }
     drop(pinned);
-    // To give back all that a hand-off has kept takes long, and who lets go of its cut has clients.
+    // Freeing what a hand-off pinned is slow and the unpinning thread serves clients, so maintenance does it.
     let lasting = engine.pin_lasting(overwrite(), 1_000);
     overwrite();
     drop(lasting);
     assert_eq!(kept(), Some(1));
     engine.maintain(&|_| ()).unwrap();
     assert_eq!(kept(), Some(0));
-    // A generation that came and went while a cut was pinned is nobody's.
+    // A generation created and replaced while a cut is pinned is not retained.
     let pinned = pin(overwrite());
     for _ in 0..3 {
         overwrite();
@@ -254,11 +254,11 @@ fn what_was_replaced_stays_only_for_cuts_that_name_it() {
 }
 
 #[test]
-fn a_segment_is_compacted_before_its_file_is_as_long_as_one_can_be() {
+fn segment_is_compacted_before_reaching_capacity() {
     let folder = tempfile::tempdir().unwrap();
     let (mut engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     engine.place.capacity = 1 << 20;
-    // Three fifths of that are live.
+    // Live data fills three fifths of the capacity.
     for instance in 0..20_000_u64 {
         put(&engine, instance + 1, &format!("k{:04}", instance % 2400), vec![1; 1000 + 8 * (instance / 2400) as usize]);
         if instance % 100 == 0 {
@@ -269,7 +269,7 @@ fn a_segment_is_compacted_before_its_file_is_as_long_as_one_can_be() {
 }
 
 #[test]
-fn a_flush_empties_everything_and_scans_see_all_keys_once() {
+fn scan_visits_keys_once_and_flush_clears_all() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     for number in 0..5000 {
@@ -301,7 +301,7 @@ fn a_flush_empties_everything_and_scans_see_all_keys_once() {
 }
 
 #[test]
-fn what_a_flush_leaves_goes_without_a_checkpoint_unless_one_names_it() {
+fn flushed_files_are_removed_unless_cut_needs_them() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, opened) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -319,7 +319,7 @@ fn what_a_flush_leaves_goes_without_a_checkpoint_unless_one_names_it() {
 }
 
 #[test]
-fn a_transaction_of_single_keys_locks_no_more_than_their_segments() {
+fn single_key_transaction_locks_only_its_segments() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let write = |key: &'static str| Command::Put(Put::new(PutMode::Upsert, key, "v"));
@@ -332,7 +332,7 @@ fn a_transaction_of_single_keys_locks_no_more_than_their_segments() {
 }
 
 #[test]
-fn what_waits_to_be_installed_needs_no_maintenance() {
+fn uninstalled_segments_need_no_maintenance() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
@@ -353,7 +353,7 @@ fn what_waits_to_be_installed_needs_no_maintenance() {
 }
 
 #[test]
-fn replicas_that_are_made_with_one_identity_have_one_shape() {
+fn replicas_with_same_identity_share_shape() {
     let folder = tempfile::tempdir().unwrap();
     let identity = Identity { cluster: 7, seed: 8 };
     let options = EngineOptions { identity: Some(identity), ..options() };
@@ -365,14 +365,14 @@ fn replicas_that_are_made_with_one_identity_have_one_shape() {
     let other = open("third", self::options());
     assert_ne!(other.format().shape.cluster, open("fourth", self::options()).format().shape.cluster);
     drop((first, other));
-    // A directory that is there is what it is.
+    // An existing directory keeps its identity.
     let refused = Engine::open(Environment::real(), &folder.path().join("third"), options).err().unwrap();
     assert!(refused.to_string().contains("holds the data of another cluster"), "{refused}");
     assert_eq!(open("first", options).format().shape, second.format().shape);
 }
 
 #[test]
-fn what_the_order_keeps_comes_back_with_the_checkpoint() {
+fn checkpoint_preserves_ordering_state() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
@@ -385,7 +385,7 @@ fn what_the_order_keeps_comes_back_with_the_checkpoint() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_refused_with_advice() {
+fn unusable_directory_is_rejected_with_advice() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");
     let refusal = |root: &std::path::Path| match Engine::open(Environment::real(), root, options()) {
@@ -411,16 +411,16 @@ fn a_directory_that_cannot_be_used_is_refused_with_advice() {
     assert!(text.contains("MANIFEST is damaged at offset 0: the file is missing"), "{text}");
     std::fs::rename(folder.path().join("aside"), &manifest).unwrap();
     std::fs::remove_dir_all(root.join("log")).unwrap();
-    assert!(refusal(&root).contains("deleted in part"));
+    assert!(refusal(&root).contains("partly deleted"));
     std::fs::create_dir(root.join("log")).unwrap();
     assert!(refusal(&root).contains("missing"));
     std::fs::remove_file(root.join("FORMAT")).unwrap();
-    assert!(refusal(&root).contains("deleted in part"));
+    assert!(refusal(&root).contains("partly deleted"));
     assert!(refusal(&folder.path().join("data/LOCK")).contains("not a folder"));
 }
 
 #[test]
-fn a_transaction_that_writes_locks_only_the_segments_of_its_keys() {
+fn write_transaction_locks_only_its_segments() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let commands = |count: usize| {
@@ -438,5 +438,5 @@ fn a_transaction_that_writes_locks_only_the_segments_of_its_keys() {
     let reply = engine.execute(&transaction(commands(0)), context(1)).unwrap();
     assert_eq!(reply, Reply::Transaction(vec![Reply::Integer(5), Reply::Integer(1), Reply::Integer(7)]));
     let Reply::Transaction(replies) = engine.execute(&transaction(commands(1)), context(2)).unwrap() else { panic!() };
-    assert_eq!(replies.last(), Some(&Reply::Integer(1)), "with a count among them it locks everything");
+    assert_eq!(replies.last(), Some(&Reply::Integer(1)), "a count makes it lock every segment");
 }

@@ -1,4 +1,4 @@
-//! The state as a command sees it: the segments that it touches, locked.
+//! A command's view of the state: the segments that it touches, locked.
 
 use super::range::merge;
 use crate::command::Range;
@@ -10,15 +10,15 @@ use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-/// Bytes of a value from which on a command checks it only once, however often it names its key.
+/// A command verifies a value of at least this many bytes only once, however often it references the key.
 const LONG_VALUE: u32 = 4 << 10;
 
-/// Locked segments, in ascending order of their numbers, so that two commands can't wait for each other.
+/// Locked segments. They are locked in ascending order to prevent deadlock.
 pub(super) struct Locked<'s> {
     pub(super) guards: SmallVec<[Guard<'s>; 1]>,
     pub(super) seed: u64,
     pub(super) segments: u16,
-    /// Where the long values are that were checked.
+    /// The segment and offset of each long value already verified.
     pub(super) checked: RefCell<BTreeSet<(SegmentId, u64)>>,
 }
 
@@ -33,7 +33,7 @@ impl<'s> Locked<'s> {
         }
         match self.guards.binary_search_by_key(&id, Guard::id) {
             Ok(position) => position,
-            Err(_) => panic!("a command touches segment {id}, which its footprint does not name"),
+            Err(_) => panic!("a command touches segment {id}, which is not in its footprint"),
         }
     }
 
@@ -47,7 +47,7 @@ impl<'s> Locked<'s> {
     }
 
     fn all(&self) -> &[Guard<'s>] {
-        assert_eq!(self.guards.len(), usize::from(self.segments), "a command over everything locks everything");
+        assert_eq!(self.guards.len(), usize::from(self.segments), "a whole-keyspace command must lock all segments");
         &self.guards
     }
 }
@@ -58,7 +58,7 @@ impl View for Locked<'_> {
     fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
         let hash = self.hash(key);
         let guard = self.guard(hash);
-        // A check that fails ends the command.
+        // Recording the value before verifying it is safe: a failed check aborts the command.
         guard.installed().stored_unless(hash, key, |record| {
             record.head.value_len >= LONG_VALUE && !self.checked.borrow_mut().insert((guard.id(), record.offset))
         })
@@ -92,8 +92,8 @@ impl View for Locked<'_> {
     }
 }
 
-/// Walks segments in order and each in digest order. A cursor is the segment's number (high half) and a digest
-/// (low half), so it stays good when keys come and go, over restarts, and at every replica.
+/// Scans the segments in order, each in digest order. A cursor holds the segment number (high 32 bits) and a digest
+/// (low 32 bits), so it stays valid across inserts, deletes and restarts, and on every replica.
 pub(super) fn scan(
     cursor: u64,
     limit: usize,

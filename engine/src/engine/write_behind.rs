@@ -1,13 +1,13 @@
-//! Write-behind: what is appended to segments goes to the disk steadily, long before a checkpoint needs it
-//! (`docs/decisions/0034-write-behind.md`).
+//! Write-behind: steadily writes appended segment data to disk, long before a checkpoint needs it.
 //!
 //! ```text
 //! 0                                given               tail
-//! |-- with the disk, never changed --|-- in memory alone --|      longer than its allowance: the next step is written
+//! |-- written back, immutable -------|-- dirty ----------|      above the allowance, the next step is written
 //! ```
 //!
-//! It promises nothing: a start uses no byte that a checkpoint has not synced. It keeps small what a checkpoint has to wait for, and what the
-//! system writes all at once when it finds that time has come, with the log's writes behind it. How soon it is written says the [backlog](super::backlog).
+//! Write-behind does not provide durability: startup only uses bytes that a checkpoint has synced. It limits how much a
+//! checkpoint must wait for, and how much the kernel can write in one go while WAL writes queue behind it. The
+//! [backlog](super::backlog) determines how urgently data is written.
 
 use super::backlog::{Backlog, Load, Urgency};
 use super::pace::{LogIs, LogWatch, OVERDUE_STEP, Pace, WRITEBACK_STEP};
@@ -18,61 +18,62 @@ use crate::segment::Segment;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Bytes of all segments together that may stay in memory alone. Keys that are written again and again are overwritten there.
+/// Dirty bytes allowed across all segments. Hot keys are overwritten in place while their records are dirty.
 pub(super) const ALLOWANCE: u64 = 32 << 20;
-/// Time after which it is looked again whether a burst is over.
+/// The interval for checking whether a burst has ended.
 const BURST_LOOK: Duration = Duration::from_millis(20);
-/// Steps after which whoever calls has a turn, though the log wants none.
+/// The most steps before control returns to the caller, even if the WAL is owed no pause.
 const MAX_STEPS: usize = 16;
 
-/// What the engine keeps for whoever writes behind: [`WriteBehind`], and a checkpoint while it takes that one's thread.
+/// Write-behind state shared by [`WriteBehind`] and by checkpoints, which run on the same thread.
 pub(super) struct Unwritten {
-    /// Bytes that one segment may keep.
+    /// Dirty bytes allowed per segment.
     allowance: u64,
     backlog: Backlog,
     log: LogWatch,
 }
 
 impl Unwritten {
-    /// Of so many segments, which may keep so many bytes together.
+    /// Divides a total `allowance`, in bytes, among `segments` segments.
     pub(super) fn new(segments: u16, allowance: u64) -> Unwritten {
         let allowance = (allowance / u64::from(segments)).max(POPULATE_STEP);
         Unwritten { allowance, backlog: Backlog::new(allowance * u64::from(segments)), log: LogWatch::default() }
     }
 }
 
-/// Where writing behind stands. For the one thread that does [maintenance](Engine::maintain).
+/// Drives write-behind. Use it on the thread that runs [maintenance](Engine::maintain).
 pub struct WriteBehind {
     pace: Pace,
-    /// Until then the disk is the log's, by [`Clock::elapsed`](crate::env::Clock::elapsed).
+    /// The end of the current pause for the WAL, by [`Clock::elapsed`](crate::env::Clock::elapsed).
     rests_until: Duration,
     removes_leftovers: bool,
 }
 
-/// What [`WriteBehind::go_on`] leaves to do.
+/// The result of [`WriteBehind::go_on`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Behind {
-    /// Time after which to call again; `None` if all is written that is to be.
+    /// The delay before the next call, or `None` if there is nothing left to write.
     pub again_in: Option<Duration>,
-    /// For [`Engine::maintain_with`].
+    /// The disk load to pass to [`Engine::maintain_with`].
     pub disk_is: DiskIs,
 }
 
 impl WriteBehind {
-    /// For this engine.
+    /// Creates the driver for `engine`.
     pub fn new(engine: &Engine) -> WriteBehind {
         WriteBehind { pace: Pace::beside_the_log(engine, false), rests_until: Duration::ZERO, removes_leftovers: false }
     }
 
-    /// From now on its turns on the disk are for [leftovers](Engine::remove_leftover), too: to free a file keeps the log waiting as a write does.
+    /// Makes write-behind also remove [obsolete files](Engine::remove_leftover), under the same throttle: freeing a
+    /// file delays the WAL just as a write does.
     pub fn take_on_leftovers(&mut self) {
         self.removes_leftovers = true;
     }
 
-    /// Writes some, unless it is the log's turn and nothing is overdue.
+    /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue.
     ///
     /// # Errors
-    /// A failed write, which is as final as a failed sync, since the system may tell of it only once: stop.
+    /// A failed write is fatal, like a failed sync: the kernel may report it only once.
     pub fn go_on(&mut self, engine: &Engine) -> Result<Behind, Fault> {
         let clock = &engine.environment.clock;
         let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
@@ -81,7 +82,7 @@ impl WriteBehind {
             Some(Err(fault)) if fault.is_transient() || fault.is_permission_denied() => Ok(false),
             result => result.unwrap_or(Ok(false)),
         };
-        // In a burst, or with something overdue, there may be no turns for long.
+        // During a burst or with overdue data, the throttled loop below may not run for long, so remove files here too.
         match engine.write_overdue()? {
             Urgency::PutOff => return remove().and(again(BURST_LOOK, DiskIs::Busy)),
             Urgency::Overdue => {
@@ -96,7 +97,8 @@ impl WriteBehind {
         for _ in 0..MAX_STEPS {
             let has_removed = self.pace.write(remove)?;
             if !self.pace.write(|| engine.write_step(WRITEBACK_STEP))? && !has_removed {
-                // The log has the disk anyway. Hours of looking in vain would add up to one long rest.
+                // Discard the owed pause: the WAL has the disk anyway, and hours of idle polling would add up to a long
+                // one.
                 self.pace.take_turn();
                 let disk_is = if engine.log_is() == LogIs::Quiet { DiskIs::Free } else { DiskIs::Shared };
                 return Ok(Behind { again_in: None, disk_is });
@@ -111,12 +113,12 @@ impl WriteBehind {
 }
 
 impl Engine {
-    /// Bytes of segments that are in memory alone; the log has what is in them.
+    /// Returns the number of dirty segment bytes. The WAL makes their contents recoverable.
     pub fn unwritten_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::unwritten).sum()
     }
 
-    /// Long writes to the log are no burst for the next second: those of a replay go on until it is over.
+    /// Stops treating large WAL writes as a burst for the next second. Used during replay, whose load is sustained.
     pub fn expect_lasting_load(&self) {
         self.unwritten.lock().backlog.spend_burst(self.environment.clock.elapsed());
     }
@@ -125,7 +127,7 @@ impl Engine {
         self.unwritten.lock().log.look(&self.log_files, self.environment.clock.elapsed())
     }
 
-    /// How soon the backlog is to be written, as it stands now.
+    /// Samples the backlog and returns how urgently it must be written.
     pub(super) fn urgency(&self) -> Urgency {
         let (now, is_given) = (self.environment.clock.elapsed(), self.pins.is_any_lasting());
         let (bytes, segment) = (self.unwritten_bytes(), self.live_bytes() / self.segments.len() as u64);
@@ -138,7 +140,7 @@ impl Engine {
         backlog.look(bytes, segment, load, now)
     }
 
-    /// Writes some of what is overdue, if anything is; answers with how it stands then.
+    /// Writes a bounded amount of overdue data, if there is any, and returns the resulting urgency.
     fn write_overdue(&self) -> Result<Urgency, Fault> {
         for _ in 0..MAX_STEPS {
             match self.urgency() {
@@ -149,17 +151,19 @@ impl Engine {
         Ok(self.urgency())
     }
 
-    /// Writes up to so many bytes of the segment that keeps the most; whether that was too much. Only for the thread that makes checkpoints: the system
-    /// tells of a failed write once, and a sync in another thread would say that all is well.
+    /// Writes back up to `len` bytes of the dirtiest segment and returns whether it had reached its allowance.
+    ///
+    /// Call it only on the checkpoint thread: the kernel reports a failed write once, so a sync on another thread would
+    /// falsely succeed.
     pub(super) fn write_step(&self, len: u64) -> Result<bool, Fault> {
         let allowance = self.unwritten.lock().allowance;
         let fullest = self.segments.iter().max_by_key(|segment| segment.unwritten());
         let fullest = fullest.filter(|segment| segment.unwritten() >= allowance);
         let Some(mut guard) = fullest.and_then(Segment::lock_installed) else { return Ok(false) };
         let (start, tail) = (guard.installed().given(), guard.installed().length());
-        // Pages are made in such pieces, and the system may write a piece as a whole only.
+        // Pages are populated in these units, and the kernel may only be able to write a unit as a whole.
         let end = (start + len).min(tail) / POPULATE_STEP * POPULATE_STEP;
-        // A flush may have come in between.
+        // A flush command may have emptied the segment before it was locked.
         if end > start
             && let Some((file, path)) = guard.installed_mut().give_to_disk(end)
         {

@@ -1,7 +1,7 @@
-//! Memory that direct writes go out of.
+//! Aligned buffers for direct I/O.
 //!
-//! The disk reads it by its physical addresses, and a request has a part for each run of them: 256 for a mebibyte of ordinary pages,
-//! one for the same in a huge page ([decision 0028](../../../docs/decisions/0028-what-the-disk-is-asked-for.md)).
+//! The disk reads a buffer by physical address, and a request needs one scatter-gather entry per contiguous run: 256
+//! for a mebibyte of ordinary pages, but only one within a huge page.
 
 use super::BLOCK;
 use memmap2::{Advice, MmapMut};
@@ -9,19 +9,19 @@ use std::alloc::{Layout, handle_alloc_error};
 
 /// Length of a transparent huge page where ordinary ones have 4 KiB. With another length the advice has no effect.
 const HUGE_PAGE: usize = 2 << 20;
-/// Addresses that a buffer takes at least; pages that are not touched take no memory.
+/// Minimum address space of a buffer; untouched pages use no memory.
 const MIN_CAPACITY: usize = 64 << 10;
 
-/// A growing buffer whose bytes start at a multiple of [`BLOCK`], as direct writes want it.
+/// A growable buffer aligned to [`BLOCK`], as direct I/O requires.
 #[derive(Default)]
 pub struct BlockBuffer {
-    /// What lies behind the length means nothing.
+    /// Contents beyond `len` are unspecified.
     pages: Option<Pages>,
     len: usize,
     wants_huge_pages: bool,
 }
 
-/// Memory, and the part of it that is used.
+/// An anonymous mapping and its aligned, usable part.
 struct Pages {
     map: MmapMut,
     start: usize,
@@ -38,7 +38,7 @@ impl Pages {
         let address = map.as_ptr().addr();
         let start = address.next_multiple_of(unit) - address;
         if are_huge {
-            // Where the system has none, ordinary pages do.
+            // Fall back to ordinary pages if huge pages are unavailable.
             let _ = map.advise_range(Advice::HugePage, start, capacity);
         }
         Pages { map, start, capacity }
@@ -46,30 +46,30 @@ impl Pages {
 }
 
 impl BlockBuffer {
-    /// An empty one.
+    /// Creates an empty buffer.
     pub fn new() -> BlockBuffer {
         BlockBuffer::default()
     }
 
-    /// An empty one that asks for huge pages: it takes 2 MiB at a time, and longer to get them.
+    /// Creates an empty buffer that requests huge pages. It allocates 2 MiB at a time, and allocation is slower.
     pub fn of_huge_pages() -> BlockBuffer {
         BlockBuffer { wants_huge_pages: true, ..BlockBuffer::default() }
     }
 
-    /// A buffer of so many zeros.
+    /// Creates a buffer of `len` zeros.
     pub fn zeros(len: usize) -> BlockBuffer {
         let mut buffer = BlockBuffer::new();
         buffer.resize(len);
         buffer
     }
 
-    /// Empties it and keeps its memory, up to `keep` bytes of it.
+    /// Empties the buffer, and frees its memory if the capacity exceeds `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
         self.len = 0;
         self.pages.take_if(|pages| pages.capacity > keep);
     }
 
-    /// Makes room for so many bytes in all.
+    /// Ensures a total capacity of `len` bytes.
     fn reserve(&mut self, len: usize) {
         if len > self.pages.as_ref().map_or(0, |pages| pages.capacity) {
             let mut pages = Pages::new(len, self.wants_huge_pages);
@@ -87,7 +87,7 @@ impl BlockBuffer {
         }
     }
 
-    /// Appends.
+    /// Appends `bytes`.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         let start = self.len;
         self.reserve(start + bytes.len());
@@ -100,22 +100,22 @@ impl BlockBuffer {
         self.resize(self.len.next_multiple_of(BLOCK));
     }
 
-    /// Its length in bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether nothing is in it.
+    /// Returns whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Its bytes.
+    /// Returns the contents.
     pub fn as_slice(&self) -> &[u8] {
         self.pages.as_ref().map_or(&[], |pages| &pages.map[pages.start..][..self.len])
     }
 
-    /// Its bytes, to change.
+    /// Returns the contents for modification.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         self.pages.as_mut().map_or(&mut [], |pages| &mut pages.map[pages.start..][..self.len])
     }
@@ -126,7 +126,7 @@ mod tests {
     use super::{BLOCK, BlockBuffer, HUGE_PAGE};
 
     #[test]
-    fn a_buffer_that_grows_keeps_its_bytes_and_begins_with_a_page() {
+    fn growth_preserves_contents_and_alignment() {
         for (mut buffer, page) in [(BlockBuffer::new(), BLOCK), (BlockBuffer::of_huge_pages(), HUGE_PAGE)] {
             let mut expected = Vec::new();
             for byte in 1..=100 {
@@ -136,12 +136,12 @@ mod tests {
             }
             assert!(buffer.as_slice() == expected);
             buffer.clear(HUGE_PAGE);
-            assert!(buffer.pages.is_none(), "what a long write took is given back");
+            assert!(buffer.pages.is_none(), "a large buffer is freed");
         }
     }
 
     #[test]
-    fn a_block_buffer_is_aligned_and_pads_with_zeros() {
+    fn buffer_is_aligned_and_zero_padded() {
         let mut buffer = BlockBuffer::new();
         buffer.extend_from_slice(b"abc");
         buffer.pad();

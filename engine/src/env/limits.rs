@@ -15,7 +15,7 @@ const OTHER_MAPPINGS: u64 = 4096;
 /// Mappings for one generation of a segment: its file, its image, and the backup that it may be read from.
 const MAPPINGS_PER_GENERATION: u64 = 3;
 
-/// The limits, as the system states them.
+/// Resource limits reported by the operating system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// `RLIMIT_AS`, in bytes.
@@ -48,9 +48,9 @@ impl Limits {
         self.address_space / 2
     }
 
-    /// How much to map of a file that has `len` bytes and may grow to `capacity`: half as much again, and at least a fixed share of the
-    /// budget. With no limit that share is a quarter of the capacity, so most files are never remapped; all shares together are at
-    /// most a sixteenth of the budget.
+    /// Returns how much to map of a file that has `len` bytes and may grow to `capacity`: 1.5 times its length, and at
+    /// least a fixed share of the budget. With no limit that share is a quarter of the capacity, so most files are
+    /// never remapped; all shares together are at most a sixteenth of the budget.
     pub(super) fn mapping_len(self, len: u64, capacity: u64) -> u64 {
         let share = capacity / 4 / (ADDRESS_SPACE / self.address_space.max(1));
         (len + len / 2).max(share).next_multiple_of(64 << 10).min(capacity)
@@ -76,7 +76,7 @@ impl Limits {
         self.check_file_len(log_file_len.max(8 * u64::from(max_value_len)))
     }
 
-    /// The same for existing segment files of these lengths.
+    /// Checks that existing segment files of these lengths fit within the limits.
     pub(crate) fn check_segments(self, lens: impl Iterator<Item = u64> + Clone) -> Result<(), String> {
         let total: u64 = lens.clone().sum();
         if total > self.mapping_budget() / 2 {

@@ -1,20 +1,19 @@
-//! Memory that stands for files. All `unsafe` of the engine is in this file.
+//! Memory-mapped files. All of the engine's `unsafe` code is in this file.
 //!
-//! An [`Appender`] has a file mapped with room to grow, and writes it: what it appends lies above its
-//! *tail*, what it overwrites below. Whoever reads without it has a [`Reader`], which reaches what the appender
-//! [showed](Appender::show). As long as there is a reader, nothing that was shown is written, so the two never touch the
-//! same bytes; who borrows the appender itself reads up to its tail, and keeps it from writing by that:
+//! An [`Appender`] maps a file with space to grow and is its only writer: it appends above its *tail* and overwrites
+//! below it. Other threads use a [`Reader`], which can access only what the appender has [published](Appender::show)
+//! ("shown"). While a reader exists, published bytes are never written, so the two cannot race. Code that borrows the
+//! appender itself can read up to the tail, and the borrow prevents writes:
 //!
 //! ```text
 //! 0              shown                tail           allocated              mapped (addresses only)
 //! |-- readers -----|-- overwritten -----|-- appended ----|-- never touched -----|
 //! ```
 //!
-//! A file that outgrows its mapping is mapped again, at another address. Earlier mappings show the same pages, and stay until no reader
-//! can have a slice of them.
+//! A file that outgrows its mapping is remapped at another address. Earlier mappings refer to the same pages and are
+//! kept until no reader can hold a slice of them.
 //!
-//! A mapped file that somebody truncates underneath the process is a fail-stop: the kernel ends the
-//! process with SIGBUS (`docs/operations.md`).
+//! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS (`docs/operations.md`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
 use super::limits::Reservation;
@@ -64,23 +63,23 @@ impl Backing {
 }
 
 struct Shared {
-    /// The mappings of the file, the newest last. Only an appender without readers removes any.
+    /// The mappings of the file, newest last. They are removed only by an appender that has no readers.
     backings: Mutex<Vec<Backing>>,
-    /// Where the newest one starts. It is stored before any byte beyond the previous mapping is written.
+    /// Base address of the newest mapping. It is stored before any byte beyond the previous mapping is written.
     base: AtomicPtr<u8>,
-    /// End of what readers may see; nothing below is written while there is one.
+    /// End of the published range. Nothing below it is written while a reader exists.
     shown: AtomicU64,
 }
 
 impl Shared {
-    /// Bytes of the mapping.
+    /// Returns a slice of the mapping.
     ///
     /// # Safety
-    /// They lie inside what is allocated, and nobody writes them as long as the answer lives.
+    /// The range must be allocated and must not be written while the slice lives.
     #[inline]
     unsafe fn bytes(&self, offset: u64, len: usize) -> &[u8] {
-        // SAFETY: bytes of a mapping are always initialised. The newest one covers all that is allocated, and it stays while `self` is
-        // borrowed, as removing one takes `&mut Shared`. The caller promises the rest.
+        // SAFETY: mapped bytes are always initialised. The newest mapping covers the allocated range and outlives the
+        // borrow of `self`, because removing a mapping requires `&mut Shared`. The caller guarantees the rest.
         unsafe { std::slice::from_raw_parts(self.base().add(offset as usize), len) }
     }
 
@@ -89,47 +88,47 @@ impl Shared {
         self.base.load(Ordering::Acquire)
     }
 
-    /// Whether a file of the operating system is mapped.
+    /// Returns whether the mapping is backed by a real file.
     fn is_file(&self) -> bool {
         matches!(self.backings.lock().last(), Some(Backing::File { .. }))
     }
 }
 
-/// Reads what its appender showed.
+/// Reads the bytes that an [`Appender`] has published.
 #[derive(Clone)]
 pub struct Reader {
     shared: Arc<Shared>,
 }
 
 impl Reader {
-    /// Bytes `offset..offset + len`; `None` if not all of them were shown.
+    /// Returns bytes `offset..offset + len`, or `None` unless all of them are published.
     #[inline]
     pub fn get(&self, offset: u64, len: usize) -> Option<&[u8]> {
         let end = offset.checked_add(len as u64)?;
         if end > self.shared.shown.load(Ordering::Acquire) {
             return None;
         }
-        // SAFETY: what is shown is below the tail, which is at most the allocated length, and was written before it was
-        // shown (release, acquire). As long as `self` lives the appender writes nothing below `shown`: `overwrite`
-        // refuses it, `append` starts at the tail. Only an appender without readers lowers `shown`.
+        // SAFETY: published bytes are below the tail, which is at most the allocated length, and were written before
+        // being published (release/acquire). While `self` lives, the appender writes nothing below `shown`: `overwrite`
+        // refuses to, and `append` starts at the tail. Only an appender without readers lowers `shown`.
         Some(unsafe { self.shared.bytes(offset, len) })
     }
 
-    /// Bytes that are going to be read, if all of them were shown.
+    /// Returns a prefetch hint for a range, if all of it is published.
     #[inline]
     pub fn needed(&self, offset: u64, len: u64) -> Option<Needed> {
         self.get(offset, len as usize).map(|bytes| Needed { address: bytes.as_ptr(), len: bytes.len() })
     }
 }
 
-/// How far files are grown ahead of the tail, and in what steps pages are made present.
+/// Bounds on how far a file grows ahead of its tail, and the step in which pages are prefaulted.
 const GROW_MIN: u64 = 64 << 10;
 const GROW_MAX: u64 = 1 << 20;
 pub(crate) const POPULATE_STEP: u64 = 64 << 10;
-/// A file grows ahead by one part in so many of what is free at most.
+/// A file grows ahead by at most the free disk space divided by this.
 const GROW_PARTS: u64 = 1024;
 
-/// Writes a map. There is one per map.
+/// The single writer of a mapped file.
 pub struct Appender {
     shared: Arc<Shared>,
     /// `None` once it is [closed](Appender::close).
@@ -138,13 +137,13 @@ pub struct Appender {
     capacity: u64,
     /// Length of the newest mapping; never less than `allocated`.
     mapped: u64,
-    /// Bytes at the start that [another file's pages](Appender::lay) stand for.
+    /// Length of the prefix that is [overlaid](Appender::lay) with another file's pages.
     laid: u64,
-    /// End of what is written.
+    /// End of the written data.
     tail: u64,
     /// Length of the file: bytes that may be touched without a fault.
     allocated: u64,
-    /// Pages below are present and writable without a costly first fault.
+    /// Pages below this offset are prefaulted for writing.
     populated: u64,
 }
 
@@ -157,13 +156,13 @@ impl Appender {
         Appender { shared, file: Some(file), capacity, mapped, laid: 0, tail, allocated, populated: tail }
     }
 
-    /// End of what is written.
+    /// Returns the end of the written data.
     #[inline]
     pub fn tail(&self) -> u64 {
         self.tail
     }
 
-    /// The file that is mapped.
+    /// Returns the mapped file.
     ///
     /// # Panics
     /// If it was closed.
@@ -172,41 +171,41 @@ impl Appender {
         file
     }
 
-    /// Gives up the file's descriptor. What was written can still be read; nothing can be appended.
+    /// Closes the file descriptor. Written data remains readable, but nothing more can be appended.
     pub fn close(&mut self) {
         self.file = None;
     }
 
-    /// Bytes `offset..offset + len`; `None` if they are not all below the tail.
+    /// Returns bytes `offset..offset + len`, or `None` unless all of them are below the tail.
     #[inline]
     pub fn get(&self, offset: u64, len: usize) -> Option<&[u8]> {
         if offset.checked_add(len as u64)? > self.tail {
             return None;
         }
-        // SAFETY: what is below the tail is allocated. Only the appender writes, and the answer borrows it.
+        // SAFETY: bytes below the tail are allocated. Only the appender writes, and the slice borrows it.
         Some(unsafe { self.shared.bytes(offset, len) })
     }
 
-    /// Bytes that are going to be read or written.
+    /// Returns a prefetch hint for a range that is about to be read or written.
     #[inline]
     pub fn needed(&self, offset: u64, len: u64) -> Needed {
         let len = len.min(self.allocated.saturating_sub(offset)) as usize;
         Needed { address: self.shared.base().wrapping_add(offset as usize), len }
     }
 
-    /// Shows all that is written to the readers that there are.
+    /// Publishes all written data to existing readers.
     #[inline]
     pub fn show(&self) {
         self.shared.shown.fetch_max(self.tail, Ordering::Release);
     }
 
-    /// A reader, to which all that is written is shown.
+    /// Publishes all written data and returns a new reader.
     pub fn reader(&self) -> Reader {
         self.show();
         Reader { shared: Arc::clone(&self.shared) }
     }
 
-    /// Whether a reader may see what lies at this offset.
+    /// Returns whether a reader may access `offset`.
     #[inline]
     fn is_shown(&mut self, offset: u64) -> bool {
         if offset >= self.shared.shown.load(Ordering::Relaxed) {
@@ -221,53 +220,53 @@ impl Appender {
         }
     }
 
-    /// Whether there is no reader.
+    /// Returns whether no reader exists.
     pub fn is_unread(&mut self) -> bool {
         Arc::get_mut(&mut self.shared).is_some()
     }
 
-    /// Writes `len` bytes anew that were appended before, through `fill`; answers `false`, and writes nothing, where a
-    /// reader may see them.
+    /// Overwrites `len` previously appended bytes using `fill`. Returns `false` without writing if a reader may access
+    /// them.
     ///
     /// # Panics
-    /// If they were not appended.
+    /// If the range extends past the tail.
     #[inline]
     pub fn overwrite(&mut self, offset: u64, len: usize, fill: impl FnOnce(&mut [u8])) -> bool {
-        assert!(offset.checked_add(len as u64).is_some_and(|end| end <= self.tail), "what is overwritten was appended");
+        assert!(offset.checked_add(len as u64).is_some_and(|end| end <= self.tail), "overwrite past the tail");
         if self.is_shown(offset) {
             return false;
         }
-        // SAFETY: the range is below the tail, so mapped and backed. No reader reaches it: it is not shown, or there is
-        // none, and `show` needs a borrow of the appender. `&mut self` excludes other borrows of these bytes.
+        // SAFETY: the range is below the tail, so it is mapped and backed. No reader can access it: it is unpublished
+        // or no reader exists, and `show` must borrow the appender. `&mut self` excludes other borrows of these bytes.
         fill(unsafe { self.bytes_mut(offset, len) });
         true
     }
 
-    /// Bytes of the mapping, to write.
+    /// Returns a mutable slice of the mapping.
     ///
     /// # Safety
-    /// They lie inside what is allocated, and no reader reaches them.
+    /// The range must be allocated and inaccessible to readers.
     #[inline]
     unsafe fn bytes_mut(&mut self, offset: u64, len: usize) -> &mut [u8] {
-        // SAFETY: bytes of a mapping are always initialised; `&mut self` of the only appender excludes another writer and
-        // those who read through it; the caller promises the rest.
+        // SAFETY: mapped bytes are always initialised. `&mut self` on the only appender excludes other writers and
+        // reads through the appender. The caller guarantees the rest.
         unsafe { std::slice::from_raw_parts_mut(self.shared.base().add(offset as usize), len) }
     }
 
-    /// Makes sure that the next `len` bytes can be written. A full disk is an error here (S4).
+    /// Ensures that the next `len` bytes can be written. A full disk is reported here (S4).
     ///
     /// # Errors
-    /// Those of growing the file; `FileTooLarge` past the map's capacity. Nothing has changed then.
+    /// Failure to grow the file, or `FileTooLarge` past its capacity. The appender is then unchanged.
     #[inline]
     pub fn reserve(&mut self, len: u64) -> io::Result<()> {
         let end = self.tail + len;
         if end <= self.populated { Ok(()) } else { self.grow(end) }
     }
 
-    /// So many bytes are going to be appended: the file gets them in one piece.
+    /// Allocates space for `len` more bytes in a single request.
     ///
     /// # Errors
-    /// Those of growing the file. Nothing has changed then.
+    /// Failure to grow the file. The appender is then unchanged.
     pub fn allocate(&mut self, len: u64) -> io::Result<()> {
         let wanted = (self.tail + len).next_multiple_of(GROW_MIN).min(self.capacity);
         if wanted > self.allocated { self.extend(wanted) } else { Ok(()) }
@@ -294,8 +293,8 @@ impl Appender {
         if self.laid > 0 {
             let (from, to, flags) =
                 (self.shared.base().cast(), backing.base().cast(), rustix::mm::MremapFlags::MAYMOVE);
-            // SAFETY: with an old size of 0, mremap leaves the source as it is, and maps the same pages a second time. The target is
-            // the start of a mapping that is longer than `laid`, and that nothing else knows of yet.
+            // SAFETY: with an old size of 0, mremap leaves the source intact and maps the same pages a second time. The
+            // target is the start of a mapping that is longer than `laid` and is not yet shared.
             unsafe { rustix::mm::mremap_fixed(from, 0, self.laid as usize, flags, to) }?;
         }
         self.mapped = backing.len();
@@ -307,8 +306,8 @@ impl Appender {
     #[cold]
     fn grow(&mut self, end: u64) -> io::Result<()> {
         if end > self.allocated {
-            // Ahead by a quarter of the file, so that small databases stay small; and by so little of what is free that
-            // all segments together leave the disk some room.
+            // Grow ahead by a quarter of the file, so that small databases stay small, and by only a small fraction of
+            // the free space, so that all segments together cannot exhaust it.
             let room = self.file().free_bytes()? / GROW_PARTS;
             let ahead = (end / 4).clamp(GROW_MIN, GROW_MAX).min(room);
             let capacity = self.capacity;
@@ -317,18 +316,18 @@ impl Appender {
             if end > wanted {
                 return Err(io::Error::new(
                     io::ErrorKind::FileTooLarge,
-                    format!("the segment is full: it can hold {capacity} bytes; more segments are needed"),
+                    format!("the segment is full (capacity {capacity} bytes); more segments are needed"),
                 ));
             }
             match self.extend(wanted) {
-                // Less ahead where the disk is nearly full.
+                // The disk is nearly full: allocate only what is needed.
                 Err(error) if super::is_disk_full(&error) => {
                     self.extend(end.next_multiple_of(BLOCK as u64).min(capacity))?
                 }
                 result => result?,
             }
         }
-        // Zeros through the file, then present pages: a first touch through the map costs four times as much.
+        // Write zeros through the file, then prefault: a first touch through the mapping costs four times as much.
         let start = self.populated.next_multiple_of(BLOCK as u64);
         let stop = end.next_multiple_of(POPULATE_STEP).min(self.allocated);
         if self.shared.is_file() && start < stop {
@@ -339,8 +338,8 @@ impl Appender {
                 self.file().write_all_at(&ZEROS[..step as usize], at)?;
                 at += step;
             }
-            // SAFETY: the range is inside the mapping and below the file's length, starts at a page,
-            // and populating changes no byte. An old kernel that lacks the call only costs time.
+            // SAFETY: the range is page-aligned, inside the mapping and below the file's length, and populating changes
+            // no data. On an old kernel without this call, writes are merely slower.
             let _ = unsafe {
                 rustix::mm::madvise(
                     self.shared.base().add(start as usize).cast(),
@@ -353,17 +352,17 @@ impl Appender {
         Ok(())
     }
 
-    /// Takes whole pages among these bytes out of the process' page table, all at once. They stay in the system's cache, and
-    /// come back sixteen at a time when they are read.
+    /// Removes the whole pages in this range from the process's page table in one call. They stay in the page cache and
+    /// are faulted back in sixteen at a time when read.
     ///
-    /// The system does the same with every dirty page that it writes back, one by one, and interrupts each processor that
-    /// runs this process for it: that took more time than the writing.
+    /// Otherwise the kernel updates the page table for each dirty page it writes back, and each time interrupts every
+    /// CPU that runs this process, which costs more than the write itself.
     pub fn forget(&self, offset: u64, len: u64) {
         let start = offset.next_multiple_of(BLOCK as u64);
         let end = (offset + len).min(self.tail) / BLOCK as u64 * BLOCK as u64;
         if self.shared.is_file() && start < end {
-            // SAFETY: the range is inside the mapping, which shares its pages with the file: who reads or writes them next finds
-            // the same bytes. It is a hint, so that a failure costs only time.
+            // SAFETY: the range is inside a shared file mapping, so the next access sees the same bytes. This is only a
+            // hint, so failure is harmless.
             let _ = unsafe {
                 rustix::mm::madvise(
                     self.shared.base().add(start as usize).cast(),
@@ -374,14 +373,14 @@ impl Appender {
         }
     }
 
-    /// Lets another file's pages stand for this one's first ones, up to `len`, to be read alone. The file that is mapped
-    /// itself can be the other one: then its own pages come back. Where a simulated file has no pages, its bytes are copied.
+    /// Overlays the first `len` bytes of the mapping with read-only pages of `other`. Passing the mapped file itself
+    /// restores its own pages. A simulated file has no pages, so its bytes are copied instead.
     ///
     /// # Errors
-    /// Those of reading the other file, which may be too short.
+    /// Failure to read `other`, or `other` is too short.
     ///
     /// # Panics
-    /// If `len` is no whole number of blocks, or not all of it was appended.
+    /// If `len` is not a multiple of the block length or extends past the tail.
     pub fn lay(&mut self, other: &dyn DiskFile, len: u64) -> io::Result<()> {
         assert!(len.is_multiple_of(BLOCK as u64) && len <= self.tail, "whole blocks below the tail");
         if other.len()? < len {
@@ -398,9 +397,9 @@ impl Appender {
         };
         let (protection, flags) =
             (rustix::mm::ProtFlags::READ, rustix::mm::MapFlags::SHARED | rustix::mm::MapFlags::FIXED);
-        // SAFETY: the range is inside the mapping, which stays one reservation and is given back as a whole. `&mut self`
-        // excludes borrows through the appender. Readers may have some of it in their hands: the caller lays bytes there that
-        // are the same, and the system replaces the pages under a lock that whoever misses one waits for.
+        // SAFETY: the range is inside the mapping, which remains one reservation and is unmapped as a whole. `&mut
+        // self` excludes borrows through the appender. Readers may hold slices of the range, but the caller overlays
+        // identical bytes, and the kernel swaps the pages under a lock that concurrent page faults wait for.
         unsafe { rustix::mm::mmap(self.shared.base().cast(), len as usize, protection, flags, file, 0) }?;
         self.laid = len;
         Ok(())
@@ -415,7 +414,8 @@ impl Appender {
         let offset = self.tail;
         let end = offset + len as u64;
         assert!(end <= self.allocated, "S4: the file is extended before it is written");
-        // SAFETY: the range is below the allocated length, so mapped and backed, and above the tail: nothing of it is shown.
+        // SAFETY: the range is below the allocated length, so it is mapped and backed, and above the tail, so it is
+        // unpublished.
         fill(unsafe { self.bytes_mut(offset, len) });
         self.tail = end;
         offset
@@ -424,7 +424,8 @@ impl Appender {
 
 const CACHE_LINE: usize = 64;
 
-/// Memory that is going to be needed. It is no more than a place to ask for: it may be gone, or hold something else by then.
+/// A prefetch hint: an address range that is never dereferenced. The memory may be unmapped or reused by the time it is
+/// prefetched.
 #[derive(Clone, Copy)]
 pub struct Needed {
     address: *const u8,
@@ -432,21 +433,20 @@ pub struct Needed {
 }
 
 impl Needed {
-    /// Asks the processor for it: all of it then comes at the same time, where a walk through it would wait for the first bytes to
-    /// know where the next ones are.
+    /// Prefetches the range, so that its cache lines load in parallel instead of one dependent miss at a time.
     #[inline]
     pub fn ask(self) {
         ask_for(&[self]);
     }
 }
 
-/// Whether there is a way to ask the processor for memory.
+/// Whether prefetching is supported on this architecture.
 pub const CAN_ASK: bool = cfg!(target_arch = "x86_64");
 
-/// Asks the processor for all of these, which then come at the same time.
+/// Prefetches all of these ranges in parallel.
 #[inline]
 pub fn ask_for(needed: &[Needed]) {
-    // The addresses of their pages take as long to find as the bytes.
+    // Touch both ends of each range first: a TLB miss takes as long as a cache miss.
     for Needed { address, len } in needed {
         prefetch(*address);
         prefetch(address.wrapping_add(len.saturating_sub(1)));
@@ -458,7 +458,7 @@ pub fn ask_for(needed: &[Needed]) {
     }
 }
 
-/// Asks the processor for the bytes at an address.
+/// Prefetches the cache line at `address`.
 #[inline]
 fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
@@ -477,7 +477,7 @@ pub enum PrivateBytes {
     Mapped {
         /// The map.
         map: MmapMut,
-        /// As long as there is one.
+        /// Marks the file as mapped.
         _is_mapped: MappedFile,
     },
     /// Plain memory.
@@ -488,16 +488,16 @@ impl PrivateBytes {
     /// Maps a file copy-on-write.
     pub(super) fn map(file: &std::fs::File) -> io::Result<PrivateBytes> {
         let is_mapped = MappedFile::note(file)?;
-        // SAFETY: changes through the map stay private. The file below is an image, which is written
-        // once under another name and never changed after; a foreign change to it would show as a
-        // checksum mismatch or, if it is truncated, end the process.
+        // SAFETY: changes through the mapping stay private. The file is an index image, which is written once under a
+        // temporary name and never modified. An external change would show up as a checksum mismatch or, for a
+        // truncation, kill the process.
         let map = unsafe { memmap2::MmapOptions::new().map_copy(file)? };
         Ok(PrivateBytes::Mapped { map, _is_mapped: is_mapped })
     }
 }
 
 impl PrivateBytes {
-    /// A byte that is going to be read, and those near it.
+    /// Returns a prefetch hint for the cache line at `offset`.
     #[inline]
     pub fn needed(&self, offset: usize) -> Option<Needed> {
         self.get(offset).map(|byte| Needed { address: byte, len: 1 })
@@ -530,14 +530,14 @@ pub(super) struct SharedMemory {
 }
 
 impl SharedMemory {
-    /// Zeros; pages take memory when they are touched.
+    /// Allocates zeroed memory whose pages are committed on first touch.
     pub(super) fn new(capacity: usize) -> io::Result<SharedMemory> {
         Ok(SharedMemory { map: Arc::new(MmapRaw::from(MmapMut::map_anon(capacity)?)) })
     }
 
     /// Copies bytes out.
     ///
-    /// The simulator runs in one thread: nobody appends while this copies.
+    /// The simulator is single-threaded, so no append runs concurrently.
     pub(super) fn read(&self, offset: usize, into: &mut [u8]) {
         assert!(offset + into.len() <= self.map.len(), "inside the simulated file");
         // SAFETY: the range was just checked; the source is always initialised; regions of the mapping and

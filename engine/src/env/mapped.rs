@@ -1,4 +1,4 @@
-//! Which files this process has mapped. None of them is shortened: who reads a mapped page that was cut off ends with SIGBUS.
+//! Tracks the files that this process has mapped, so that none is truncated: reading a truncated page raises SIGBUS.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-/// Device and inode, and how many maps there are of it.
+/// Number of mappings per (device, inode).
 static MAPPED: Mutex<BTreeMap<(u64, u64), usize>> = Mutex::new(BTreeMap::new());
 
 fn identity(file: &File) -> io::Result<(u64, u64)> {
@@ -14,11 +14,11 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-/// A file counts as mapped as long as this lives.
+/// Marks a file as mapped until dropped.
 pub struct MappedFile((u64, u64));
 
 impl MappedFile {
-    /// To be called before it is mapped.
+    /// Registers a file. Call this before mapping it.
     pub(super) fn note(file: &File) -> io::Result<MappedFile> {
         let identity = identity(file)?;
         *MAPPED.lock().entry(identity).or_default() += 1;
@@ -38,14 +38,14 @@ impl Drop for MappedFile {
     }
 }
 
-/// Whether this process has the file mapped, under any name.
+/// Returns whether this process has the file mapped, under any name.
 pub(super) fn is_mapped(file: &File) -> io::Result<bool> {
     let identity = identity(file)?;
     Ok(MAPPED.lock().contains_key(&identity))
 }
 
-/// Gives a file another length. Refused as busy where it would get shorter and is mapped; whoever asks sees to it that nobody
-/// begins to map it meanwhile.
+/// Sets a file's length. Shrinking a mapped file fails with `ResourceBusy`. The caller must ensure that the file is not
+/// mapped concurrently.
 pub(super) fn truncate(file: &File, len: u64) -> io::Result<()> {
     if is_mapped(file)? && len < file.metadata()?.len() {
         return Err(io::Error::from(io::ErrorKind::ResourceBusy));

@@ -51,7 +51,8 @@ fn open_parent(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
     Ok((rustix::fs::open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?, name))
 }
 
-/// The owner for a new entry of a folder, if that is not this process. A sticky folder such as `/tmp` is shared, whoever owns it.
+/// Returns the owner to give a new entry in `parent`, if it differs from this process. A sticky folder such as `/tmp`
+/// is shared, regardless of its owner.
 fn inherited_owner(parent: &OwnedFd) -> io::Result<Option<(Uid, Gid)>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);

@@ -137,7 +137,7 @@ impl Disk for RealDisk {
 /// Locks the lock file at `path`, and its folder.
 fn lock_with_folder(file: Option<fs::File>, path: &Path, how: FlockOperation) -> io::Result<Box<dyn Send + Sync>> {
     file.iter().try_for_each(|file| rustix::fs::flock(file, how))?;
-    // The file may be removed and made anew while somebody has it. Some network file systems lock no folders.
+    // The lock file may be deleted and recreated while it is held. Some network file systems cannot lock directories.
     let folder = fs::File::open(path.parent().unwrap_or(Path::new("/")))?;
     match rustix::fs::flock(&folder, how) {
         Err(rustix::io::Errno::WOULDBLOCK) => Err(io::ErrorKind::WouldBlock.into()),
@@ -157,7 +157,7 @@ impl DiskFile for RealFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)?;
         if self.sync_each_write {
-            // No full disk, whatever the system says: what a sync has lost is lost.
+            // Never report this as a full disk, which callers retry: data lost by a failed sync is gone.
             self.file.sync_data().map_err(io::Error::other)?;
         }
         Ok(())
@@ -202,7 +202,7 @@ impl DiskFile for RealFile {
         if tail > allocated {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                format!("the file has {allocated} bytes where {tail} are in use"),
+                format!("the file has {allocated} bytes, expected at least {tail}"),
             ));
         }
         let capacity = capacity.max(allocated);
@@ -239,8 +239,8 @@ mod tests {
     use super::{DiskFile, RealFile};
 
     #[test]
-    fn where_writes_are_not_durable_each_is_followed_by_a_sync() {
-        // It takes every write and can't be synced.
+    fn buffered_fallback_syncs_every_write() {
+        // `/dev/null` accepts every write but cannot be synced.
         let null = || std::fs::OpenOptions::new().write(true).open("/dev/null").unwrap();
         assert!(RealFile { file: null(), sync_each_write: false }.write_all_at(b"bytes", 0).is_ok());
         assert!(RealFile { file: null(), sync_each_write: true }.write_all_at(b"bytes", 0).is_err());

@@ -43,12 +43,13 @@ struct Content {
     /// Bytes that take disk space. The rest of the file is a hole.
     allocated: u64,
     durable: Vec<u8>,
-    /// What durable writes that failed have left in memory: a later sync takes it for written.
+    /// Ranges that failed durable writes left only in memory. Later syncs treat them as clean and skip them.
     forgotten: Vec<Range<usize>>,
 }
 
 impl Content {
-    /// Whether a map holds its memory. One of a dead program must not see what comes after it: the file gets new memory then.
+    /// Returns whether the file is mapped. A dead program's mapping must not see later changes, so a crash gives such a
+    /// file new memory.
     fn is_mapped(&self) -> bool {
         Arc::strong_count(&self.memory.map) > 1
     }
@@ -56,9 +57,9 @@ impl Content {
 
 struct World {
     random: StdRng,
-    /// Raised by each power cut and kill; handles of an older one are dead.
+    /// Incremented by each power cut and kill, which invalidates older handles.
     age: u64,
-    /// Raised by each power cut.
+    /// Incremented by each power cut.
     boot: u64,
     powered: bool,
     max_file_len: usize,
@@ -79,7 +80,7 @@ pub struct SimDisk {
     world: Arc<Mutex<World>>,
 }
 
-/// An environment on a simulated disk, with the disk and clock to steer it.
+/// Creates a simulated environment, and returns it with the disk and clock that control it.
 pub fn environment(seed: u64, max_file_len: usize) -> (Environment, SimDisk, SimClock) {
     let disk = SimDisk::new(seed, max_file_len);
     let clock = SimClock::default();
@@ -98,7 +99,7 @@ fn power_is_off() -> io::Error {
 }
 
 impl SimDisk {
-    /// An empty disk; no file can be longer than `max_file_len`.
+    /// Creates an empty disk whose files are limited to `max_file_len` bytes.
     pub fn new(seed: u64, max_file_len: usize) -> SimDisk {
         let world = World {
             random: StdRng::seed_from_u64(seed),
@@ -118,27 +119,27 @@ impl SimDisk {
         SimDisk { world: Arc::new(Mutex::new(world)) }
     }
 
-    /// A checksum of all writes and syncs so far, in their order. Writes through a map are not in it.
+    /// Returns a checksum of all writes and syncs so far, in order. Writes through a mapping are not included.
     pub fn activity_hash(&self) -> u32 {
         self.world.lock().activity.clone().finalize()
     }
 
-    /// Sets the faults to come.
+    /// Sets the faults to inject.
     pub fn set_faults(&self, faults: Faults) {
         self.world.lock().faults = faults;
     }
 
-    /// Whether an injected power cut has happened; [`SimDisk::power_cut`] brings the power back.
+    /// Returns `false` after an injected power cut, until [`SimDisk::power_cut`] restores power.
     pub fn is_powered(&self) -> bool {
         self.world.lock().powered
     }
 
-    /// Cuts the power: what was not durable survives in part, old handles are dead, new ones work.
+    /// Simulates a power cut and reboot: unsynced data survives only in part, and existing handles become invalid.
     pub fn power_cut(&self) {
         let mut world = self.world.lock();
         world.boot += 1;
         let World { random, names, durable_names, name_changes, .. } = &mut *world;
-        // Names: of each folder's changes a prefix survives.
+        // A random prefix of each directory's unsynced changes survives.
         let mut lost: Vec<PathBuf> = Vec::new();
         for change in name_changes.drain(..) {
             let folder = change.folder();
@@ -151,7 +152,7 @@ impl SimDisk {
             }
             apply_name_change(durable_names, change);
         }
-        // A name whose folder did not survive is gone with it.
+        // Drop entries whose parent directory did not survive.
         loop {
             let orphan = durable_names
                 .keys()
@@ -202,7 +203,7 @@ impl SimDisk {
         world.faults = Faults::default();
     }
 
-    /// Ends the program as `kill -9` does: all that it wrote is there, and old handles are dead.
+    /// Simulates `kill -9`: all writes survive, and existing handles become invalid.
     pub fn kill(&self) {
         let mut world = self.world.lock();
         let max_file_len = world.max_file_len;
@@ -217,13 +218,13 @@ impl SimDisk {
         world.age += 1;
     }
 
-    /// Paths of all files.
+    /// Returns the paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
         let world = self.world.lock();
         world.names.iter().filter(|(_, node)| **node != Node::Folder).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Flips one bit of a file, in what is live and what is durable.
+    /// Flips one bit of a file, in both the live and the durable image.
     ///
     /// # Errors
     /// If there is no such file or byte.
@@ -268,7 +269,7 @@ impl World {
         self.files.get_mut(&id).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
     }
 
-    /// Counts a change; the power may go with it.
+    /// Counts a mutating operation, which may trigger the injected power cut.
     fn change(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.faults.changes_until_power_cut {
             if *left == 0 {
@@ -319,7 +320,7 @@ impl World {
         self.faults.capacity.saturating_sub(self.used())
     }
 
-    /// Grows a file; refused where the disk is full.
+    /// Grows a file; fails if the disk is full.
     fn grow(&mut self, id: FileId, len: u64) -> io::Result<()> {
         let more = len.saturating_sub(self.file(id)?.allocated);
         if more == 0 {

@@ -1,38 +1,40 @@
-//! Reads beside the order, which go by a clock where commands go by the time of their batches.
+//! Local reads, which run outside the replicated log and evaluate expiry by the clock rather than by batch time.
 //!
-//! A command that was given its time before a key expired may be executed afterwards, and find the key: a lease is renewed that a read has
-//! just called gone. Only the order can tell. So a read that meets a key which has expired by the clock, and not yet in the order, gets no answer here.
+//! A command timestamped before a key expired may execute after the expiry and still find the key. It could, for
+//! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
+//! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
 use super::{Context, Stored, View, Walk, evaluate};
 use crate::command::{Command, Range, Reply};
 use crate::position::Revision;
 use std::cell::Cell;
 
-/// When a read takes place, in milliseconds since 1970.
+/// The time of a local read, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadTime {
-    /// By the clock; not before `settled_ms`.
+    /// The clock time, which is at least `settled_ms`.
     pub now_ms: u64,
-    /// No command that is still to be executed has an earlier time.
+    /// A lower bound on the time of every command that has yet to execute.
     pub settled_ms: u64,
 }
 
 impl ReadTime {
-    /// For a read that takes this time for the order's: nothing is in doubt.
+    /// Returns a read time that is already settled, so that no expiry is uncertain.
     pub fn at(now_ms: u64) -> ReadTime {
         ReadTime { now_ms, settled_ms: now_ms }
     }
 
-    /// Whether a version has expired, while a command may come that still finds it.
+    /// Returns whether a version's expiry is uncertain: it has expired by the clock, but a pending command may still
+    /// see it.
     pub fn doubts(self, stored: &Stored<'_>) -> bool {
         stored.is_visible_at(self.settled_ms) && !stored.is_visible_at(self.now_ms)
     }
 }
 
-/// Evaluates a command that only reads; `None` if it met a version that is [in doubt](ReadTime::doubts).
+/// Evaluates a read-only command. Returns `None` if it reads a version whose expiry is [uncertain](ReadTime::doubts).
 ///
 /// # Panics
-/// If the command writes.
+/// Panics if the command writes.
 pub(crate) fn read_beside<V: View>(
     command: &Command,
     view: &V,
@@ -42,11 +44,11 @@ pub(crate) fn read_beside<V: View>(
     let watched = Watched { view, time, has_doubt: Cell::new(false) };
     let outcome =
         evaluate(command, &watched, Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len })?;
-    assert!(outcome.effects.is_empty(), "nothing is written beside the order");
+    assert!(outcome.effects.is_empty(), "a local read must not write");
     Ok((!watched.has_doubt.get()).then_some(outcome.reply))
 }
 
-/// A view that looks at every version that it shows.
+/// A view that records whether any version it returned has an uncertain expiry.
 struct Watched<'v, V> {
     view: &'v V,
     time: ReadTime,

@@ -1,11 +1,11 @@
-//! What a command does whatever the state is.
+//! Computes the effects of blind writes, which do not depend on the state.
 
 use super::{Context, Effect, Stored, View, Walk, evaluate};
 use crate::command::{Command, Range};
 use bytes::Bytes;
 use std::convert::Infallible;
 
-/// A state without keys.
+/// A view of an empty state.
 struct Empty;
 
 impl View for Empty {
@@ -28,8 +28,8 @@ impl View for Empty {
     }
 }
 
-/// The keys that get a new version from a [blind](Command::is_blind) command: those that it names, unless it fails, as with a value that is
-/// too long. `None` for a command that depends on the state.
+/// Returns the keys that a [blind](Command::is_blind) command overwrites: all its keys, unless it fails, for example on
+/// an oversized value. Returns `None` if the command is not blind.
 pub fn overwritten_keys(command: &Command, context: Context) -> Option<impl Iterator<Item = Bytes>> {
     if !command.is_blind() {
         return None;

@@ -1,10 +1,10 @@
-//! Reads of many keys, and of parts of values.
+//! Range reads, scans and partial value reads.
 
 use super::{Evaluation, Outcome, View, Walk};
 use crate::command::{Entry, Pattern, RangeQuery, Reply, Versioned};
 use bytes::Bytes;
 
-/// A range read stops after so many bytes of keys and values, so that replies stay bounded.
+/// A range read stops after this many bytes of keys and values, which bounds the size of its reply.
 const MAX_RANGE_REPLY_BYTES: usize = 32 << 20;
 
 impl<V: View> Evaluation<'_, V> {
@@ -20,7 +20,7 @@ impl<V: View> Evaluation<'_, V> {
             if !stored.is_visible_at(self.context.now_ms) || !takes(key) {
                 return Walk::On;
             }
-            // One entry more than fits tells that there is more to read.
+            // This matching entry does not fit, so there is a next page.
             if entries.len() == limit || bytes >= MAX_RANGE_REPLY_BYTES {
                 next = entries.last().map(|entry: &Entry| entry.key.clone());
                 return Walk::Stop;
@@ -51,7 +51,7 @@ impl<V: View> Evaluation<'_, V> {
     }
 }
 
-/// Bytes `start..=end` of a value, as Redis' GETRANGE counts them.
+/// Returns bytes `start..=end` of a value, with the index semantics of Redis' `GETRANGE`.
 pub(super) fn part_of(value: &[u8], start: i64, end: i64) -> &[u8] {
     let len = value.len() as i64;
     let from_start = |position: i64| if position < 0 { position.saturating_add(len) } else { position };

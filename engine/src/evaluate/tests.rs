@@ -1,4 +1,4 @@
-//! The commands' meaning, held against the model and against what Redis does in corner cases.
+//! Tests of command semantics against the model and against Redis' behavior in corner cases.
 
 mod against_model;
 mod expiry;
@@ -11,7 +11,7 @@ use crate::position::Revision;
 use crate::testing::state::MapState;
 use bytes::Bytes;
 
-/// A state at a time; every command executed gets the next revision.
+/// A state and a current time. Each command executes with the next revision.
 struct Session {
     state: MapState,
     context: Context,
@@ -23,7 +23,7 @@ impl Session {
         Session { state: MapState::new(), context }
     }
 
-    /// With a key that has this value.
+    /// Creates a session with one key.
     fn with(key: &'static str, value: &'static str) -> Session {
         let mut session = Session::new();
         session.run(put(key, value, Expiry::Never));
@@ -35,12 +35,12 @@ impl Session {
         self.state.execute(&command, self.context)
     }
 
-    /// The key's value, expired or not.
+    /// Returns the key's value, even if it has expired.
     fn value(&self, key: &str) -> Option<&[u8]> {
         self.state.entries().get(key.as_bytes()).map(|version| version.value.as_ref())
     }
 
-    /// When the key expires, 0 for never.
+    /// Returns the key's expiry time, or 0 for none.
     fn expires_at_ms(&self, key: &str) -> Option<u64> {
         self.state.entries().get(key.as_bytes()).map(|version| version.expires_at_ms)
     }

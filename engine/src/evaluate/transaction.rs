@@ -1,4 +1,4 @@
-//! Transactions: commands evaluated one after the other over a view that shows what the earlier ones did.
+//! Transactions: commands are evaluated in sequence on an overlay that holds the earlier commands' writes.
 
 use super::{Context, Effect, Effects, Evaluation, Outcome, Stored, View, Walk, evaluate_single, oversized_value};
 use crate::command::{Command, CommandError, MAX_REWRITTEN_LEN, Range, Reply, Transaction};
@@ -8,7 +8,7 @@ use smallvec::smallvec;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Evaluates a transaction: all of its effects together, or none.
+/// Evaluates a transaction and returns its combined effects, or none if it is aborted.
 pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Context) -> Result<Outcome, V::Error> {
     for precondition in &transaction.preconditions {
         let revision = Evaluation { view, context }.visible(&precondition.key)?.map(|stored| stored.revision);
@@ -27,7 +27,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
         let error = match (command, &outcome.reply) {
             _ if !transaction.all_or_nothing => None,
             (_, Reply::Failed(error)) => Some(error.clone()),
-            // Whoever asked for all of them is told that it was too much, as of a command that failed.
+            // A page shorter than the client's limit counts as a failed command.
             (Command::ReadRange(query), Reply::Entries { entries, next: Some(_) }) => {
                 let count = entries.len();
                 ((count as u64) < u64::from(query.limit)).then_some(CommandError::TooManyRows { count })
@@ -36,7 +36,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
         };
         match (error, outcome.reply) {
             (Some(error), _) => return Ok(Outcome::read(Reply::RolledBack { index, error })),
-            // What scans find differs among replicas, so that it decides nothing (E2).
+            // Scan results differ between replicas, so they must not affect whether the transaction commits (E2).
             (None, reply @ Reply::Scanned { .. }) => {
                 let has_room = scanned < context.max_reply_len();
                 scanned += reply.size();
@@ -44,7 +44,8 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
                 replies.push(if has_room { reply } else { too_long() });
             }
             (None, reply) => {
-                // Neither mode lets the other commands stand: without its replies nobody knows what a transaction did.
+                // In both modes this cancels the whole transaction: without the replies, the client could not tell what
+                // it did.
                 replies_len += reply.values_len();
                 let max = context.max_reply_len();
                 if replies_len > max {
@@ -65,20 +66,20 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
     Ok(Outcome { reply: Reply::Transaction(replies), effects: overlay.into_effects()? })
 }
 
-/// What the transaction has done to a key so far.
+/// The transaction's latest change to a key.
 enum Change {
     Put { value: Bytes, expires_at_ms: u64 },
     Delete,
 }
 
-/// A view with a transaction's changes over it.
+/// A view that layers a transaction's changes over the base view.
 struct Overlay<'v, V> {
     base: &'v V,
     revision: Revision,
     flushed: bool,
     changes: BTreeMap<Bytes, Change>,
-    /// Keys that the changes add to those of the base, or of nothing after a flush. The base is not counted before
-    /// somebody asks: a transaction of single keys sees no more of it than these.
+    /// The net number of keys added to the base, or to the empty state after a flush. The base is counted only on
+    /// request, because a transaction on individual keys cannot access the rest of it.
     added: i64,
 }
 
@@ -114,13 +115,13 @@ impl<'v, V: View> Overlay<'v, V> {
         Ok(())
     }
 
-    /// One effect per key, in key order; what the transaction created and deleted again has none.
+    /// Returns one effect per key, in key order. A key that was created and deleted again has none.
     fn into_effects(self) -> Result<Effects, V::Error> {
         let mut effects: Effects = if self.flushed { smallvec![Effect::Flush] } else { smallvec![] };
         for (key, change) in self.changes {
             match change {
                 Change::Put { value, expires_at_ms } => effects.push(Effect::Put { key, value, expires_at_ms }),
-                // After a flush there is nothing to delete; without one, the key may have been made by this transaction.
+                // After a flush there is nothing to delete. Without one, the key may exist only in this transaction.
                 Change::Delete if self.flushed => {}
                 Change::Delete => {
                     if self.base.stored(&key)?.is_some() {
@@ -155,7 +156,7 @@ impl<V: View> View for Overlay<'_, V> {
 
     fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), V::Error> {
         let bounds = (range.start.as_ref(), range.end.as_ref());
-        // A BTreeMap panics on a start after the end.
+        // `BTreeMap::range` panics if the start is after the end.
         let empty = match bounds {
             (Bound::Included(start), Bound::Included(end)) => start > end,
             (Bound::Included(start) | Bound::Excluded(start), Bound::Included(end) | Bound::Excluded(end)) => {
@@ -198,8 +199,8 @@ impl<V: View> View for Overlay<'_, V> {
     }
 
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, V::Error> {
-        // Keys that the transaction made come with the first step. Those that it overwrote come where the base has
-        // them: a scan that began before the transaction has not seen them yet.
+        // Keys created by the transaction are returned in the first step. Overwritten keys are returned at their
+        // position in the base, so that a scan begun before the transaction still sees them.
         if cursor == 0 {
             for (key, change) in &self.changes {
                 if let Some(stored) = self.shown(change)

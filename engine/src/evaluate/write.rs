@@ -1,4 +1,4 @@
-//! What the commands that write do to one key, or to several that they name.
+//! Evaluates the write commands that list their keys.
 
 use super::{Effect, Effects, Evaluation, Outcome, Stored, View};
 use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Put, PutMode, Reply, Unmet};
@@ -8,7 +8,7 @@ use smallvec::smallvec;
 impl<V: View> Evaluation<'_, V> {
     pub(super) fn put(&self, put: &Put) -> Result<Outcome, V::Error> {
         if put.is_blind() && put.expiry == Expiry::Never {
-            // Nothing depends on the present version: looking it up and checking its value would cost as much as the write.
+            // Skip the lookup: the current version is irrelevant, and verifying it would cost as much as the write.
             let effect = Effect::Put { key: put.key.clone(), value: put.value.clone(), expires_at_ms: 0 };
             return Ok(Outcome { reply: Reply::Written(self.context.revision), effects: smallvec![effect] });
         }
@@ -89,7 +89,7 @@ impl<V: View> Evaluation<'_, V> {
         }
         let len = offset.saturating_add(bytes.len() as u64).max(present.len() as u64);
         Ok(self.changed_value(key, stored, len, || {
-            // `changed_value` has held `len` against the limit, so that these positions fit.
+            // `changed_value` has checked `len` against the limit, so these casts cannot truncate.
             let mut value = present.to_vec();
             value.resize(len as usize, 0);
             let start = offset as usize;
@@ -122,7 +122,7 @@ impl<V: View> Evaluation<'_, V> {
         Ok(if outcome.reply.is_failure() { outcome } else { Outcome { reply: Reply::Integer(sum), ..outcome } })
     }
 
-    /// A value that a command computed from the present one; it keeps its expiry.
+    /// Writes a value of `len` bytes derived from the current one, keeping the key's expiry.
     fn changed_value(
         &self,
         key: &Bytes,
@@ -152,7 +152,7 @@ impl<V: View> Evaluation<'_, V> {
             Err(error) => return Ok(Outcome::fail(error)),
             Ok(new) => new,
         };
-        // Never is later than every time; a time that has passed is earlier than every one that a visible key has.
+        // No expiry ranks after every time, and a past time ranks before the expiry of any visible key.
         let rank = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
         let new_rank = match new {
             ExpiresAt::Passed => 0,
@@ -176,7 +176,7 @@ impl<V: View> Evaluation<'_, V> {
         Ok(Outcome { reply: Reply::Integer(i64::from(effect.is_some())), effects: effect.into_iter().collect() })
     }
 
-    /// The absolute expiry that `expiry` asks for.
+    /// Resolves `expiry` to an absolute time.
     fn expiry(&self, expiry: Expiry, stored: Option<Stored<'_>>) -> Result<ExpiresAt, CommandError> {
         let at_ms = match expiry {
             Expiry::Never => return Ok(ExpiresAt::At(0)),
@@ -200,7 +200,7 @@ enum ExpiresAt {
     At(u64),
 }
 
-/// The error if the condition does not hold for the key's visible version.
+/// Returns an error if the key's visible version does not meet the condition.
 fn unmet_condition(condition: Option<&Condition>, stored: Option<&Stored<'_>>) -> Option<CommandError> {
     let holds = match (condition, stored) {
         (None, _) => true,
@@ -211,13 +211,13 @@ fn unmet_condition(condition: Option<&Condition>, stored: Option<&Stored<'_>>) -
     (!holds).then(|| CommandError::ConditionFailed { revision: stored.map(|stored| stored.revision) })
 }
 
-/// A decimal 64-bit integer as Redis takes it: an optional minus, no plus, no blanks, no leading zeros.
+/// Parses a decimal 64-bit integer as Redis does: an optional minus, no plus, no spaces and no leading zeros.
 fn parse_integer(text: &[u8]) -> Option<i64> {
-    // As long as the lowest one is. A value may have megabytes.
+    // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
     if text.len() > 20 {
         return None;
     }
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    // The round trip refuses "+1", "-0" and "007".
+    // The round trip rejects "+1", "-0" and "007".
     (number.to_string().as_bytes() == text).then_some(number)
 }

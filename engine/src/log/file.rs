@@ -1,8 +1,8 @@
-//! The log's files: preallocated, zeroed, used again.
+//! WAL files: preallocated, zeroed and recycled.
 //!
-//! A file is named by the position of its first byte (`<16 hex digits>.log`) and starts with a header page.
-//! `spare-<n>.log` waits to be used (again). The next file is prepared in the background before the writer
-//! gets there; a file gets its length and its header first and its name after, all durable.
+//! A file is named after the position of its first byte (`<16 hex digits>.log`) and starts with a header page. Files
+//! named `spare-<n>.log` await use or reuse. The next file is prepared in the background before the writer needs it.
+//! Its length and header are made durable before it is durably renamed into place.
 
 mod spares;
 
@@ -20,38 +20,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-/// How names of files begin that are being removed.
+/// Name prefix of files that are being removed.
 const GONE: &str = "gone-";
 const MAGIC: &[u8; 8] = b"SKINKLOG";
 /// Unit in which files are zeroed.
 const ZERO_STEP: usize = 256 << 10;
-/// Bytes at the start of a file that are zeroed also where the writer waits for it.
+/// Bytes at the start of a file that are zeroed even if the writer is waiting for the file.
 const ZEROED_FIRST: u64 = 512 << 10;
-/// Bytes of a write from which on its zeros take the disk longer than they save it.
+/// Average write size, in bytes, from which zeroing costs more disk time than it saves.
 const LONG_WRITE: u64 = 32 << 10;
 
-/// The number of this process among those that noted writes, before it is looked for.
+/// Placeholder for this process's outline number until the outline has been read.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Header page of a log file.
+/// Header page of a WAL file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogFileHeader {
     /// Position of the file's first byte.
     pub(super) first: LogPosition,
-    /// Length of every file of this log.
+    /// Length of every file of this WAL.
     pub(super) file_len: u64,
-    /// Changes whenever the file is used again.
+    /// Changes whenever the file is recycled.
     pub(super) epoch: u32,
     /// The data directory that the log belongs to.
     pub(super) directory: u64,
 }
 
-/// How a log is laid out.
+/// Layout of a WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogOptions {
     /// Length of a file, a multiple of the block length; bounds the longest frame.
     pub file_len: u64,
-    /// Files kept for use again, also where the log has not needed so many lately.
+    /// Number of spare files kept for recycling regardless of recent demand.
     pub spares: usize,
 }
 
@@ -67,26 +67,26 @@ pub(super) struct LogFile {
     pub(super) path: PathBuf,
     pub(super) first: LogPosition,
     pub(super) epoch: u32,
-    /// Of a file that this process has made new: the offset from which on it was never written.
+    /// For a file newly created by this process, the offset from which it has never been written.
     pub(super) unwritten: Option<u64>,
 }
 
-/// The files of a log.
+/// The files of a WAL.
 pub struct LogFiles {
     pub(super) environment: Environment,
     pub(super) folder: PathBuf,
     pub(super) options: LogOptions,
     pub(super) directory: u64,
-    /// Where writes are noted, and the number of this process there.
+    /// Directory of the outline files. `next_outline` is this process's number there.
     pub(super) outline: Option<PathBuf>,
     next_outline: AtomicU64,
-    /// Held while a file is made: two that are made for one position would replace each other.
+    /// Held while a file is being created; two files created for the same position would replace each other.
     pub(super) making: Mutex<()>,
-    /// Whether the writer waits for that.
+    /// Whether the writer is waiting for `making`.
     pub(super) is_awaited: AtomicBool,
-    /// How often a write to the log has begun, or ended.
+    /// Incremented at the start and at the end of every write.
     pub(super) writes: AtomicU64,
-    /// Bytes of a write, on average of the last ones.
+    /// Moving average of the write size, in bytes.
     usual_write_len: AtomicU64,
     shared: Mutex<Shared>,
 }
@@ -101,10 +101,10 @@ struct Shared {
 }
 
 impl LogFiles {
-    /// The log in a folder.
+    /// Creates a handle for the WAL in `folder`.
     ///
     /// # Panics
-    /// If the options are not usable.
+    /// If the file length is not a multiple of the block length, or is less than 8 blocks.
     pub fn new(environment: &Environment, folder: &Path, options: LogOptions, directory: u64) -> LogFiles {
         assert!(options.file_len.is_multiple_of(BLOCK as u64) && options.file_len >= 8 * BLOCK as u64);
         LogFiles {
@@ -122,18 +122,18 @@ impl LogFiles {
         }
     }
 
-    /// Notes writes in a folder, so that a start need not look for them.
+    /// Enables the outline in `folder`, which lets startup avoid scanning the WAL.
     #[must_use]
     pub fn with_outline(self, folder: &Path) -> LogFiles {
         LogFiles { outline: Some(folder.to_path_buf()), ..self }
     }
 
-    /// What is noted of the log.
+    /// Loads the whole outline.
     pub fn outline(&self) -> Outline {
         self.outline_from(LogPosition::new(0))
     }
 
-    /// What is noted of the log behind a position.
+    /// Loads the outline of the writes that end after `from`.
     pub fn outline_from(&self, from: LogPosition) -> Outline {
         let Some(folder) = &self.outline else { return Outline::default() };
         let outline = Outline::read(self.environment.disk.as_ref(), folder, from);
@@ -142,7 +142,7 @@ impl LogFiles {
         outline
     }
 
-    /// Where the last so many writes seem to begin, if any are noted.
+    /// Returns the outline's unverified hint for the start of the last `writes` writes.
     pub(super) fn tail_start(&self, writes: usize) -> Option<LogPosition> {
         super::outline::tail_start(self.environment.disk.as_ref(), self.outline.as_ref()?, writes)
     }
@@ -150,40 +150,40 @@ impl LogFiles {
     pub(super) fn outline_writer(&self) -> Option<OutlineWriter> {
         let folder = self.outline.as_ref()?;
         if self.next_outline.load(Ordering::Relaxed) == UNKNOWN {
-            // A number that was used would mix what two processes noted.
+            // Reusing a number would mix the records of two processes.
             let _ = self.outline();
         }
         let process = self.next_outline.fetch_add(1, Ordering::Relaxed);
         Some(OutlineWriter::new(&self.environment.disk, folder, process))
     }
 
-    /// A count that goes on with each write to the log, and whether there is one under way.
+    /// Returns a progress counter that advances with each write, and whether a write is in flight.
     pub fn writes(&self) -> (u64, bool) {
         let changes = self.writes.load(Ordering::Relaxed);
         (changes, changes % 2 == 1)
     }
 
-    /// The writer has written so many bytes at once.
+    /// Updates the average write size with a write of `len` bytes.
     pub(crate) fn note_write_len(&self, len: usize) {
         self.usual_write_len.store((self.usual_write_len() * 31 + len as u64) / 32, Ordering::Relaxed);
     }
 
-    /// Bytes of a write, on average of the last ones.
+    /// Returns the moving average of the write size, in bytes.
     pub(crate) fn usual_write_len(&self) -> u64 {
         self.usual_write_len.load(Ordering::Relaxed)
     }
 
-    /// Whether it pays to write zeros where the log is going to be written.
+    /// Returns whether writes are short enough to benefit from zeroing ahead.
     pub(super) fn are_writes_short(&self) -> bool {
         self.usual_write_len() < LONG_WRITE
     }
 
-    /// Longest body that a frame can have, with some room to spare in its file.
+    /// Returns the maximum body length of a frame, leaving some slack in its file.
     pub fn max_body_len(&self) -> usize {
         usize::try_from(self.options.file_len).unwrap_or(usize::MAX) - 4 * BLOCK
     }
 
-    /// Start of the file that holds a position.
+    /// Returns the start of the file that contains `position`.
     pub(super) fn first_of(&self, position: LogPosition) -> LogPosition {
         LogPosition::new(position.get() / self.options.file_len * self.options.file_len)
     }
@@ -192,10 +192,10 @@ impl LogFiles {
         self.folder.join(format!("{:016x}.log", first.get()))
     }
 
-    /// First positions of the files that are there, in order.
+    /// Returns the first position of each existing file, in order.
     ///
     /// # Errors
-    /// A name that does not belong here, or a folder that can't be read.
+    /// The directory is unreadable or contains an unexpected file.
     pub fn list(&self) -> Result<Vec<LogPosition>, Fault> {
         let mut firsts = Vec::new();
         for name in self.environment.disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))? {
@@ -206,8 +206,8 @@ impl LogFiles {
                 }
                 Ok(first) if digits.len() == 16 => {
                     return Err(Fault::Refused(format!(
-                        "{}: {first} is no multiple of the log's file length, {} bytes; the file length \
-                         (--log-file-mb) can't be changed once a data directory is made",
+                        "{}: {first} is not a multiple of the WAL file length, {} bytes; the file length \
+                        (--log-file-mb) cannot be changed after the data directory is created",
                         self.folder.join(&name).display(),
                         self.options.file_len
                     )));
@@ -215,7 +215,7 @@ impl LogFiles {
                 _ if digits.starts_with("spare-") || digits.starts_with(GONE) => {}
                 _ => {
                     return Err(Fault::Refused(format!(
-                        "{} is no file of this log; move it out of the data directory",
+                        "{} is not a WAL file; move it out of the data directory",
                         self.folder.join(&name).display()
                     )));
                 }
@@ -224,20 +224,19 @@ impl LogFiles {
         Ok(firsts)
     }
 
-    /// Where the files that are there start: what was appended below is gone since
-    /// [`drop_below`](LogFiles::drop_below).
+    /// Returns the start of the oldest file. Earlier data has been removed by [`drop_below`](LogFiles::drop_below).
     ///
     /// # Errors
-    /// Those of [`list`](LogFiles::list).
+    /// As [`list`](LogFiles::list).
     pub fn start(&self) -> Result<LogPosition, Fault> {
-        // The file that is written to is never dropped, so an empty list is that of a log to be made.
+        // The active file is never dropped, so an empty list means that the WAL has not been created yet.
         Ok(self.list()?.first().copied().unwrap_or(LogPosition::ZERO))
     }
 
-    /// Makes the file at `first` ready, if it is not yet, nor in use. For a thread in the background.
+    /// Prepares the file at `first`, unless it is already prepared or in use. Meant for a background thread.
     ///
     /// # Errors
-    /// A full disk: call again when there is room. Other faults of the disk.
+    /// Disk errors. If the disk is full, retry once space is available.
     pub fn prepare(&self, first: LogPosition) -> Result<(), Fault> {
         let _making = self.making.lock();
         {
@@ -252,9 +251,9 @@ impl LogFiles {
         Ok(())
     }
 
-    /// The file at `first`, prepared or made now.
+    /// Returns the file at `first`, creating it if it was not prepared.
     pub(super) fn take(&self, first: LogPosition) -> Result<LogFile, Fault> {
-        // What is half made has to do.
+        // Tell a background preparation to stop zeroing and finish early.
         self.is_awaited.store(true, Ordering::Relaxed);
         let _making = self.making.lock();
         self.is_awaited.store(false, Ordering::Relaxed);
@@ -269,7 +268,7 @@ impl LogFiles {
         Ok(file)
     }
 
-    /// Opens an existing file to go on writing in it.
+    /// Opens an existing file to resume writing.
     pub(super) fn open(&self, first: LogPosition, header: &LogFileHeader) -> Result<LogFile, Fault> {
         let path = self.path_of(first);
         let file = self.environment.disk.open(&path, Open::Durable).map_err(Fault::io("opening", &path))?;
@@ -277,8 +276,9 @@ impl LogFiles {
         Ok(LogFile { file, path, first, epoch: header.epoch, unwritten: None })
     }
 
-    /// Writes what is there once more. After a sync that failed, the system may have it in memory alone and take it for written: another
-    /// sync would do nothing. What is read for that is checked, as it takes the place of the only copy.
+    /// Rewrites a range with its current contents. After a failed sync, the kernel may hold the data only in memory yet
+    /// consider it clean, so another sync would do nothing. The data is verified first, because it overwrites the only
+    /// copy.
     fn write_again(&self, Range { start, end }: Range<LogPosition>) -> Result<(), Fault> {
         let first = self.first_of(start);
         let path = self.path_of(first);
@@ -290,13 +290,14 @@ impl LogFiles {
         };
         let bytes = read().map_err(Fault::sync(&path))?;
         if !super::frame::is_whole_write(bytes.as_slice(), start) {
-            return Err(Fault::corrupt(&path, offset, "the last write is not what it was when it was read before"));
+            return Err(Fault::corrupt(&path, offset, "the last WAL write changed since it was scanned"));
         }
         let write = disk.open(&path, Open::Durable).and_then(|file| file.write_all_at(bytes.as_slice(), offset));
         write.map_err(Fault::sync(&path))
     }
 
-    /// Makes durable what a scan found up to a position, and the names of the files. Nothing proves that `unproven` ever was.
+    /// Makes the scanned data up to `end` and the file names durable. `unproven` is a write that may never have been
+    /// durable.
     pub(super) fn make_durable(&self, end: LogPosition, unproven: Option<&Range<LogPosition>>) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
         let write_again = || unproven.map_or(Ok(()), |unproven| self.write_again(unproven.clone()));
@@ -304,8 +305,8 @@ impl LogFiles {
         crate::files::all_at_once(disk, &[&write_again, &|| self.sync_end(end), &sync_names])
     }
 
-    /// Makes what is in the last two files up to a position durable; at the start of a file, the end of the one
-    /// before it may be the last write.
+    /// Syncs the last two files up to `end`. If `end` is at the start of a file, the last write may be in the previous
+    /// one.
     fn sync_end(&self, end: LogPosition) -> Result<(), Fault> {
         let last = self.first_of(end);
         for first in self.list()? {
@@ -321,13 +322,13 @@ impl LogFiles {
     fn make(&self, first: LogPosition, in_background: bool) -> Result<LogFile, Fault> {
         let disk = &self.environment.disk;
         let path = self.path_of(first);
-        // Prepared by the process before, and not used.
+        // Reuse a file that the previous process prepared but never used.
         if let Ok(file) = disk.open(&path, Open::Read)
             && let Ok(header) = self.header(file.as_ref(), first)
             && file.len().is_ok_and(|len| len >= self.options.file_len)
         {
             let file = disk.open(&path, Open::Durable).map_err(Fault::io("opening", &path))?;
-            // That process may have ended before its name was durable.
+            // That process may have died before the file's name was durable.
             disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))?;
             return Ok(LogFile { file, path, first, epoch: header.epoch, unwritten: None });
         }
@@ -358,17 +359,17 @@ impl LogFiles {
             file.write_all_at(page.as_slice(), 0)?;
             Ok((spare, LogFile { file, path: path.clone(), first, epoch, unwritten }))
         };
-        let (spare, file) = attempt().map_err(Fault::io("making the log file", &path))?;
-        // Its length, too: one that has its name and is shorter was damaged.
+        let (spare, file) = attempt().map_err(Fault::io("creating WAL file", &path))?;
+        // Sync the length too, so that a short file with its final name always means corruption.
         file.file.sync_data().map_err(Fault::sync(&spare))?;
-        disk.rename(&spare, &path).map_err(Fault::io("making the log file", &path))?;
+        disk.rename(&spare, &path).map_err(Fault::io("creating WAL file", &path))?;
         disk.sync_folder(&self.folder).map_err(Fault::sync(&self.folder))?;
         Ok(file)
     }
 
-    /// Writes zeros to a new file, as a short write to space that was never written costs twice as much: to all of it where there is
-    /// time, else to what is enough for the first moments, and no more as soon as the log's writes are long ones. What is left out
-    /// reads as zeros, too. Answers with how far it got.
+    /// Zeroes a new file, because a short write to never-written space costs twice as much. Covers the whole file if
+    /// there is time, otherwise only its start, and stops as soon as the WAL's writes become long. The remainder also
+    /// reads as zeros. Returns the offset reached.
     pub(super) fn zero(&self, file: &dyn DiskFile, in_background: bool) -> std::io::Result<u64> {
         let mut zeros = if in_background { BlockBuffer::of_huge_pages() } else { BlockBuffer::new() };
         zeros.resize(ZERO_STEP.min(self.options.file_len as usize));
@@ -383,7 +384,7 @@ impl LogFiles {
             let started = Instant::now();
             file.write_all_at(&zeros.as_slice()[..step as usize], at)?;
             if has_time && !self.is_awaited.load(Ordering::Relaxed) {
-                // The log itself writes to the same disk.
+                // Throttle, because the WAL writer shares the disk.
                 std::thread::sleep(started.elapsed());
             }
             at += step;
@@ -395,17 +396,17 @@ impl LogFiles {
         let path = self.path_of(first);
         let mut page = vec![0; PAGE_LEN];
         file.read_exact_at(&mut page, 0).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => Fault::corrupt(&path, 0, "it is shorter than its header"),
+            std::io::ErrorKind::UnexpectedEof => Fault::corrupt(&path, 0, "file is shorter than its header"),
             _ => Fault::io("reading", &path)(error),
         })?;
         let header: LogFileHeader = page::decode(MAGIC, &page).map_err(|what| Fault::corrupt(&path, 0, what))?;
         if (header.first, header.file_len, header.directory) != (first, self.options.file_len, self.directory) {
-            return Err(Fault::corrupt(&path, 0, format!("its header says {header:?}: it belongs to another log")));
+            return Err(Fault::corrupt(&path, 0, format!("file belongs to another log: its header is {header:?}")));
         }
         Ok(header)
     }
 
-    /// Whether the log can go on in another file without more room on the disk.
+    /// Returns whether the WAL can switch to another file without allocating disk space.
     pub fn has_next(&self) -> bool {
         let (newest, is_prepared) = {
             let shared = self.shared.lock();
@@ -414,22 +415,22 @@ impl LogFiles {
         is_prepared || newest.is_some_and(|newest| !self.needs_room(newest.plus(self.options.file_len)))
     }
 
-    /// Whether making the file at `first` takes room: it is not there from the process before, and nor is one to use again.
+    /// Returns whether creating the file at `first` needs disk space: it does not exist yet and there is no spare.
     pub fn needs_room(&self, first: LogPosition) -> bool {
         self.environment.disk.metadata(&self.path_of(first)).is_err()
             && self.spares().is_ok_and(|spares| spares.is_empty())
     }
 
-    /// Whether there are files before the one that is written to.
+    /// Returns whether any file precedes the active one.
     pub fn has_old(&self) -> bool {
         let newest = self.shared.lock().newest;
         self.list().is_ok_and(|files| files.first().copied() < newest)
     }
 
-    /// Bytes that the log's files take on the disk.
+    /// Returns the disk space used by the WAL's files, in bytes.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Disk errors.
     pub fn disk_bytes(&self) -> Result<u64, Fault> {
         let names = self.environment.disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))?;
         let sizes = names.iter().filter_map(|name| self.environment.disk.metadata(&self.folder.join(name)).ok());

@@ -1,4 +1,4 @@
-//! A log write that goes on while its writer does something else (`docs/decisions/0041-long-writes.md`).
+//! Asynchronous WAL writes, which let the writer's thread do other work during a long write.
 
 use super::file::LogFiles;
 use crate::env::{BlockBuffer, DiskFile};
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 
-/// Whole blocks, and their place.
+/// Whole blocks and their destination.
 pub(super) struct Write {
     pub(super) files: Arc<LogFiles>,
     pub(super) file: Arc<dyn DiskFile>,
@@ -16,11 +16,11 @@ pub(super) struct Write {
     pub(super) buffer: BlockBuffer,
 }
 
-/// The buffer of a write that is over, and whether it is durable.
+/// The buffer and result of a completed write.
 pub(super) type Written = (BlockBuffer, io::Result<()>);
 
 impl Write {
-    /// Waits for the disk.
+    /// Performs the write, blocking until it is durable.
     pub(super) fn perform(self) -> Written {
         self.files.writes.fetch_add(1, Ordering::Relaxed);
         let result = self.file.write_all_at(self.buffer.as_slice(), self.offset);
@@ -29,10 +29,11 @@ impl Write {
     }
 }
 
-/// Does one write at a time. Without a thread it does so when it is waited for, which is the latest that one with a thread could.
+/// Performs one write at a time. Without a thread, the write runs in `wait`, the latest point at which a thread could
+/// finish it.
 #[derive(Default)]
 pub(super) struct Flusher {
-    /// A thread is to be started with the first write: most logs have none that is begun.
+    /// Whether to start a thread on the first write. Most WALs never write asynchronously.
     pub(super) may_have_thread: bool,
     thread: Option<Thread>,
     put_off: Option<Write>,
@@ -53,33 +54,33 @@ impl Thread {
 }
 
 impl Flusher {
-    /// Begins a write. The one before must have been waited for.
+    /// Starts a write. The caller must have waited for the previous one.
     pub(super) fn begin(&mut self, write: Write) {
         if std::mem::take(&mut self.may_have_thread) {
-            // Where the system has no more threads, it only takes longer.
+            // If no thread can be spawned, writes are merely slower.
             self.thread = Thread::start().ok();
         }
         match &self.thread {
             Some(thread) => {
                 self.put_off = thread.writes.send(write).err().map(|refused| refused.0);
-                // Where no core is idle, the disk would be until this thread's time is up.
+                // With no idle CPU, the disk would otherwise sit idle until this thread's time slice ends.
                 thread::yield_now();
             }
             None => self.put_off = Some(write),
         }
     }
 
-    /// Waits for the write that was begun.
+    /// Waits for the write in flight.
     pub(super) fn wait(&mut self) -> Written {
         let written = match self.put_off.take() {
             Some(write) => Some(write.perform()),
             None => self.thread.as_ref().and_then(|thread| thread.written.recv().ok()),
         };
-        written.unwrap_or_else(|| (BlockBuffer::new(), Err(io::Error::other("the log's thread has ended"))))
+        written.unwrap_or_else(|| (BlockBuffer::new(), Err(io::Error::other("the WAL writer thread has exited"))))
     }
 }
 
-/// Whoever opens the log next must not meet a write of this one.
+/// Joins the thread, so that no write is still in flight when the WAL is reopened.
 impl Drop for Flusher {
     fn drop(&mut self) {
         if let Some(Thread { writes, handle, .. }) = self.thread.take() {

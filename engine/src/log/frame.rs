@@ -8,8 +8,8 @@
 //! | 6 | 2 | reserved | 0 |
 //! | 8 | 4 | body_len | |
 //! | 12 | 4 | body_crc | CRC-32 over the body |
-//! | 16 | 4 | epoch | of the file: a used file's old frames have another one |
-//! | 20 | 4 | nonce | of the process that wrote it |
+//! | 16 | 4 | epoch | of the file; stale frames in a recycled file have a different one |
+//! | 20 | 4 | nonce | of the process that wrote the frame |
 //! | 24 | 8 | position | where this frame starts |
 //! | 32 | 8 | write_start | where its write starts |
 //!
@@ -20,19 +20,20 @@ use crate::position::LogPosition;
 
 /// Length of a frame's head.
 pub const HEAD_LEN: usize = 40;
-/// Most bytes that a frame takes besides its body.
+/// Maximum size of a frame excluding its body, in bytes.
 pub const MAX_FRAME_OVERHEAD: usize = HEAD_LEN + 8;
 
-/// What a frame holds.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameKind {
-    /// A batch's payload. Walking the log skips its body.
+    /// A batch's payload. Scans skip its body.
     Payload,
-    /// What the ordering has to remember of one cycle, as one atomic unit.
+    /// The ordering layer's persistent state changes from one cycle, as one atomic unit.
     Ordering,
-    /// Nothing more is in this file; the log goes on in the next.
+    /// Marks the end of this file; the WAL continues in the next one.
     End,
-    /// All before is durable. Written when the log falls idle, so that damage of the last real write can be told from a torn one.
+    /// Proves that all earlier frames are durable. Written when the WAL goes idle, so that corruption of the last real
+    /// write can be distinguished from a torn write.
     Seal,
 }
 
@@ -60,26 +61,26 @@ impl FrameKind {
 /// A frame's head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHead {
-    /// What the body is.
+    /// Frame type.
     pub kind: FrameKind,
-    /// Whether it ends its write.
+    /// Whether this is the last frame of its write.
     pub is_last: bool,
-    /// Bytes of body.
+    /// Body length in bytes.
     pub body_len: u32,
     /// CRC-32 of the body.
     pub body_crc: u32,
     /// The file's epoch.
     pub epoch: u32,
-    /// The process.
+    /// Identifies the writing process.
     pub nonce: u32,
-    /// Where it starts.
+    /// Start of the frame.
     pub position: LogPosition,
-    /// Where its write starts.
+    /// Start of the write that contains the frame.
     pub write_start: LogPosition,
 }
 
 impl FrameHead {
-    /// Its bytes.
+    /// Encodes the head.
     pub fn encode(&self) -> [u8; HEAD_LEN] {
         let mut bytes = [0; HEAD_LEN];
         bytes[4] = self.kind.code();
@@ -95,7 +96,7 @@ impl FrameHead {
         bytes
     }
 
-    /// Reads a head; `None` if the bytes are none.
+    /// Decodes a head. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8; HEAD_LEN]) -> Option<FrameHead> {
         let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
@@ -114,18 +115,18 @@ impl FrameHead {
         })
     }
 
-    /// Bytes from this frame's start to the end of its body, padded to 8.
+    /// Returns the frame's total length, padded to 8 bytes.
     pub fn len(&self) -> u64 {
         frame_len(self.body_len as usize)
     }
 }
 
-/// Length of a frame with a body of this length.
+/// Returns the padded length of a frame with a body of `body_len` bytes.
 pub fn frame_len(body_len: usize) -> u64 {
     ((HEAD_LEN + body_len) as u64).next_multiple_of(8)
 }
 
-/// Whether bytes are all frames of the write that starts at a position, each with its checksums right.
+/// Returns whether `bytes` holds every frame of the write at `start`, with valid checksums.
 pub(super) fn is_whole_write(bytes: &[u8], start: LogPosition) -> bool {
     let mut at = 0;
     while let Some(head) = bytes.get(at..).and_then(<[u8]>::first_chunk).and_then(FrameHead::decode) {
@@ -147,7 +148,7 @@ mod tests {
     use crate::position::LogPosition;
 
     #[test]
-    fn the_layout_is_version_1() {
+    fn layout_matches_version_1() {
         let head = FrameHead {
             kind: FrameKind::Ordering,
             is_last: true,

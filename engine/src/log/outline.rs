@@ -1,21 +1,22 @@
-//! The outline of a log: what a start needs of it, in one piece.
+//! The outline: a sidecar index that holds, contiguously, everything startup needs from the WAL.
 //!
-//! The log is written past the system's cache, and most of it is payloads. A start that walked it would wait for the disk
-//! at each of tens of thousands of heads. So each write is noted in a small file before it begins, with the frames in it that
-//! are not payloads; that file is written through the cache, where it stays when the process is killed.
+//! The WAL bypasses the page cache and consists mostly of payloads, so scanning it at startup would take a disk read
+//! for each of tens of thousands of heads. Instead, each write is recorded in a small file before it starts, together
+//! with its non-payload frames. That file goes through the page cache, which survives a process kill.
 //!
 //! ```text
-//! outline:  | head | write 1 | write 2 | ... | write n |      write k + 1 is noted when write k is durable
-//! log:      | payloads .. ordering | payloads .. ordering | ...
+//! outline:  | head | write 1 | write 2 | ... | write n |      write k + 1 is recorded once write k is durable
+//! WAL:      | payloads .. ordering | payloads .. ordering | ...
 //! ```
 //!
-//! Of each process, all noted writes but the last one were durable: the log needs to be looked at only for the last one and what is
-//! behind it. After a kill, nothing is behind it. After a power cut the end of the outline may be lost, so it proves
-//! nothing about the end of the log then; the machine's boot tells the two apart. An outline is of use or not there: whatever is
-//! wrong with it, the log is walked.
+//! For each process, every recorded write except the last was durable, so the WAL has to be read only from that last
+//! write on. After a kill, nothing follows it. After a power cut the end of the outline may be lost, so it proves
+//! nothing about the end of the WAL; the boot id distinguishes the two cases. The outline is only an optimization: if
+//! it is missing or invalid, the WAL is scanned.
 //!
-//! Files are `outline/<first position of the log file>-<number of the process>.out`. A head: magic, version, boot, CRC-32. A
-//! record: CRC-32 of what follows, its length, start and end of the write, then whole frames as they are in the log.
+//! Files are named `outline/<first position of the WAL file>-<process number>.out`. The file head holds the magic,
+//! version, CRC-32 and boot id. Each record holds a CRC-32 of its remainder, its length, the start and end of the
+//! write, and then whole frames as they appear in the WAL.
 
 use super::frame::{FrameHead, FrameKind, HEAD_LEN};
 use crate::env::{Disk, DiskFile, Open};
@@ -31,43 +32,43 @@ const VERSION: u32 = 1;
 const FILE_HEAD_LEN: usize = 24;
 /// CRC, length, start, end.
 const RECORD_HEAD_LEN: usize = 24;
-/// Longest file that is read, in bytes: one that is longer is no outline of a log file.
+/// Maximum file length in bytes; a longer file cannot be the outline of one WAL file.
 const MAX_LEN: u64 = 1 << 30;
-/// Bytes that are read at a time of what is stepped over; few in tests, so that some are needed.
+/// Read size in bytes when skipping records; small in tests, so that they need several reads.
 const WINDOW: u64 = if cfg!(test) { 200 } else { 64 << 10 };
 
-/// A write as it was noted.
+/// A write recorded in the outline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NotedWrite {
-    /// Where the next one starts, if that is in the same file.
+    /// Start of the next write, if that is in the same file.
     pub(super) end: LogPosition,
-    /// Its frames but for payloads, with their bodies.
+    /// The non-payload frames, with their bodies.
     pub(super) frames: Vec<(FrameHead, Bytes)>,
-    /// Which process noted it, as they follow each other.
+    /// Sequence number of the process that recorded the write.
     process: u64,
     is_last: bool,
 }
 
-/// What is noted of a log.
+/// The WAL's sidecar index, loaded into memory.
 #[derive(Debug, Default)]
 pub struct Outline {
     writes: BTreeMap<LogPosition, NotedWrite>,
-    /// The process of which something was noted last.
+    /// The most recent process with a recorded write.
     newest: Option<u64>,
-    /// The last write that was begun, if that is known: nothing was lost since.
+    /// The last write started, if no outline data can have been lost since.
     last: Option<(LogPosition, LogPosition)>,
     /// Number for the next process.
     next_process: u64,
 }
 
 impl Outline {
-    /// Reads what is there of the writes that end behind a position. What can't be used is left out.
+    /// Loads the recorded writes that end after `from`, skipping unusable data.
     pub(crate) fn read(disk: &dyn Disk, folder: &Path, from: LogPosition) -> Outline {
         let mut outline = Outline::default();
         let names = names(disk, folder);
         for (number, (process, _, name)) in names.iter().enumerate() {
             outline.next_process = process + 1;
-            // A process that went on with a later log file has written nothing behind its start in this one.
+            // If the same process has a later file starting at or before `from`, this file has nothing after `from`.
             let is_over = |(of, first, _): &(u64, u64, String)| of == process && *first <= from.get();
             if names.get(number + 1).is_some_and(is_over) {
                 outline.last = None;
@@ -97,14 +98,15 @@ impl Outline {
             rest.advance(record.bytes.len());
         }
         if !rest.is_empty() {
-            // Something else was begun there.
+            // The incomplete record belongs to a later write.
             self.last = None;
         }
     }
 
-    /// A process notes another write.
+    /// Accounts for another write recorded by `process`.
     fn go_on(&mut self, process: u64, start: LogPosition) {
-        // It goes on where it found the end: what one before it had noted from there on never was.
+        // A new process resumes at the end it found, so writes that earlier processes recorded from there on never
+        // completed.
         if self.newest != Some(process) {
             self.newest = Some(process);
             drop(self.writes.split_off(&start));
@@ -116,25 +118,25 @@ impl Outline {
         }
     }
 
-    /// A write that was durable, if one is noted there.
+    /// Returns the write recorded at `start` if it is known to be durable.
     pub(super) fn durable(&self, start: LogPosition, epoch: u32) -> Option<&NotedWrite> {
         let write = self.writes.get(&start).filter(|write| !write.is_last)?;
         write.frames.iter().all(|(head, _)| head.epoch == epoch).then_some(write)
     }
 
-    /// Where the last write that was begun ends, if the log is known to end there or before, and not before `position`.
+    /// Returns an upper bound on the end of the WAL, if the last write started is known and spans `position`.
     pub(super) fn known_end(&self, position: LogPosition) -> Option<LogPosition> {
         let (start, end) = self.last?;
         (start <= position && position <= end).then_some(end)
     }
 
-    /// Number for the next process.
+    /// Returns the number for the next process.
     pub(super) fn next_process(&self) -> u64 {
         self.next_process
     }
 }
 
-/// Where the last so many writes begin that the newest file notes. Nothing of it is checked: it is where to look.
+/// Returns the start of the last `writes` writes in the newest outline file. The result is an unverified hint.
 pub(super) fn tail_start(disk: &dyn Disk, folder: &Path, writes: usize) -> Option<LogPosition> {
     let (_, _, name) = names(disk, folder).pop()?;
     let mut starts = VecDeque::new();
@@ -148,7 +150,7 @@ pub(super) fn tail_start(disk: &dyn Disk, folder: &Path, writes: usize) -> Optio
     starts.front().copied()
 }
 
-/// Process, first position and name of each file, oldest first.
+/// Returns the process number, first position and name of each file, oldest first.
 fn names(disk: &dyn Disk, folder: &Path) -> Vec<(u64, u64, String)> {
     let names = disk.list(folder).unwrap_or_default().into_iter();
     let mut names: Vec<_> =
@@ -162,18 +164,18 @@ fn parse_name(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(first, 16).ok()?, process.parse().ok()?))
 }
 
-/// What is of use of a file.
+/// The relevant part of an outline file.
 struct NotedFile {
-    /// The boot.
+    /// Boot id.
     written_in: u64,
-    /// Where the first write starts, if it is not among the records.
+    /// Start of the first write, if its record was skipped.
     stepped_over: Option<LogPosition>,
     records: Bytes,
 }
 
 impl NotedFile {
-    /// Reads it. Most of a long log is of no use any more: the first writes are stepped over unseen as long as their start and end say so,
-    /// but for the last one, which says how the log ends.
+    /// Reads an outline file. Most of a long WAL is obsolete, so leading records are skipped unverified while `is_over`
+    /// accepts their start and end. The last record is always kept, because it tells where the WAL ends.
     fn read(
         disk: &dyn Disk,
         path: &Path,
@@ -184,7 +186,7 @@ impl NotedFile {
         let mut window = vec![0; usize::try_from(len.min(WINDOW)).ok()?];
         file.read_exact_at(&mut window, 0).ok()?;
         let written_in = decode_head(&window)?;
-        // Where the window begins, and where the next record does.
+        // File offsets of the window and of the next record.
         let (mut first, mut at) = (0, FILE_HEAD_LEN as u64);
         let mut stepped_over = None;
         while at + RECORD_HEAD_LEN as u64 <= len {
@@ -217,14 +219,14 @@ fn encode_head(boot: u64) -> [u8; FILE_HEAD_LEN] {
     bytes
 }
 
-/// The boot in which a file was written.
+/// Returns the id of the boot during which the file was written.
 fn decode_head(bytes: &[u8]) -> Option<u64> {
     let head: [u8; FILE_HEAD_LEN] = bytes.get(..FILE_HEAD_LEN)?.try_into().ok()?;
     let boot = u64::from_le_bytes(head[16..].try_into().ok()?);
     (head == encode_head(boot)).then_some(boot)
 }
 
-/// A file with one record, whose checksums are right and whose places and frames are these bytes: for fuzzing.
+/// Wraps `data` (positions and frames) in a one-record outline file with valid checksums, for fuzzing.
 #[cfg(feature = "testing")]
 pub(crate) fn around(data: &[u8]) -> Vec<u8> {
     let mut record = vec![0; 8];
@@ -258,32 +260,32 @@ fn encode_record(start: LogPosition, end: LogPosition, write: &[u8], record: &mu
     record[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Start and end of a write, and the bytes of its record.
+/// Returns the start and end of a write and the length of its record.
 fn decode_record_head(head: &[u8; RECORD_HEAD_LEN]) -> Option<(LogPosition, LogPosition, usize)> {
     let position = |at: usize| Some(LogPosition::new(u64::from_le_bytes(*head[at..].first_chunk()?)));
     let len = u32::from_le_bytes(*head[4..].first_chunk()?);
     Some((position(8)?, position(16)?, RECORD_HEAD_LEN.checked_add(len as usize)?))
 }
 
-/// A record, of which only the lengths were looked at.
+/// A record whose lengths have been checked, but not its checksum.
 struct Record {
     /// Where the write starts and ends.
     start: LogPosition,
     end: LogPosition,
-    /// All of it.
+    /// The whole record.
     bytes: Bytes,
 }
 
 impl Record {
-    /// The one at the start of something.
+    /// Parses the record at the start of `bytes`.
     fn of(bytes: &Bytes) -> Option<Record> {
         let (start, end, whole) = decode_record_head(bytes.first_chunk()?)?;
         (start < end && whole <= bytes.len()).then(|| Record { start, end, bytes: bytes.slice(..whole) })
     }
 
-    /// The frames in it, if it is what was written.
+    /// Returns the record's frames, or `None` if it is corrupt.
     fn frames(&self) -> Option<Vec<(FrameHead, Bytes)>> {
-        // It is of the bodies, too.
+        // This checksum also covers the frame bodies.
         let crc = u32::from_le_bytes(*self.bytes.first_chunk()?);
         if crc32fast::hash(&self.bytes[4..]) != crc {
             return None;
@@ -305,12 +307,12 @@ impl Record {
     }
 }
 
-/// Notes the writes of one process. Where it can't, there is no outline from then on: nothing depends on it.
+/// Records the writes of one process. After an error it deletes the outline and stops, since nothing depends on it.
 pub(super) struct OutlineWriter {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     process: u64,
-    /// Of which log file it notes writes, where, and up to which byte.
+    /// The WAL file being indexed, its outline file, and that file's length.
     file: Option<(LogPosition, Arc<dyn DiskFile>, u64)>,
     record: Vec<u8>,
     has_failed: bool,
@@ -322,13 +324,14 @@ impl OutlineWriter {
         OutlineWriter { disk, folder, process, file: None, record: Vec::new(), has_failed: false }
     }
 
-    /// A write of these bytes is about to begin; all before it is durable.
+    /// Records a write that is about to start. All earlier writes must be durable.
     pub(super) fn note(&mut self, log_file: LogPosition, start: LogPosition, bytes: &[u8]) {
         if self.has_failed || self.try_note(log_file, start, bytes).is_ok() {
             return;
         }
         self.has_failed = true;
-        // What is noted last says how the log ends, which is so no longer; and without that, what was noted before it would.
+        // The last record would now misstate the end of the WAL, and so would any earlier one: delete all outline
+        // files.
         self.file = None;
         drop_below(self.disk.as_ref(), &self.folder, LogPosition::new(u64::MAX));
     }
@@ -348,7 +351,7 @@ impl OutlineWriter {
                 }
                 result => result?,
             };
-            // Of a boot that is not known, nothing is concluded.
+            // No conclusions are drawn from an unknown boot id.
             file.write_all_at(&encode_head(self.disk.boot().unwrap_or_default()), 0)?;
             self.file = Some((log_file, file, FILE_HEAD_LEN as u64));
         }
@@ -364,11 +367,11 @@ impl OutlineWriter {
     }
 }
 
-/// Removes the outlines of log files that are gone: those before `first`.
+/// Removes the outlines of the dropped WAL files before `first`.
 pub(super) fn drop_below(disk: &dyn Disk, folder: &Path, first: LogPosition) {
     for name in disk.list(folder).unwrap_or_default() {
         if parse_name(&name).is_some_and(|(of, _)| of < first.get()) {
-            // It is of no use, and does no harm.
+            // A leftover file is harmless.
             let _ = disk.remove_file(&folder.join(name));
         }
     }

@@ -1,11 +1,11 @@
-//! Reading a log back: walking its frames by their heads, and telling a torn end from damage.
+//! WAL scanning: follows the frame heads and distinguishes a torn final write from corruption.
 //!
-//! The end of the log is where no frame is that belongs there. If a later write starts anywhere behind that
-//! point, all before it was durable once, so the hole is damage. If none does, the last write was torn, and as
-//! it was never reported durable, it is left out as a whole.
+//! The WAL ends at the first position without a valid frame. If a later write starts anywhere past that position,
+//! everything before it was once durable, so the gap is corruption. Otherwise the last write was torn; it was never
+//! reported durable and is discarded entirely.
 //!
-//! A log may be written while it is read (`skink verify`). So what a later write proves to be durable is read once more
-//! before it is called damaged: it may have come in between.
+//! The WAL may be written while it is being read (`skink verify`). Data that a later write proves durable is therefore
+//! read again before it is reported as corrupt, since it may have been written in the meantime.
 
 use super::file::{LogFileHeader, LogFiles};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN};
@@ -21,28 +21,28 @@ use std::sync::Arc;
 /// A frame that a scan found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// Where it starts.
+    /// Start position.
     pub position: LogPosition,
-    /// What it is.
+    /// Frame type.
     pub kind: FrameKind,
-    /// Bytes of its body.
+    /// Body length in bytes.
     pub body_len: u32,
-    /// The body, of [`FrameKind::Ordering`] frames alone; its checksum was checked.
+    /// The verified body of a [`FrameKind::Ordering`] frame; empty for other frames.
     pub body: Bytes,
 }
 
-/// What a scan found.
+/// The result of a WAL scan.
 #[derive(Clone)]
 pub struct LogScan {
-    /// Where it began.
+    /// Position at which the scan started.
     pub start: LogPosition,
     /// Payload and ordering frames from the start position on.
     pub frames: Vec<Frame>,
-    /// Where the next write goes.
+    /// Position of the next write.
     pub end: LogPosition,
-    /// Bytes of a torn last write that were left out, at least; 0 if the log ends cleanly.
+    /// Lower bound on the bytes discarded from a torn final write; 0 if the WAL ends cleanly.
     pub torn: u64,
-    /// Whether the process before stopped in order, and nothing was written since.
+    /// Whether the previous process shut down gracefully and nothing was written since.
     pub(super) is_clean_end: bool,
     /// The last write, if nothing proves that it was durable.
     pub(super) unproven: Option<Range<LogPosition>>,
@@ -53,27 +53,27 @@ struct OpenFile {
     file: Arc<dyn DiskFile>,
     header: LogFileHeader,
     first: LogPosition,
-    /// Its length; shorter than it should be after a power cut while it was made.
+    /// File length. It can be too short after a power cut during the file's creation.
     len: u64,
     window: RefCell<Window>,
 }
 
 impl OpenFile {
-    /// The file as it is now: what was read of it before is forgotten.
+    /// Discards the read buffer, so that the next read sees the file's current contents.
     fn anew(&self) -> &OpenFile {
         self.window.take();
         self
     }
 }
 
-/// Least and most bytes that are read at a time. Steps over long payloads read little, so that they are not read
-/// with the heads; short steps read more and more ahead.
+/// Minimum and maximum read size in bytes. Reads stay small when skipping large payloads, so that only the heads are
+/// read; short skips grow the read-ahead.
 const MIN_WINDOW: u64 = 4 << 10;
 const MAX_WINDOW: u64 = 256 << 10;
-/// Steps up to this are short, in bytes.
+/// Longest skip that counts as short, in bytes.
 const SHORT_STEP: u64 = 16 << 10;
 
-/// What was read last of a file.
+/// Read buffer for one file.
 #[derive(Default)]
 struct Window {
     start: u64,
@@ -81,7 +81,7 @@ struct Window {
 }
 
 impl Window {
-    /// Fills `bytes` from an offset on; they are inside the file.
+    /// Fills `bytes` from `offset`. The range must lie within the file.
     fn read(&mut self, open: &OpenFile, offset: u64, bytes: &mut [u8]) -> std::io::Result<()> {
         let end = self.start + self.bytes.len() as u64;
         if offset < self.start || offset + bytes.len() as u64 > end {
@@ -104,7 +104,7 @@ impl Window {
     }
 }
 
-/// A place in the scan: frames before it are of complete writes.
+/// One write in a scan: the number of frames from earlier, complete writes, and this write's own heads.
 struct WriteMark {
     frames: usize,
     heads: Vec<FrameHead>,
@@ -123,12 +123,12 @@ impl LogFiles {
         Ok(Some(OpenFile { file, header, first, len, window: RefCell::default() }))
     }
 
-    /// The same, for a scan: it would take the end of a file that was cut short for the end of the log.
+    /// Opens a file for a scan and rejects a truncated one, whose end would be mistaken for the end of the WAL.
     fn open_whole(&self, first: LogPosition) -> Result<OpenFile, Fault> {
         let open = self.open_to_read(first)?.ok_or_else(|| missing(self, first))?;
         if open.len < self.options.file_len {
             let what = format!(
-                "the file ends here, and was made with {} bytes; restore it, or the whole data directory, from a backup",
+                "WAL file is truncated, expected {} bytes; restore it, or the whole data directory, from a backup",
                 self.options.file_len
             );
             return Err(Fault::corrupt(&self.path_of(first), open.len, what));
@@ -136,7 +136,7 @@ impl LogFiles {
         Ok(open)
     }
 
-    /// For `map_err`. The path is put together only then: that takes longer than to read a head.
+    /// Returns a `map_err` closure. The path is built lazily, because that takes longer than reading a head.
     fn unreadable(&self, open: &OpenFile) -> impl FnOnce(std::io::Error) -> Fault {
         move |error| Fault::io("reading", &self.path_of(open.first))(error)
     }
@@ -154,7 +154,7 @@ impl LogFiles {
         Ok(true)
     }
 
-    /// The frame head at a position, if one is there that belongs there.
+    /// Returns the frame head at `position` if it is valid for that position and file.
     fn head_at(&self, open: &OpenFile, position: LogPosition) -> Result<Option<FrameHead>, Fault> {
         let mut bytes = [0; HEAD_LEN];
         if !self.read_at(open, position, &mut bytes)? {
@@ -173,7 +173,8 @@ impl LogFiles {
         })
     }
 
-    /// Whether a write starts at a block. Reads its head alone: a search through a file would else read all of it.
+    /// Returns whether a write starts at this block. Bypasses the read buffer, which would make a search read the whole
+    /// file.
     fn starts_write(&self, open: &OpenFile, position: LogPosition) -> Result<bool, Fault> {
         let mut bytes = [0; HEAD_LEN];
         let offset = position.since(open.first);
@@ -181,7 +182,7 @@ impl LogFiles {
             return Ok(false);
         }
         open.file.read_exact_at(&mut bytes, offset).map_err(self.unreadable(open))?;
-        // Most blocks of a file that was prepared are empty.
+        // Most blocks of a preallocated file are empty.
         let is_empty = bytes[..8] == [0; 8];
         Ok(!is_empty && self.head_of(open, position, &bytes).is_some_and(|head| head.write_start == position))
     }
@@ -194,10 +195,11 @@ impl LogFiles {
             return Ok(Ok(body));
         }
         let offset = at.since(open.first);
-        Ok(Err(Fault::corrupt(&self.path_of(open.first), offset, "the checksum of a frame's body does not match")))
+        Ok(Err(Fault::corrupt(&self.path_of(open.first), offset, "checksum mismatch in WAL frame body")))
     }
 
-    /// A position at or behind `from` at which a write starts; it proves that all before it was durable.
+    /// Searches up to `blocks` blocks past `from` for the start of a write, which proves that everything before it was
+    /// durable.
     fn later_write(&self, open: &OpenFile, from: LogPosition, blocks: u64) -> Result<Option<LogPosition>, Fault> {
         let mut position = from.plus(1);
         position = LogPosition::new(position.get().next_multiple_of(BLOCK as u64));
@@ -212,7 +214,7 @@ impl LogFiles {
         if search_end <= file_end {
             return Ok(None);
         }
-        // Files after this one: the next is prepared empty, so look at its first write.
+        // The next file is prepared empty, so in later files check only for a first write.
         for first in self.list()?.into_iter().filter(|&first| first >= file_end) {
             let Some(next) = self.open_to_read(first)? else { continue };
             let start = first.plus(BLOCK as u64);
@@ -224,26 +226,26 @@ impl LogFiles {
     }
 }
 
-/// Walks the log from a position at which a write starts. With `was_clean`, the caller knows that the log ends
-/// there, as it has just made it: then only what a process writes first ([`LogWriter::seal`](super::LogWriter::seal), one
-/// block, then the first real write) is looked for behind the end, not the whole file.
+/// Scans the WAL from `from`, which must be the start of a write. With `was_clean`, the caller knows that the WAL ended
+/// there. The scan then searches past the end only for what a process writes first (a one-block
+/// [`LogWriter::seal`](super::LogWriter::seal), then the first real write) instead of searching the whole file.
 ///
 /// # Errors
-/// Damage, which is never cut off; a missing file; faults of the disk.
+/// Corruption (which is never truncated away), a missing file, or disk errors.
 pub fn scan(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<LogScan, Fault> {
     scan_with(files, from, was_clean, &Outline::default())
 }
 
-/// The same, with what is noted of the log: what was durable is taken from there, without a look at the log, and so without
-/// its payload frames. Damage of it shows when it is read.
+/// Like [`scan`], but takes durable writes from the outline without reading the WAL. Their payload frames are omitted,
+/// and corruption in them is detected only when they are read.
 ///
 /// # Errors
-/// Those of [`scan`].
+/// As [`scan`].
 pub fn scan_with(files: &LogFiles, from: LogPosition, was_clean: bool, outline: &Outline) -> Result<LogScan, Fault> {
     scan_until(files, from, None, was_clean, outline)
 }
 
-/// The same, no further than to the start of a write that is known to be there.
+/// Like [`scan_with`], but stops at `until`, the start of a write that is known to exist.
 pub(super) fn scan_until(
     files: &LogFiles,
     start: LogPosition,
@@ -265,7 +267,7 @@ pub fn salvage(files: &LogFiles, from: LogPosition, outline: &Outline) -> (LogSc
 
 impl LogScan {
     fn empty(files: &LogFiles, start: LogPosition) -> LogScan {
-        // The end of a file, as a cut may name it, is where the next one has its header.
+        // A cut may refer to the end of a file, which is also the position of the next file's header.
         let end = if files.first_of(start) == start { start.plus(BLOCK as u64) } else { start };
         LogScan { start, frames: Vec::new(), end, torn: 0, is_clean_end: false, unproven: None, last_file: None }
     }
@@ -282,9 +284,9 @@ fn walk(
     let from = scan.end;
     let mut position = from;
     let mut write = WriteMark { frames: 0, heads: Vec::new() };
-    // The last complete write, whose bodies are checked if nothing comes after it.
+    // The last complete write. Its bodies are verified if no write follows it.
     let mut complete: Option<WriteMark> = None;
-    // The same of the file before, while nothing was found in this one.
+    // The last write of the previous file, while nothing has been found in this one.
     let mut ended: Option<Range<LogPosition>> = None;
     let mut open = files.open_whole(files.first_of(from))?;
     loop {
@@ -311,13 +313,13 @@ fn walk(
             scan.end = position;
             continue;
         }
-        // Inside a write: of the same write and process; at its start: a start.
+        // A frame must continue the current write of the same process, or start a new write.
         let belongs = |head: &FrameHead| match write.heads.first() {
             Some(first) => head.write_start == first.position && head.nonce == first.nonce,
             None => head.write_start == position,
         };
         let Some(head) = files.head_at(&open, position)?.filter(belongs) else {
-            // Once a process has written something, damage can be anywhere in what it wrote.
+            // Once a process has written something, corruption can be anywhere in that data.
             let search = if was_clean && position == from { 2 } else { blocks_to_search(outline, position) };
             if position < file_end
                 && let Some(later) = files.later_write(&open, position, search)?
@@ -327,8 +329,8 @@ fn walk(
                 }
                 let offset = position.since(open.first);
                 let what = format!(
-                    "no valid frame is here, but a write that began after it is at position {later}: \
-                     what was here had been durable; restore it, or the whole data directory, from a backup"
+                    "invalid WAL frame, and a later write at position {later} proves it was durable; \
+                    restore the file, or the whole data directory, from a backup"
                 );
                 return Err(Fault::corrupt(&files.path_of(open.first), offset, what));
             }
@@ -362,12 +364,12 @@ fn walk(
             scan.end = position;
             if head.kind == FrameKind::End || position == file_end {
                 ended = Some(head.write_start..position);
-                // The next file is made before this one's end is written.
+                // The next file is created before this one's end frame is written.
                 let next = files.open_whole(file_end)?;
                 position = file_end.plus(BLOCK as u64);
                 scan.end = position;
                 open = next;
-                // What the file before holds is whole: this one was begun after it.
+                // The previous file is complete, since this one was started after it.
                 complete = None;
             }
         }
@@ -379,20 +381,20 @@ fn walk(
     finish(files, scan, &open, complete, another_began)
 }
 
-/// How far behind a position a later write can be.
+/// Returns how many blocks past `position` a later write can start.
 fn blocks_to_search(outline: &Outline, position: LogPosition) -> u64 {
     outline.known_end(position).map_or(u64::MAX, |end| end.since(position) / BLOCK as u64 + 1)
 }
 
 fn missing(files: &LogFiles, first: LogPosition) -> Fault {
     Fault::Refused(format!(
-        "{} is missing: it holds writes that came after the checkpoint; put it back, or restore the whole data directory from a backup",
+        "{} is missing and holds writes newer than the checkpoint; put it back, or restore the whole data directory from a backup",
         files.path_of(first).display()
     ))
 }
 
-/// Ends a scan, after checking the bodies of the last complete write: nothing after it proves that it was durable,
-/// unless a torn write began.
+/// Ends a scan by verifying the bodies of the last complete write. Nothing proves that write durable unless a torn
+/// write follows it.
 fn finish(
     files: &LogFiles,
     scan: &mut LogScan,
@@ -427,22 +429,22 @@ fn cut(files: &LogFiles, scan: &mut LogScan, open: &OpenFile, frames: usize, end
     }
 }
 
-/// Reads the bodies of frames, and keeps the file open in which the last one was.
+/// Reads frame bodies, keeping the most recently used file open.
 pub struct BodyReader<'f> {
     files: &'f LogFiles,
     open: Option<OpenFile>,
 }
 
 impl<'f> BodyReader<'f> {
-    /// A reader over a log.
+    /// Creates a reader over a WAL.
     pub fn new(files: &'f LogFiles) -> BodyReader<'f> {
         BodyReader { files, open: None }
     }
 
-    /// The body of the frame at a position, its checksum checked.
+    /// Reads and verifies the body of the frame at `position`.
     ///
     /// # Errors
-    /// Damage; a missing file; faults of the disk.
+    /// Corruption, a missing file, or disk errors.
     pub fn read(&mut self, position: LogPosition) -> Result<Vec<u8>, Fault> {
         let first = self.files.first_of(position);
         let open = match self.open.take() {
@@ -452,12 +454,12 @@ impl<'f> BodyReader<'f> {
         let open = self.open.insert(open);
         match self.files.head_at(open, position)? {
             Some(head) => self.files.body_of(open, &head)?,
-            None => Err(damaged(self.files, position, "no valid frame is where one must be")),
+            None => Err(damaged(self.files, position, "no valid frame at the expected WAL position")),
         }
     }
 }
 
-/// A fault that names the file and offset of a log position.
+/// Returns a corruption fault with the file and offset of a WAL position.
 pub fn damaged(files: &LogFiles, position: LogPosition, what: impl Into<String>) -> Fault {
     let first = files.first_of(position);
     Fault::corrupt(&files.path_of(first), position.since(first), what)

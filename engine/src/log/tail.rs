@@ -1,4 +1,4 @@
-//! Reading the last writes of a log first, and the rest if it is needed: a start then takes as long with any length of log.
+//! Reads the tail of the WAL first and the rest on demand, so that startup time does not depend on the WAL's length.
 
 use super::file::LogFiles;
 use super::frame::FrameKind;
@@ -8,20 +8,20 @@ use crate::error::Fault;
 use crate::position::LogPosition;
 
 impl LogScan {
-    /// About the last so many writes, if the outline knows where they are and that is behind a position. `None` also for whatever is
-    /// wrong: a scan of all finds out what.
+    /// Scans roughly the last `writes` writes, if the outline locates them past `after`. Also returns `None` on any
+    /// error, which a full scan will then diagnose.
     pub(crate) fn of_tail(files: &LogFiles, after: LogPosition, writes: usize) -> Option<LogScan> {
         let start = files.tail_start(writes).filter(|start| *start > after.plus(BLOCK as u64))?;
         let is_block = start.get().is_multiple_of(BLOCK as u64) && files.first_of(start) != start;
         let scan = is_block.then(|| scan_with(files, start, false, &files.outline_from(start)))?.ok()?;
-        // A place at which nothing is would pass for the log's end.
+        // A wrong start position with no frames would look like the end of the WAL.
         scan.frames.iter().any(|frame| frame.kind == FrameKind::Ordering).then_some(scan)
     }
 
-    /// Adds the frames before those that it has, from the start of an earlier write on.
+    /// Extends the scan backwards to `from`, which must be the start of an earlier write.
     ///
     /// # Errors
-    /// Damage, a missing file, faults of the disk.
+    /// Corruption, a missing file, or disk errors.
     pub fn extend_back(&mut self, files: &LogFiles, from: LogPosition) -> Result<(), Fault> {
         if from >= self.start {
             return Ok(());
@@ -29,7 +29,7 @@ impl LogScan {
         let mut before = scan_until(files, from, Some(self.start), false, &files.outline_from(from))?;
         if before.end != self.start {
             let what = format!(
-                "the log does not lead to its write at position {}; restore the data directory from a backup",
+                "the WAL has a gap before the write at position {}; restore the data directory from a backup",
                 self.start
             );
             return Err(damaged(files, before.end, what));

@@ -1,4 +1,4 @@
-//! The log on a simulated disk: round trips, files used again, torn writes, damage.
+//! WAL tests on a simulated disk: round trips, file recycling, torn writes and corruption.
 //!
 //! ```text
 //! write (flushes of random frames) -> crash, tear, flip -> scan -> equal to what was flushed, or Fault::Corrupt
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 const FILE_LEN: u64 = 64 << 10;
 
-/// One flush, as the test knows it: from its first to past its last byte, and the frames in it.
+/// The test's record of one flush: its half-open byte range and its frames.
 #[derive(Debug, Clone)]
 struct Write {
     start: LogPosition,
@@ -31,7 +31,7 @@ struct Write {
     frames: Vec<(FrameKind, Vec<u8>)>,
 }
 
-/// A log in a folder of a simulated disk, and what was written to it.
+/// A WAL on a simulated disk and the record of its writes.
 struct Log {
     disk: SimDisk,
     environment: Environment,
@@ -40,7 +40,7 @@ struct Log {
     writes: Vec<Write>,
 }
 
-/// Where the first write of a log starts.
+/// Returns the position of a WAL's first write.
 fn first() -> LogPosition {
     LogPosition::new(BLOCK as u64)
 }
@@ -68,7 +68,7 @@ impl Log {
     fn write(&mut self, frames: &[(FrameKind, Vec<u8>)]) {
         let mut positions = Vec::new();
         for (kind, body) in frames {
-            // In several parts, as payloads come.
+            // Pass the body in several parts, as payloads are.
             let (left, right) = body.split_at(body.len() / 3);
             positions.push(self.writer.append(*kind, &[left, right]).unwrap());
         }
@@ -83,7 +83,7 @@ impl Log {
         }
     }
 
-    /// Starts anew, as a process does that finds this log.
+    /// Reopens the WAL as a new process would.
     fn reopen(&mut self, was_clean: bool) -> LogScan {
         let files = files(&self.environment);
         let scan = scan_both(&files, first(), was_clean).unwrap();
@@ -96,7 +96,7 @@ impl Log {
         self.expected_from(0)
     }
 
-    /// The frames of all writes from this one on.
+    /// Returns the frames of all writes from index `write` on.
     fn expected_from(&self, write: usize) -> Vec<Summary> {
         self.writes[write..].iter().flat_map(|write| &write.frames).map(|(kind, body)| summary(*kind, body)).collect()
     }
@@ -107,14 +107,14 @@ impl Log {
     }
 }
 
-/// A frame, short enough to be printed: kind, length and checksum of the body.
+/// A printable summary of a frame: kind, body length and body checksum.
 type Summary = (FrameKind, usize, u32);
 
 fn summary(kind: FrameKind, body: &[u8]) -> Summary {
     (kind, body.len(), crc32fast::hash(body))
 }
 
-/// Scans the log alone, and with what is noted of it, which must make no difference but for payloads.
+/// Scans with and without the outline and asserts that the results match, apart from payload frames.
 fn scan_both(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<LogScan, Fault> {
     let outline = files.outline();
     let alone = scan(files, from, was_clean)?;
@@ -128,7 +128,7 @@ fn scan_both(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<Log
     Ok(alone)
 }
 
-/// All frames from a position on, their bodies read and checked.
+/// Reads and verifies all frames from `from` on.
 fn read_all(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<Vec<Summary>, Fault> {
     let mut frames = Vec::new();
     for frame in scan_both(files, from, was_clean)?.frames {
@@ -150,7 +150,7 @@ fn frame_of(random: &mut StdRng) -> (FrameKind, Vec<u8>) {
     let len = match random.random_range(0..6) {
         0 => 0,
         1 => random.random_range(1..40),
-        // Around the ends of blocks, the head's 40 bytes counted or not.
+        // Lengths near block boundaries, with or without the 40-byte head.
         2 => (random.random_range(1..4) * BLOCK + random.random_range(0..96)) - 48,
         3 => random.random_range(40..2000),
         _ => random.random_range(0..5 * BLOCK),
@@ -159,7 +159,7 @@ fn frame_of(random: &mut StdRng) -> (FrameKind, Vec<u8>) {
 }
 
 #[test]
-fn what_is_flushed_is_found_again_over_many_files_and_restarts() {
+fn flushed_frames_survive_file_switches_and_restarts() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -181,7 +181,7 @@ fn what_is_flushed_is_found_again_over_many_files_and_restarts() {
             }
         }
         assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected(), "seed {seed}");
-        // From any write on, the rest is found.
+        // A scan from any write finds all later frames.
         for (number, write) in log.writes.iter().enumerate() {
             assert_eq!(read_all(&log.files, write.start, false).unwrap(), log.expected_from(number), "seed {seed}");
         }
@@ -189,7 +189,7 @@ fn what_is_flushed_is_found_again_over_many_files_and_restarts() {
 }
 
 #[test]
-fn frames_of_every_length_around_a_block_and_around_a_file_are_kept() {
+fn frames_round_trip_at_block_and_file_boundaries() {
     let mut log = Log::create(1);
     let longest = log.files.max_body_len();
     let lengths =
@@ -202,7 +202,7 @@ fn frames_of_every_length_around_a_block_and_around_a_file_are_kept() {
 }
 
 #[test]
-fn a_clean_stop_is_followed_by_whatever_the_next_process_wrote() {
+fn writes_after_clean_shutdown_are_found() {
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -221,9 +221,9 @@ fn a_clean_stop_is_followed_by_whatever_the_next_process_wrote() {
     }
 }
 
-/// A cut names the end of the log, and that is the end of a file where the next one has nothing yet.
+/// A cut records the end of the WAL, which can coincide with the end of a file while the next one is still empty.
 #[test]
-fn a_scan_from_the_end_of_a_file_finds_what_is_in_the_next_one() {
+fn scan_from_file_end_continues_in_next_file() {
     let mut log = Log::create(6);
     while log.writes.last().is_none_or(|write| write.start.get() < 2 * FILE_LEN) {
         log.write(&[(FrameKind::Ordering, vec![7; 5000])]);

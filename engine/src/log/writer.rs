@@ -1,4 +1,4 @@
-//! The writer: gathers frames and makes them durable, one write at a time.
+//! The WAL writer: buffers frames and makes them durable with group commit, one write at a time.
 
 use super::file::{LogFile, LogFiles};
 use super::flusher::{Flusher, Write, Written};
@@ -12,58 +12,60 @@ use std::sync::Arc;
 
 /// Memory that the buffer keeps between writes, in bytes.
 const KEEP_BUFFER: usize = 4 << 20;
-/// Writes of several blocks after which the buffer gets huge pages. A start does not wait for them, and a log that has little to do
-/// never takes their memory.
+/// Number of multi-block writes after which the buffer switches to huge pages. Startup thus does not wait for huge
+/// pages, and a lightly loaded WAL never uses their memory.
 const BUSY_WRITES: u64 = 64;
-/// Zeros that go with a short write to where a file was never written, in bytes: fewer than one in a hundred of the shortest have them.
+/// Bytes of zeros appended to a short write that reaches never-written space. Fewer than 1% of single-block writes
+/// carry them.
 const ZEROS_AHEAD: u64 = 512 << 10;
 
-/// Appends frames to a log. One per log.
+/// Appends frames to a WAL. There is one writer per WAL.
 pub struct LogWriter {
     files: Arc<LogFiles>,
     file: LogFile,
     nonce: u32,
-    /// Start of the write that is being gathered; a multiple of the block length.
+    /// Start of the write being buffered; a multiple of the block length.
     write_start: LogPosition,
     buffer: BlockBuffer,
-    /// How many writes had several blocks.
+    /// Number of multi-block writes so far.
     long_writes: u64,
-    /// Where in the buffer the last frame starts.
+    /// Offset of the last frame in the buffer.
     last_frame: usize,
     durable: LogPosition,
     poisoned: Option<String>,
-    /// Whether this process has written its first block, a seal: damage of its first real write has a write before it.
+    /// Whether this process has written its first block, a seal. The seal ensures that its first real write is preceded
+    /// by another write if it is later corrupted.
     has_sealed_start: bool,
     outline: Option<OutlineWriter>,
     flusher: Flusher,
-    /// The write that the flusher has, with the buffer.
+    /// The write in flight. The flusher owns the buffer until it completes.
     begun: Option<Sent>,
 }
 
-/// What is kept of a write until it is over.
+/// Bookkeeping for a write in flight.
 struct Sent {
-    /// Its bytes, without zeros that go ahead.
+    /// Length in bytes, excluding zero-fill.
     len: usize,
     ends_file: bool,
 }
 
 impl LogWriter {
-    /// A new log, whose first file is made now.
+    /// Creates a new WAL and its first file.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Disk errors.
     pub fn create(files: Arc<LogFiles>) -> Result<LogWriter, Fault> {
         let file = files.take(LogPosition::ZERO)?;
         let start = LogPosition::new(BLOCK as u64);
         Ok(Self::new(files, file, start))
     }
 
-    /// Goes on where a scan found the end. What the scan found is durable then.
+    /// Resumes writing at the end that `scan` found, after making everything it found durable.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Disk errors.
     pub fn resume(files: Arc<LogFiles>, scan: &LogScan) -> Result<LogWriter, Fault> {
-        // The process before may have ended between its last write and the end of the sync, or because that failed.
+        // The previous process may have died before its last write was synced, or because that sync failed.
         if !scan.is_clean_end {
             files.make_durable(scan.end, scan.unproven.as_ref())?;
         }
@@ -95,27 +97,28 @@ impl LogWriter {
         }
     }
 
-    /// Everything below is durable.
+    /// Returns the position below which everything is durable.
     pub fn durable(&self) -> LogPosition {
         self.durable
     }
 
-    /// Where the next frame will start, or a little later.
+    /// Returns a lower bound on the position of the next frame.
     pub fn end(&self) -> LogPosition {
         self.write_start.plus(self.buffer.len() as u64)
     }
 
-    /// Start of the write that is being gathered: the last frame is in it, if it was not flushed yet.
+    /// Returns the start of the write being buffered. That write contains the last frame, unless it was already
+    /// flushed.
     pub fn write_start(&self) -> LogPosition {
         self.write_start
     }
 
-    /// Bytes that wait to be written, or whose write is begun and was not waited for.
+    /// Returns the number of bytes that are buffered or in flight.
     pub fn pending(&self) -> usize {
         self.begun.as_ref().map_or(self.buffer.len(), |begun| begun.len)
     }
 
-    /// The first position of the file after the present one, to be [prepared](LogFiles::prepare).
+    /// Returns the first position of the next file, for [`LogFiles::prepare`].
     pub fn next_file(&self) -> LogPosition {
         self.file.first.plus(self.files.options.file_len)
     }
@@ -126,24 +129,24 @@ impl LogWriter {
             Some(what) => Err(Fault::Io {
                 action: "appending to",
                 path: self.file.path.clone(),
-                source: std::io::Error::other(format!("an earlier write failed ({what}): the log takes no more")),
+                source: std::io::Error::other(format!("the WAL is disabled because an earlier write failed ({what})")),
             }),
         }
     }
 
-    /// Whether frames of this length in all fit the present file.
+    /// Returns whether frames totalling `len` bytes fit in the current file.
     fn fits(&self, len: u64) -> bool {
-        // A block more than needed, for the padding of the write.
+        // Allow one extra block for the write's padding.
         self.has_sealed_start && self.end().plus(len + BLOCK as u64) <= self.next_file()
     }
 
-    /// Makes sure that frames of this length in all can be appended, in the present file or the next one.
+    /// Ensures that frames totalling `len` bytes can be appended, switching to the next file if necessary.
     ///
     /// # Errors
-    /// A full disk, if the next file can't be made; nothing has changed then. Failed writes.
+    /// A write failed, or the disk is too full to create the next file. In the latter case the WAL is unchanged.
     ///
     /// # Panics
-    /// If a file can't hold so much.
+    /// If `len` exceeds the capacity of a file.
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
         self.end_flush()?;
         if !self.has_sealed_start {
@@ -158,7 +161,7 @@ impl LogWriter {
         let file_end = self.next_file();
         assert!(len + 3 * BLOCK as u64 <= self.files.options.file_len, "a frame of {len} bytes");
         self.flush()?;
-        // The next file first: without it, this one stays as it is.
+        // Obtain the next file first, so that a failure leaves the current one unchanged.
         let next = self.files.take(file_end)?;
         if self.write_start < file_end {
             self.put(FrameKind::End, &[]);
@@ -170,7 +173,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Appends a frame whose body is these parts; answers with its position. Durable after the next [flush](LogWriter::flush).
+    /// Appends a frame whose body is the concatenation of `parts` and returns its position. The frame is durable after
+    /// the next [flush](LogWriter::flush).
     ///
     /// # Errors
     /// As [`LogWriter::reserve`].
@@ -205,10 +209,11 @@ impl LogWriter {
         position
     }
 
-    /// Makes all that was appended durable, in one write behind any that was begun; answers with the durable position.
+    /// Waits for any write in flight, then makes all appended frames durable in one write. Returns the durable
+    /// position.
     ///
     /// # Errors
-    /// A failed write. The log takes no more then.
+    /// A write failed. The WAL then rejects all further writes.
     pub fn flush(&mut self) -> Result<LogPosition, Fault> {
         self.end_flush()?;
         if let Some((write, sent)) = self.next_write() {
@@ -217,16 +222,17 @@ impl LogWriter {
         Ok(self.durable)
     }
 
-    /// Lets [begun](LogWriter::begin_flush) writes go on in a thread of their own. Without one they are made when they are waited for.
+    /// Lets [asynchronous](LogWriter::begin_flush) writes run on a dedicated thread. Without one, they run when the
+    /// writer waits for them.
     pub fn allow_thread(&mut self) {
         self.flusher.may_have_thread = true;
     }
 
-    /// Begins to write what was appended, and does not wait for it. The next [flush](LogWriter::flush) does, and so does whatever is
-    /// appended: nothing of it counts as durable before, and its failure is told then.
+    /// Starts writing the appended frames without waiting. The next [flush](LogWriter::flush) or append waits for the
+    /// write and reports any failure; until then, none of it counts as durable.
     ///
     /// # Errors
-    /// The write that was begun before has failed.
+    /// The previous write failed.
     pub fn begin_flush(&mut self) -> Result<(), Fault> {
         self.end_flush()?;
         if let Some((write, sent)) = self.next_write() {
@@ -236,7 +242,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Waits for a write that was begun.
+    /// Waits for the write in flight, if any.
     fn end_flush(&mut self) -> Result<(), Fault> {
         self.check()?;
         let Some(sent) = self.begun.take() else { return Ok(()) };
@@ -244,7 +250,7 @@ impl LogWriter {
         self.written(written, sent)
     }
 
-    /// Closes what has gathered, if anything has.
+    /// Finalizes the buffered frames as one write. Returns `None` if the buffer is empty.
     fn next_write(&mut self) -> Option<(Write, Sent)> {
         if self.buffer.is_empty() {
             return None;
@@ -268,7 +274,7 @@ impl LogWriter {
     fn written(&mut self, (mut buffer, result): Written, sent: Sent) -> Result<(), Fault> {
         if let Err(error) = result {
             self.poisoned = Some(error.to_string());
-            // Not a full disk, even if the system says so: the file was allocated before.
+            // Never treat this as a full disk, even if the OS reports one: the file was preallocated.
             return Err(Fault::Io { action: "writing", path: self.file.path.clone(), source: error });
         }
         if !sent.ends_file {
@@ -285,7 +291,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Makes up for zeros that a file did not get, as there was no time or writes were long then. It reads as zeros there anyway.
+    /// Extends a write with zeros if the file was not fully zeroed in advance (for lack of time, or because writes were
+    /// long). The region already reads as zeros.
     fn zero_ahead(&mut self, offset: u64) {
         let end = offset + self.buffer.len() as u64;
         if self.file.unwritten.is_some_and(|unwritten| unwritten < end) && self.files.are_writes_short() {
@@ -295,7 +302,7 @@ impl LogWriter {
         }
     }
 
-    /// Writes a seal, so that damage of what is before it can't be taken for a torn write.
+    /// Writes a seal, so that corruption of earlier frames cannot be mistaken for a torn write.
     ///
     /// # Errors
     /// As [`LogWriter::flush`].

@@ -1,38 +1,38 @@
-//! How new the records of each stretch of a segment's file are at most, so that keys that were written since an instance are found without a
-//! look at the others (`docs/decisions/0053-changes-alone.md`).
+//! A zone map of a segment file: the highest instance written to each zone. It finds the keys changed since a given
+//! instance without reading the other records.
 //!
 //! ```text
-//! file    | what was there when it was installed | stretch | stretch | stretch | ...
-//! newest                  not known here             907       1,530     1,912
+//! file    | data present at install | zone | zone  | zone  | ...
+//! newest          not tracked         907    1,530   1,912
 //! ```
 //!
-//! It is in memory alone: 8 bytes for each 64 KiB that this process has written.
+//! The map is kept only in memory: 8 bytes per 64 KiB written by this process.
 
 use crate::position::Instance;
 
-/// Bytes of a stretch.
+/// Size of a zone, in bytes.
 const STRETCH: u64 = 64 << 10;
 
-/// For each stretch, the highest instance of the records that begin there.
+/// Zone map: for each zone, the highest instance among the records that start in it.
 #[derive(Debug, Default)]
 pub(super) struct Ages {
-    /// Number of the first stretch that was written.
+    /// Number of the first zone written.
     first: u64,
     newest: Vec<Instance>,
     newest_of_all: Instance,
 }
 
 impl Ages {
-    /// A record of this instance is written at an offset.
+    /// Notes that `instance` wrote a record at `offset`.
     ///
     /// # Panics
-    /// If that is before the stretch of the first one: what was there at the installation is not overwritten (S1).
+    /// If `offset` precedes the first zone written: data present at install is never overwritten (S1).
     #[inline]
     pub(super) fn note(&mut self, offset: u64, instance: Instance) {
         if self.newest.is_empty() {
             self.first = offset / STRETCH;
         }
-        assert!(offset / STRETCH >= self.first, "S1: what was installed is not overwritten");
+        assert!(offset / STRETCH >= self.first, "S1: installed data is never overwritten");
         let number = (offset / STRETCH - self.first) as usize;
         if number >= self.newest.len() {
             self.newest.resize(number + 1, Instance::ZERO);
@@ -41,14 +41,14 @@ impl Ages {
         self.newest_of_all = self.newest_of_all.max(instance);
     }
 
-    /// Whether the record at an offset may have been noted with a later instance than this one.
+    /// Returns whether the record at `offset` may have been written after `instance`.
     #[inline]
     pub(super) fn may_be_after(&self, offset: u64, instance: Instance) -> bool {
         let number = (offset / STRETCH).checked_sub(self.first);
         number.and_then(|number| self.newest.get(number as usize)).is_some_and(|newest| *newest > instance)
     }
 
-    /// Whether any was.
+    /// Returns whether any record was written after `instance`.
     pub(super) fn has_any_after(&self, instance: Instance) -> bool {
         self.newest_of_all > instance
     }
@@ -61,7 +61,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_stretch_is_as_new_as_its_newest_record(
+        fn zone_tracks_its_newest_record(
             start in 0..5 * STRETCH,
             notes in proptest::collection::vec((0..6 * STRETCH, 1..50_u64), 0..20),
             since in 0..50_u64,

@@ -1,7 +1,7 @@
-//! Checking a segment's file from end to end, without using any index: every record, every checksum, the totals.
+//! Full verification of a segment file without an index: every record, every checksum and the totals.
 //!
-//! The file is read, not mapped: a disk that can't read a page of it gives an error, where a map would end the
-//! process. What was checked is handed on, in order, so that a copy can be made of it and of nothing else.
+//! The file is read rather than mapped, so an unreadable page yields an error instead of killing the process. Verified
+//! bytes are passed to a callback in order, which lets the caller copy exactly the data that was verified.
 
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
 use super::{Record, SegmentCut, Totals};
@@ -14,25 +14,25 @@ use std::hash::RandomState;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes that are read at a time; longer records are read whole.
+/// Read size in bytes; longer records are read whole.
 const READ_STEP: u64 = 1 << 20;
 
-/// Takes the bytes that were checked, in order.
+/// Callback that receives verified bytes in file order.
 pub(crate) type Checked<'c> = &'c mut dyn FnMut(&[u8]) -> Result<(), Fault>;
 
 /// The part of a file that is in memory.
 struct Window<'w> {
     file: Arc<dyn DiskFile>,
     path: &'w Path,
-    /// Up to where the file counts.
+    /// Length of the file prefix to verify.
     end: u64,
-    /// Where in the file `bytes` starts.
+    /// File offset of `bytes`.
     start: u64,
     bytes: Vec<u8>,
 }
 
 impl Window<'_> {
-    /// Has `len` bytes from `offset` on in memory, or as many as there are. What is before them was checked.
+    /// Loads `len` bytes at `offset`, or fewer at the end. Everything before `offset` must already be verified.
     fn load(&mut self, offset: u64, len: u64, checked: Checked<'_>) -> Result<(), Fault> {
         let loaded = self.start + self.bytes.len() as u64;
         let wanted = offset.saturating_add(len).min(self.end);
@@ -47,7 +47,7 @@ impl Window<'_> {
         let new_end = wanted.max(loaded.saturating_add(READ_STEP)).min(self.end);
         self.bytes.resize((new_end - offset) as usize, 0);
         self.file.read_exact_at(&mut self.bytes[kept..], loaded).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => Fault::corrupt(self.path, loaded, "it became shorter"),
+            std::io::ErrorKind::UnexpectedEof => Fault::corrupt(self.path, loaded, "file was truncated while reading"),
             _ => Fault::io("reading", self.path)(error),
         })
     }
@@ -58,10 +58,10 @@ impl Window<'_> {
     }
 }
 
-/// Checks a segment's file up to a cut's length, and hands on what was checked.
+/// Verifies a segment file up to the cut's length and passes the verified bytes to `checked`.
 ///
 /// # Errors
-/// Damage, with its offset; faults of the disk, and those of `checked`.
+/// Corruption (with its offset), disk errors, and errors from `checked`.
 pub(crate) fn check_segment_file(
     place: &Place,
     id: SegmentId,
@@ -76,7 +76,7 @@ pub(crate) fn check_segment_file(
     check_open_file(place, id, cut, (path, file), checked)
 }
 
-/// The same of a file that is open; the path is for messages.
+/// Like [`check_segment_file`], for an open file. The path is used only in error messages.
 pub(crate) fn check_open_file(
     place: &Place,
     id: SegmentId,
@@ -91,7 +91,7 @@ pub(crate) fn check_open_file(
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
     check_header(place, id, cut.generation, &window)?;
-    // Each key's newest version: its offset, and what it adds to the totals.
+    // Maps each key to the offset of its newest version and that version's contribution to the totals.
     let mut newest: HashMap<Vec<u8>, (u64, Totals), RandomState> = HashMap::default();
     let mut offset = PAGE_LEN as u64;
     while offset < cut.length {
@@ -104,15 +104,15 @@ pub(crate) fn check_open_file(
         let padding_at = record.head.value_offset() + record.head.value_len as usize;
         let padding = window.get(offset + padding_at as u64, record.head.record_len as usize - padding_at);
         if padding.is_none_or(|padding| padding.iter().any(|&byte| byte != 0)) {
-            return Err(damaged("a record's padding is not zero"));
+            return Err(damaged("record padding is not zero"));
         }
         let hash = KeyHash::of(record.key, place.seed);
         if hash.segment(place.segments) != id {
-            return Err(damaged("a record's key belongs to another segment"));
+            return Err(damaged("record key belongs to another segment"));
         }
         let known = newest.entry_ref(record.key).or_default();
         if record.head.previous != known.0 {
-            return Err(damaged("a record does not point to its key's previous version"));
+            return Err(damaged("record does not point to its key's previous version"));
         }
         let adds = Totals::of(&record.head, hash);
         *known = (offset, adds);
@@ -120,32 +120,32 @@ pub(crate) fn check_open_file(
     }
     let totals = newest.values().fold(Totals::default(), |sum, (_, adds)| sum.plus(*adds));
     if offset != cut.length || totals != cut.totals {
-        let what = format!("S3: its records say {totals:?} up to {offset}, the checkpoint says {cut:?}");
+        let what = format!("S3: records up to offset {offset} add up to {totals:?}, but the checkpoint has {cut:?}");
         return Err(Fault::corrupt(path, cut.length, what));
     }
     checked(&window.bytes)
 }
 
-/// A file that does not have what its cut counts on.
+/// Returns the fault for a file that is shorter than its cut requires.
 pub(crate) fn too_short(path: &Path, len: u64, expected: u64) -> Fault {
-    Fault::corrupt(path, len, format!("it has {len} bytes where {expected} belong"))
+    Fault::corrupt(path, len, format!("file has {len} bytes, expected {expected}"))
 }
 
 fn check_header(place: &Place, id: SegmentId, generation: Generation, window: &Window<'_>) -> Result<(), Fault> {
     let path = window.path;
-    let page = window.get(0, PAGE_LEN).ok_or_else(|| Fault::corrupt(path, 0, "it is shorter than its header"))?;
+    let page = window.get(0, PAGE_LEN).ok_or_else(|| Fault::corrupt(path, 0, "file is shorter than its header"))?;
     let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| Fault::corrupt(path, 0, what))?;
     if header != place.header(id, generation) {
-        return Err(Fault::corrupt(path, 0, format!("its header says {header:?}")));
+        return Err(Fault::corrupt(path, 0, format!("unexpected file header {header:?}")));
     }
     let expected = place.header_page(id, generation);
     match page.iter().zip(&expected).position(|(found, expected)| found != expected) {
-        Some(offset) => Err(Fault::corrupt(path, offset as u64, "what follows its header is not zero")),
+        Some(offset) => Err(Fault::corrupt(path, offset as u64, "file header padding is not zero")),
         None => Ok(()),
     }
 }
 
-/// Checks an image's file; there need not be one.
+/// Verifies an index image file. A missing file is not an error.
 ///
 /// # Errors
 /// Corruption, or an IO error.

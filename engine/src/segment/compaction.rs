@@ -1,11 +1,11 @@
-//! Compaction: the live records of a segment, copied into the next generation of its file.
+//! Compaction: copies a segment's live records into the next generation of its file.
 //!
 //! ```text
-//! copy what is live, in file order, the lock taken for a few records at a time
-//! -- build the image -- follow what was appended meanwhile -- lock: the rest (bounded), swap
+//! copy live records in file order, locking for a few records at a time
+//! -- build the image -- catch up with new records -- lock: copy the rest (bounded), swap
 //! ```
 //!
-//! What cuts name of the old file is never changed (S1): checkpoints and pinned cuts go on using it.
+//! Data of the old file that belongs to a cut never changes (S1), so checkpoints and pinned cuts can keep using it.
 
 use super::file::{RecordFile, SegmentFile};
 use super::image::Image;
@@ -19,33 +19,35 @@ use crate::page::PAGE_LEN;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-/// Records that are looked up under one hold of the lock: some 10 us.
+/// Index lookups per lock acquisition: about 10 us of work.
 const LOOKUPS_PER_LOCK: usize = 32;
 /// Eighths of a file that must be dead for it to count as rewritten.
 const DEAD_EIGHTHS_REWRITTEN: u64 = 2;
-/// Files below this are not worth it, in bytes.
+/// Smaller files are not worth compacting, in bytes.
 const MIN_FILE: u64 = 256 << 10;
 
 impl Installed {
-    /// Whether over so many eighths of the file are dead, and it is worth it.
+    /// Returns whether more than `dead_eighths` eighths of the file are dead and the file is large enough to compact.
     pub fn wants_compaction(&self, dead_eighths: u64) -> bool {
         self.length() > MIN_FILE && self.dead_bytes() > self.length() / 8 * dead_eighths
     }
 
-    /// Whether the file is nearly as long as one can be: writes to the segment would be refused before half of it is dead.
+    /// Returns whether the file is close to its maximum length, so that writes would be rejected before half of it is
+    /// dead.
     pub fn is_nearly_full(&self) -> bool {
         self.length() > self.place.nearly_full_len()
     }
 
-    /// Whether half of what is live was appended since the last cut, which names `frozen` bytes, and is in memory alone. Most keys are written again
-    /// and again then before the next one: in a new file each takes its own place, here each is appended once, and the next
-    /// checkpoint would have to name the dead ones, too.
+    /// Returns whether the bytes appended since the last cut (at length `frozen`) and not yet written back exceed half
+    /// of the live data. Most keys are then rewritten many times between cuts. In a new file all these updates are in
+    /// place; in this file each key is appended once more, and the next checkpoint would also have to include the dead
+    /// versions.
     pub fn is_rewritten(&self, frozen: u64) -> bool {
         let since = self.length().saturating_sub(frozen.max(self.given()));
         frozen > 0 && 2 * since > self.totals.live_bytes && self.wants_compaction(DEAD_EIGHTHS_REWRITTEN)
     }
 
-    /// Bytes of records that no key needs.
+    /// Returns the total size of dead records, in bytes.
     pub fn dead_bytes(&self) -> u64 {
         self.length().saturating_sub(PAGE_LEN as u64 + self.totals.live_bytes)
     }
@@ -53,32 +55,35 @@ impl Installed {
 
 /// A generation that was replaced.
 pub(crate) struct Replaced {
-    /// Its number.
+    /// The generation number.
     pub(crate) generation: Generation,
     /// Length of its file.
     pub(crate) length: u64,
-    /// The part of the file that cuts can name.
+    /// Length of the prefix that cuts may refer to.
     pub(crate) frozen: u64,
-    /// How much of it the image covers that the folder of images has, if that is right as it is.
+    /// File length covered by the image in the images directory, if there is one and it is not stale.
     pub(crate) covered: Option<u64>,
     old: Option<Installed>,
 }
 
 impl Replaced {
-    /// Lets go of its map, outside of every lock: unmapping takes a while. Answers whether nobody reads the file any
-    /// more, so that it could be written over.
+    /// Drops the mapping. Unmapping is slow, so call this with no lock held. Returns whether the file has no readers
+    /// left and can be recycled.
     pub(crate) fn unmap(&mut self) -> bool {
         self.old.take().is_some_and(|mut old| old.file.is_unread())
     }
 }
 
-/// Compacts a segment into this generation. `layout` is held during the swap, so that no cut sees half of it;
-/// `keep_old` is asked then whether a pinned cut needs the old generation; with `None` it stays where it is. `pause` is called with
-/// the bytes copied since the last call, to throttle. Answers with the old generation, or `None` where nothing was replaced, as
-/// another one came in between or it was to stay.
+/// Compacts a segment into `new_generation`.
+///
+/// `layout` is held during the swap so that no cut observes it half done. At that point `keep_old` reports whether a
+/// pinned cut needs the old generation, or returns `None` to cancel the swap. `pause` throttles the copy and receives
+/// the bytes processed since its last call.
+///
+/// Returns the old generation, or `None` if the swap was cancelled or the generation changed concurrently.
 ///
 /// # Errors
-/// Those of the disk, and damage found in records. The segment goes on with the file that it has.
+/// Disk errors and corrupt records. The segment keeps its current file.
 pub(crate) fn compact(
     segment: &Segment,
     new_generation: Generation,
@@ -93,7 +98,7 @@ pub(crate) fn compact(
     let (untraced, live_bytes) = (guard.installed().untraced, guard.installed().totals.live_bytes);
     drop(guard);
 
-    // What is live, in the order of the file.
+    // Copy the live records in file order.
     let mut new = Installed::empty(&place, segment.id(), new_generation);
     new.untraced = untraced;
     new.allocate(live_bytes)?;
@@ -126,7 +131,7 @@ pub(crate) fn compact(
     drop(chunk);
     new.image_of_delta()?;
 
-    // What came meanwhile, tombstones too.
+    // Catch up with records appended in the meantime, including tombstones.
     let (mut followed, mut rounds) = (snapshot, 0);
     loop {
         let Some(mut guard) = segment.lock_installed() else { return Ok(None) };
@@ -134,17 +139,17 @@ pub(crate) fn compact(
         if old.generation != generation {
             return Ok(None);
         }
-        // What is copied without the lock must not change meanwhile.
+        // Records copied without the lock must not be overwritten concurrently.
         old.show();
         let tail = old.length();
         if tail - followed <= swap_tail(rounds) {
             new.copy_records(&file, followed, tail)?;
             if new.totals != old.totals {
-                let what = format!("S3: its records say {:?}, its totals {:?}", new.totals, old.totals);
+                let what = format!("S3: records add up to {:?}, but the totals are {:?}", new.totals, old.totals);
                 return Err(file.damaged(tail, &what));
             }
-            // Always after the segment's lock: a flush holds those of all segments when it takes this one. The guard
-            // publishes where the segment stands when it goes, so it goes first.
+            // Lock order: segment lock first, because a flush holds all segment locks when it takes `layout`. Dropping
+            // the guard publishes the segment's counters, so it must be dropped before `no_cut`.
             let no_cut = layout.lock();
             let Some(is_kept) = keep_old() else {
                 drop(guard);
@@ -166,8 +171,8 @@ pub(crate) fn compact(
 }
 
 impl Installed {
-    /// Makes its file, for so many bytes of records. One that grows step by step among others is in as many pieces on the disk, and each
-    /// takes the disk a request of its own when the file is removed.
+    /// Creates the file and allocates `len` bytes for records at once. A file that grows in steps alongside other files
+    /// becomes fragmented, and deleting it then costs one disk request per extent.
     fn allocate(&mut self, len: u64) -> Result<(), Fault> {
         if len > 0 {
             self.reserve(0)?;
@@ -176,15 +181,15 @@ impl Installed {
         file.appender.allocate(len).map_err(Fault::io("extending", &file.path))
     }
 
-    /// Appends a record of another generation, its value checked.
+    /// Verifies and appends a record from another generation.
     fn copy(&mut self, from: &SegmentFile, record: &Record<'_>) -> Result<(), Fault> {
         let stored = record.stored().map_err(|what| from.damaged(record.offset, what))?;
         self.reserve(record.head.record_len.into())?;
         let value = stored.map_or(&[][..], |stored| stored.value);
         let before = self.length();
-        // No cut names anything of it yet.
+        // No cut refers to the new generation yet.
         self.write(self.hash(record.key), record.key, record.head, value, 0)?;
-        // A put that takes the place of the one before leaves the length as it is, too.
+        // An in-place put also leaves the length unchanged, hence the tombstone check.
         if stored.is_none() && self.length() == before {
             self.untraced = self.untraced.max(record.head.revision);
         }
@@ -201,7 +206,7 @@ impl Installed {
         Ok(())
     }
 
-    /// Turns a delta of all keys into an image.
+    /// Converts the delta, which must hold all keys, into an image.
     fn image_of_delta(&mut self) -> Result<(), Fault> {
         if !self.file.is_there() {
             return Ok(());

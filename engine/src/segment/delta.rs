@@ -1,12 +1,12 @@
-//! The delta: the keys of a segment's index that its image doesn't have.
+//! The delta: the keys of a segment's index that are not in its image.
 //!
-//! Point reads go through a hash table of digests. Key order is made when somebody asks for it: keys that
-//! came since are sorted and merged then, so that writes don't pay for it. About 25 bytes a key.
+//! Point reads use a hash table of digests. Key order is computed lazily: keys added since the last sort are sorted and
+//! merged on demand, so writes do not pay for it. The delta takes about 25 bytes per key.
 
 use super::record::RECORD_ALIGN;
 use hashbrown::HashTable;
 
-/// Number of a key in the delta.
+/// Index of a key in the delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeltaSlot(u32);
 
@@ -17,12 +17,12 @@ struct Entry {
     newest: u32,
 }
 
-/// Keys that came after the image.
+/// Keys added since the image was built.
 #[derive(Default)]
 pub struct Delta {
     entries: Vec<Entry>,
     table: HashTable<u32>,
-    /// Numbers of the entries, the first `sorted_len` of them in key order.
+    /// Indexes into `entries`; the first `sorted_len` are in key order.
     order: Vec<u32>,
     sorted_len: usize,
 }
@@ -33,12 +33,12 @@ fn table_hash(digest: u32) -> u64 {
 }
 
 impl Delta {
-    /// Number of keys.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Finds a key; `is_it` compares the record at an offset.
+    /// Finds a key. `is_it` tests whether the record at an offset has the key.
     #[inline]
     pub fn find<E>(
         &self,
@@ -64,7 +64,7 @@ impl Delta {
         }
     }
 
-    /// Adds a key that is not there.
+    /// Inserts a key that is not yet in the delta.
     pub fn insert(&mut self, digest: u32, offset: u64) {
         let number = self.entries.len() as u32;
         self.entries.push(Entry { digest, newest: (offset / RECORD_ALIGN) as u32 });
@@ -78,18 +78,18 @@ impl Delta {
         self.entries[slot.0 as usize].newest = (offset / RECORD_ALIGN) as u32;
     }
 
-    /// Newest offsets with digests, in no order.
+    /// Iterates over each key's digest and newest offset, in arbitrary order.
     pub fn offsets(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
         self.entries.iter().map(|entry| (entry.digest, u64::from(entry.newest) * RECORD_ALIGN))
     }
 
-    /// Digest and newest offset of position `number` in key order, after [`Delta::sort`].
+    /// Returns the digest and newest offset at position `number` in key order. Call [`Delta::sort`] first.
     pub fn sorted(&self, number: usize) -> (u32, u64) {
         let entry = self.entries[self.order[number] as usize];
         (entry.digest, u64::from(entry.newest) * RECORD_ALIGN)
     }
 
-    /// Brings the keys in order; `key_at` reads the key of the record at an offset.
+    /// Sorts the keys. `key_at` reads the key of the record at an offset.
     pub fn sort<'k, E>(&mut self, mut key_at: impl FnMut(u64) -> Result<&'k [u8], E>) -> Result<(), E> {
         if self.sorted_len == self.order.len() {
             return Ok(());
@@ -103,7 +103,7 @@ impl Delta {
         let mut merged = Vec::with_capacity(self.order.len());
         let mut taken = 0;
         for (key, number) in new {
-            // Binary search: the old keys that are not next to a new one are never read.
+            // Binary search avoids reading most of the old keys.
             let (mut low, mut high) = (taken, self.sorted_len);
             while low < high {
                 let middle = low + (high - low) / 2;
@@ -123,7 +123,7 @@ impl Delta {
         Ok(())
     }
 
-    /// The first position in key order at which `is_before` no longer holds for the record.
+    /// Returns the first position in key order whose record does not satisfy `is_before`.
     pub fn partition<E>(&self, mut is_before: impl FnMut(u64) -> Result<bool, E>) -> Result<usize, E> {
         let (mut low, mut high) = (0, self.sorted_len);
         while low < high {

@@ -1,7 +1,7 @@
-//! A segment's file, mapped: by the index that appends to it, and by those who read it without the segment's lock.
+//! Access to a mapped segment file, for the index that appends to it and for readers that do not hold the segment lock.
 //!
-//! Under the lock everything is read through the [`RecordFile`]. Who needs records for longer asks for a
-//! [`SegmentFile`], which reaches what was written by then; as long as there is one, nothing of that is overwritten.
+//! Under the lock, all reads go through [`RecordFile`]. A caller that needs records for longer takes a [`SegmentFile`],
+//! which can read everything written up to that point. While such a handle exists, none of that data is overwritten.
 
 use super::record::{RECORD_ALIGN, RECORD_HEAD_LEN, Record};
 use super::{SegmentCut, Totals};
@@ -12,10 +12,10 @@ use crate::page::PAGE_LEN;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Records whose memory is on its way while a key is read.
+/// Prefetch distance, in records, when reading keys.
 const KEYS_AHEAD: usize = 8;
 
-/// A segment's file, to read without the segment's lock.
+/// A handle for reading a segment file without the segment lock.
 #[derive(Clone)]
 pub(crate) struct SegmentFile {
     reader: Reader,
@@ -23,13 +23,13 @@ pub(crate) struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// The record at an offset, its head and key checked.
+    /// Reads the record at `offset` and verifies its head and key.
     #[inline]
     pub(crate) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
         Record::read(|at, len| self.reader.get(at, len), offset).map_err(|what| self.damaged(offset, what))
     }
 
-    /// Asks for the memory of a record that is going to be read.
+    /// Prefetches a record.
     #[inline]
     pub(crate) fn ask(&self, offset: u64, len: u64) {
         if let Some(needed) = self.reader.needed(offset, len) {
@@ -37,7 +37,7 @@ impl SegmentFile {
         }
     }
 
-    /// The keys of the records at these offsets, whose memory is asked for ahead.
+    /// Iterates over the keys of the records at `offsets`, with prefetching.
     pub(super) fn keys(
         &self,
         offsets: impl Iterator<Item = u64> + Clone,
@@ -51,7 +51,7 @@ impl SegmentFile {
         })
     }
 
-    /// The version of a record's key in the file's first `length` bytes: back along the chain of versions.
+    /// Follows a record's version chain back to the newest version within the file's first `length` bytes.
     pub(crate) fn version_at<'a>(&'a self, mut record: Record<'a>, length: u64) -> Result<Option<Record<'a>>, Fault> {
         while record.offset >= length {
             let previous = record.head.previous;
@@ -59,15 +59,15 @@ impl SegmentFile {
                 return Ok(None);
             }
             if previous >= record.offset {
-                return Err(self.damaged(record.offset, "a record's previous version lies after it"));
+                return Err(self.damaged(record.offset, "record's version chain points forward"));
             }
             record = self.record(previous)?;
         }
         Ok(Some(record))
     }
 
-    /// Checks all records of a cut, and that they add up to its totals (S3): what has its checksum may still be from before a write that
-    /// the disk lost.
+    /// Verifies all records of a cut and checks that they add up to its totals (S3). Checksums alone cannot detect a
+    /// stale record left by a lost write.
     pub(crate) fn scrub(&self, cut: &SegmentCut, seed: u64) -> Result<(), Fault> {
         let (mut offset, mut all, mut replaced) = (PAGE_LEN as u64, Totals::default(), Totals::default());
         while offset < cut.length {
@@ -81,7 +81,7 @@ impl SegmentFile {
             offset = record.end();
         }
         if all != replaced.plus(cut.totals) {
-            return Err(self.damaged(cut.length, &format!("S3: its records do not add up to {:?}", cut.totals)));
+            return Err(self.damaged(cut.length, &format!("S3: records do not add up to {:?}", cut.totals)));
         }
         Ok(())
     }
@@ -92,11 +92,12 @@ impl SegmentFile {
     }
 }
 
-/// A file to append to, and its name.
+/// A file open for appending, with its path.
 pub(super) struct AppendFile {
     pub(super) appender: Appender,
     pub(super) path: Arc<PathBuf>,
-    /// What is below was given to the disk. It is not overwritten: the system would write dozens of records again for one.
+    /// Data below this offset has been submitted for writeback. It is not updated in place, because the kernel would
+    /// rewrite dozens of records for each one changed.
     pub(super) given: u64,
 }
 
@@ -110,26 +111,26 @@ impl AppendFile {
     }
 }
 
-/// What an index has its records in.
+/// The file that holds an index's records.
 #[derive(Default)]
 pub(super) enum RecordFile {
-    /// Nothing was written yet.
+    /// Nothing has been written yet.
     #[default]
     Nothing,
-    /// A file that it appends to.
+    /// A file that this index appends to.
     Appended(AppendFile),
     /// A file that another index appends to.
     Followed(SegmentFile),
 }
 
 impl RecordFile {
-    /// Whether there is a file.
+    /// Returns whether a file exists.
     #[inline]
     pub(super) fn is_there(&self) -> bool {
         !matches!(self, RecordFile::Nothing)
     }
 
-    /// The record at an offset, its head and key checked.
+    /// Reads the record at `offset` and verifies its head and key.
     #[inline]
     pub(super) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
         match self {
@@ -141,7 +142,7 @@ impl RecordFile {
         }
     }
 
-    /// Asks for the memory of a record that is going to be read or written as a whole.
+    /// Prefetches a record that is about to be read or written in full.
     #[inline]
     pub(super) fn ask(&self, offset: u64, len: u64) {
         if let RecordFile::Appended(file) = self {
@@ -149,7 +150,7 @@ impl RecordFile {
         }
     }
 
-    /// A handle that reads all that is written now without the lock.
+    /// Returns a handle for reading everything written so far without the lock.
     pub(super) fn share(&self) -> Option<SegmentFile> {
         match self {
             RecordFile::Appended(file) => {
@@ -160,14 +161,14 @@ impl RecordFile {
         }
     }
 
-    /// Lets the handles that there are read all that is written now.
+    /// Makes everything written so far visible to existing handles.
     pub(super) fn show(&self) {
         if let RecordFile::Appended(file) = self {
             file.appender.show();
         }
     }
 
-    /// Whether it is a file that nobody reads without the lock.
+    /// Returns whether this index owns the file and no shared handles exist.
     pub(super) fn is_unread(&mut self) -> bool {
         match self {
             RecordFile::Appended(file) => file.appender.is_unread(),

@@ -1,4 +1,4 @@
-//! The image: the bulk of a segment's index, a file that is mapped and checked, not decoded.
+//! The index image: the bulk of a segment's index, in a file that is mapped and verified but never decoded.
 //!
 //! | part | bytes | |
 //! | --- | --- | --- |
@@ -6,12 +6,11 @@
 //! | buckets | 64 each | 12 tags of a byte, 4 zeros, 12 offsets of 4 bytes, 0 for free |
 //! | sorted | 4 each | slot numbers (bucket * 12 + place) in key order |
 //!
-//! A key's home bucket follows from its digest's high bits, its tag is the digest's low byte; a full bucket
-//! overflows into the next one, without wrapping round, so that buckets are in the order of digests. One
-//! lookup touches one cache line. Offsets count in units of 8 bytes. The sorted part names slots, not
-//! offsets: an update changes one slot and nothing else. The file is mapped copy-on-write: the
-//! newest offset of a key that was updated since stands in the slot itself, and only pages with
-//! such slots take memory (`docs/decisions/0001-private-image.md`).
+//! A key's home bucket is derived from the high bits of its digest, and its tag is the digest's low byte. A full bucket
+//! overflows into the next one without wrapping around, so buckets are in digest order. A lookup touches one cache
+//! line. Offsets are in units of 8 bytes. The sorted part holds slot numbers rather than offsets, so an update changes
+//! only one slot. The file is mapped copy-on-write: an update stores the key's newest offset directly in its slot, and
+//! only pages with updated slots use private memory.
 
 use super::record::RECORD_ALIGN;
 use crate::env::map::{Needed, PrivateBytes};
@@ -23,22 +22,22 @@ const MAGIC: &[u8; 8] = b"SKINKIDX";
 const BUCKET: usize = 64;
 const PLACES: usize = 12;
 const OFFSETS: usize = 16;
-/// Buckets after the last home, for what overflows from it.
+/// Overflow buckets after the last home bucket.
 const SPARE_BUCKETS: usize = 8;
-/// Share of places in use above which an image is built anew with more buckets, in percent.
+/// Load factor above which an image is rebuilt with more buckets, in percent.
 const MAX_LOAD_PERCENT: usize = 85;
-/// Share that a new image starts with.
+/// Load factor of a new image, in percent.
 const NEW_LOAD_PERCENT: usize = 70;
 
-/// Buckets from its home on in which a key must find a place, in an image of many keys; else that gets more buckets. Keys that
-/// are handed over come in the order of their digests: until all are here, they crowd the first ones.
+/// Maximum probe length, in buckets, for a large image; exceeding it grows the table. During a hand-off keys arrive in
+/// digest order, so they cluster in the first buckets until all have arrived.
 const MAX_RUN: usize = 64;
-/// Keys of an image that may be crowded, as few are soon looked through.
+/// Images with at most this many keys have no probe limit, because searching them is cheap anyway.
 const FEW_KEYS: usize = 8192;
-/// So many times the room that its keys need is the most that an image gets against crowding.
+/// Maximum factor by which an image is oversized to relieve clustering.
 const MAX_SPREAD: usize = 1024;
 
-/// What an image says of itself.
+/// The header page of an index image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageHeader {
     /// The segment.
@@ -49,14 +48,14 @@ pub struct ImageHeader {
     pub seed: u64,
     /// The index covers the file up to this length.
     pub covered: u64,
-    /// What the covered part holds.
+    /// Totals of the covered part.
     pub totals: super::Totals,
     home_buckets: u32,
     entries: u32,
     body_crc: u32,
 }
 
-/// A place in an image.
+/// A key's slot in an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot(u32);
 
@@ -75,13 +74,13 @@ fn units(offset: u64) -> u32 {
     unit as u32
 }
 
-/// Buckets in which a key must find a place, in an image of so many.
+/// Returns the maximum probe length, in buckets, for an image with `entries` keys.
 fn longest_run(entries: usize) -> usize {
     if entries > FEW_KEYS { MAX_RUN } else { usize::MAX }
 }
 
 impl Image {
-    /// One without entries.
+    /// Creates an empty image.
     pub fn empty() -> Image {
         Image { bytes: PrivateBytes::Owned(Vec::new()), start: 0, home_buckets: 0, entries: 0 }
     }
@@ -95,7 +94,7 @@ impl Image {
         Image { bytes: PrivateBytes::Owned(bytes), start: 0, home_buckets, entries: 0 }
     }
 
-    /// Number of keys in it, tombstones included.
+    /// Returns the number of keys, including tombstones.
     pub fn len(&self) -> usize {
         self.entries
     }
@@ -108,7 +107,7 @@ impl Image {
         ((u64::from(digest) * self.home_buckets as u64) >> 32) as usize
     }
 
-    /// The smallest digest whose home is this bucket; past the last one 2^32.
+    /// Returns the smallest digest whose home is `bucket`, or 2^32 past the last home bucket.
     fn first_digest(&self, bucket: usize) -> u64 {
         ((bucket as u64) << 32).div_ceil(self.home_buckets as u64)
     }
@@ -126,7 +125,7 @@ impl Image {
         u32::from_le_bytes([bucket[at], bucket[at + 1], bucket[at + 2], bucket[at + 3]])
     }
 
-    /// The newest offset in a slot.
+    /// Returns the record offset stored in a slot.
     pub fn offset(&self, slot: Slot) -> u64 {
         let (bucket, place) = (slot.0 as usize / PLACES, slot.0 as usize % PLACES);
         u64::from(Self::place_units(self.bucket(bucket), place)) * RECORD_ALIGN
@@ -138,13 +137,13 @@ impl Image {
         self.bytes[at..at + 4].copy_from_slice(&units(offset).to_le_bytes());
     }
 
-    /// The memory in which a key's slot is looked for.
+    /// Returns the memory to prefetch for a lookup: the key's home bucket.
     #[inline]
     pub fn needed(&self, digest: u32) -> Option<Needed> {
         self.bytes.needed(self.start + self.home(digest) * BUCKET)
     }
 
-    /// Finds the slot of a key among those with its tag; `is_it` compares the record at an offset.
+    /// Finds a key's slot among those with its tag. `is_it` tests whether the record at an offset has the key.
     #[inline]
     pub fn find<E>(
         &self,
@@ -173,7 +172,8 @@ impl Image {
         Ok(None)
     }
 
-    /// Puts a new key into the first free place from its home on; `None` where `run` buckets are full, or all that follow.
+    /// Inserts a new key into the first free slot at or after its home bucket. Returns `None` if the next `run`
+    /// buckets, or all remaining ones, are full.
     fn place(&mut self, digest: u32, offset: u64, run: usize) -> Option<Slot> {
         for number in (self.home(digest)..self.buckets()).take(run) {
             let free = (0..PLACES).find(|&place| Self::place_units(self.bucket(number), place) == 0);
@@ -189,14 +189,14 @@ impl Image {
         None
     }
 
-    /// Position `number` in key order.
+    /// Returns the slot at position `number` in key order.
     pub fn sorted(&self, number: usize) -> Slot {
         let at = self.start + self.buckets() * BUCKET + number * 4;
         let bytes = &self.bytes[at..at + 4];
         Slot(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]))
     }
 
-    /// The first position in key order at which `is_before` no longer holds for the slot's record.
+    /// Returns the first position in key order whose record does not satisfy `is_before`.
     pub fn partition<E>(&self, mut is_before: impl FnMut(u64) -> Result<bool, E>) -> Result<usize, E> {
         let (mut low, mut high) = (0, self.entries);
         while low < high {
@@ -210,8 +210,8 @@ impl Image {
         Ok(low)
     }
 
-    /// Offsets of the keys from a digest on and before `end`, about `limit` of them, and the digest (up to 2^32) before which
-    /// all of them are there. Keys with other digests can be among them.
+    /// Returns about `limit` offsets of keys with digests in `digest..end`, and the digest (at most 2^32) below which
+    /// the result is complete. The result may also include keys with other digests.
     pub fn offsets_between(&self, digest: u32, end: u64, limit: usize) -> (Vec<u64>, u64) {
         let mut offsets = Vec::new();
         if self.home_buckets == 0 {
@@ -231,7 +231,7 @@ impl Image {
             number += 1;
         }
         let covered = if number >= self.home_buckets { 1 << 32 } else { self.first_digest(number) };
-        // What overflowed from these buckets stands in the ones after them, as long as they are full.
+        // Keys that overflowed these buckets are in the following ones, up to the first that is not full.
         while is_full && number < self.buckets() {
             (_, is_full) = take(number);
             number += 1;
@@ -239,7 +239,7 @@ impl Image {
         (offsets, covered)
     }
 
-    /// A copy in plain memory, to build on while this one is in use.
+    /// Returns a heap copy that can be extended while this image is in use.
     pub fn snapshot(&self) -> Image {
         Image {
             bytes: PrivateBytes::Owned(self.bytes[self.start..].to_vec()),
@@ -249,7 +249,7 @@ impl Image {
         }
     }
 
-    /// Gives each key the offset that `other` tells for the one that it has.
+    /// Replaces each key's offset with `other(offset)`.
     pub fn move_offsets<E>(&mut self, mut other: impl FnMut(u64) -> Result<u64, E>) -> Result<(), E> {
         for slot in (0..self.buckets() * PLACES).map(|slot| Slot(slot as u32)) {
             let offset = self.offset(slot);
@@ -260,7 +260,7 @@ impl Image {
         Ok(())
     }
 
-    /// An image of these keys: digest and offset, in key order.
+    /// Builds an image from `(digest, offset)` pairs in key order.
     pub fn build(entries: &[(u32, u64)]) -> Image {
         let mut room = entries.len();
         loop {
@@ -271,7 +271,7 @@ impl Image {
                     image.append_sorted(slots);
                     return image;
                 }
-                // Too many in some buckets: more buckets spread them.
+                // Some buckets are overcrowded: retry with more buckets.
                 None => room = room * 5 / 4 + PLACES,
             }
         }
@@ -288,8 +288,8 @@ impl Image {
         bytes.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
     }
 
-    /// This snapshot with more keys. `added` is in key order; `position(n)` tells before which of this image's
-    /// keys the n-th of them comes; `digest_of` reads the digest of the key at an offset.
+    /// Adds keys to this snapshot. `added` is in key order, and `positions[n]` is the number of existing keys that
+    /// precede `added[n]`. `digest_of` returns the digest of the key at an offset.
     pub fn extend<E>(
         mut self,
         added: &[(u32, u64)],
@@ -313,7 +313,7 @@ impl Image {
         Ok(Image::build(&merge(&old_entries, added, positions)))
     }
 
-    /// The file's bytes.
+    /// Encodes the image as a file.
     pub fn encode(
         &self,
         segment: SegmentId,
@@ -338,20 +338,20 @@ impl Image {
         bytes
     }
 
-    /// The bytes of an image's file with other totals.
+    /// Replaces the totals in the header of an encoded image.
     ///
     /// # Errors
-    /// What is wrong with its header.
+    /// The header is invalid.
     pub fn with_totals(mut bytes: Vec<u8>, totals: super::Totals) -> Result<Vec<u8>, String> {
         let header: ImageHeader = page::decode(MAGIC, &bytes)?;
         bytes[..PAGE_LEN].copy_from_slice(&page::encode_page(MAGIC, &ImageHeader { totals, ..header }));
         Ok(bytes)
     }
 
-    /// Takes an image's file as it is mapped; everything in it is checked.
+    /// Opens a mapped image file and verifies all of it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the corruption.
     pub fn open(bytes: PrivateBytes) -> Result<(ImageHeader, Image), String> {
         let header: ImageHeader = page::decode(MAGIC, &bytes)?;
         let image = Image {
@@ -362,16 +362,16 @@ impl Image {
         };
         let expected = PAGE_LEN + image.buckets() * BUCKET + image.entries * 4;
         if image.bytes.len() != expected {
-            return Err(format!("it has {} bytes in place of {expected}", image.bytes.len()));
+            return Err(format!("index image has {} bytes, expected {expected}", image.bytes.len()));
         }
         if crc32fast::hash(&image.bytes[PAGE_LEN..]) != header.body_crc {
-            return Err("the checksum of its buckets does not match".into());
+            return Err("checksum mismatch in index image buckets".into());
         }
         Ok((header, image))
     }
 }
 
-/// `old` with the n-th of `new` before `old[positions[n]]`.
+/// Returns `old` with each `new[n]` inserted before `old[positions[n]]`.
 fn merge<T: Copy>(old: &[T], new: &[T], positions: &[usize]) -> Vec<T> {
     let mut merged = Vec::with_capacity(old.len() + new.len());
     let mut taken = 0;

@@ -1,10 +1,11 @@
-//! Installing: making a segment's file ready to execute commands on.
+//! Segment installation: makes a segment's file ready for command execution.
 //!
-//! Map the file and its image, check the headers, check and index the records after the image. A damaged
-//! or missing image costs time alone: the file has everything. A damaged file is a fault that names the offset.
+//! Installing maps the file and its index image, verifies the headers, then verifies and indexes the records that the
+//! image does not cover. A corrupt or missing image only costs time, because the file has all the data. A corrupt file
+//! causes a fault that reports the offset.
 //!
-//! Somebody waits for it, and after a reboot each page comes from the disk: of a long file nothing but the image and the records after it is read, from
-//! their start to their end (`docs/decisions/0037-images-at-the-cut.md`).
+//! Commands wait for the install, and after a reboot every page comes from disk. For a large file, only the image and
+//! the records after it are therefore read, sequentially.
 
 use super::file::{AppendFile, RecordFile};
 use super::image::Image;
@@ -23,8 +24,8 @@ use std::sync::Arc;
 
 pub(crate) const SEGMENT_MAGIC: &[u8; 8] = b"SKINKSEG";
 
-/// Bytes that an image covers, up to which an installation adds up the totals (S3). That takes a read somewhere in them for each record after
-/// the image; of a longer file it is left to the scrubber.
+/// Largest covered length, in bytes, for which an install recomputes the totals (S3). That takes one random read in the
+/// covered part per record after the image, so larger files are left to the scrubber.
 const MAX_COUNTED: u64 = 1 << 20;
 
 /// Header page of a segment file.
@@ -34,7 +35,7 @@ pub struct SegmentFileHeader {
     pub segment: SegmentId,
     /// The generation.
     pub generation: Generation,
-    /// How many segments the state has.
+    /// Total number of segments.
     pub segments: u16,
     /// Version of the key hash.
     pub hash_version: u16,
@@ -42,28 +43,29 @@ pub struct SegmentFileHeader {
     pub seed: u64,
 }
 
-/// Where the segments of a data directory are, and what they share.
+/// Paths and settings shared by all segments of a data directory.
 #[derive(Clone)]
 pub(crate) struct Place {
     pub(crate) environment: Environment,
     pub(crate) folder: Arc<PathBuf>,
-    /// Where this process puts images.
+    /// Directory for the index images that this process builds.
     pub(crate) images: Arc<PathBuf>,
-    /// Folder of the newest checkpoint; what waits to be installed has its image there.
+    /// Directory of the newest checkpoint, which holds the images of segments not yet installed.
     pub(crate) checkpoint: Arc<Mutex<Option<PathBuf>>>,
     pub(crate) seed: u64,
     pub(crate) segments: u16,
-    /// Files that no segment, checkpoint or reader needs: giving their blocks back and asking for new ones costs more
-    /// than writing over them.
+    /// Recycled files that no segment, checkpoint or reader needs. Overwriting them is cheaper than freeing their
+    /// blocks and allocating new ones.
     pub(crate) spares: Arc<Mutex<Vec<PathBuf>>>,
-    /// What is still in the backup alone that the directory is restored from.
+    /// Segments that exist only in the backup being restored.
     pub(crate) lent: Arc<Lent>,
-    /// The longest that a segment file can be, in bytes.
+    /// Maximum length of a segment file, in bytes.
     pub(crate) capacity: u64,
 }
 
 impl Place {
-    /// The length from which a segment file counts as nearly full: three quarters of its capacity, or of the file size limit.
+    /// Returns the length above which a segment file counts as nearly full: three quarters of its capacity or of the
+    /// file size limit, whichever is lower.
     pub(crate) fn nearly_full_len(&self) -> u64 {
         self.capacity.min(self.environment.disk.limits().file_len) / 4 * 3
     }
@@ -94,19 +96,19 @@ impl Place {
         }
     }
 
-    /// The first page of a segment file.
+    /// Encodes the first page of a segment file.
     pub(crate) fn header_page(&self, segment: SegmentId, generation: Generation) -> Vec<u8> {
         page::encode_page(SEGMENT_MAGIC, &self.header(segment, generation))
     }
 }
 
-/// Most files that are kept to be written over.
+/// Maximum number of recycled files.
 const MAX_SPARES: usize = 8;
-/// Files longer than this are not worth keeping: they may wait long for a segment that needs so much.
+/// Larger files are not recycled: it may be long before a segment needs that much space.
 const MAX_SPARE_LEN: u64 = 64 << 20;
 
 impl Place {
-    /// Keeps a file to be written over, if there is room for it; answers whether it did. Nobody may read it any more.
+    /// Keeps a file for recycling if the pool can take it, and returns whether it did. The file must have no readers.
     pub(crate) fn keep_spare(&self, path: &Path) -> std::io::Result<bool> {
         let disk = &self.environment.disk;
         let metadata = disk.metadata(path)?;
@@ -114,7 +116,7 @@ impl Place {
         if spares.len() >= MAX_SPARES || metadata.links != 1 || metadata.len > MAX_SPARE_LEN {
             return Ok(false);
         }
-        // The end of a name says what becomes of it at the next start.
+        // Keep the extension: it determines how the next startup treats the file.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let spare = path.with_file_name(format!("spare-{name}"));
         disk.rename(path, &spare)?;
@@ -123,7 +125,7 @@ impl Place {
     }
 }
 
-/// Makes the file of a new generation, with room for `len` bytes of records.
+/// Creates the file of a new generation and reserves `len` bytes for records.
 pub(super) fn create_file(place: &Place, id: SegmentId, generation: Generation, len: u64) -> Result<AppendFile, Fault> {
     let path = place.segment_path(id, generation);
     let disk = &place.environment.disk;
@@ -131,14 +133,14 @@ pub(super) fn create_file(place: &Place, id: SegmentId, generation: Generation, 
         let spare = place.spares.lock().pop();
         let had_spare = spare.is_some();
         if let Some(spare) = spare {
-            // What it holds is beyond the new file's tail: nobody reads it.
+            // The old contents lie beyond the new file's tail and are never read.
             disk.rename(&spare, &path)?;
         }
         let file = match disk.open(&path, Open::CreateNew) {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && had_spare => {
                 disk.open(&path, Open::ReadWrite)?
             }
-            // Left over from an attempt that the disk had no room for, or that a crash ended.
+            // Left by an attempt that ran out of disk space or crashed.
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                 disk.remove_file(&path)?;
                 disk.open(&path, Open::CreateNew)?
@@ -185,7 +187,7 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
         installed.totals = cut.totals;
     }
     if offset != cut.length || installed.totals != cut.totals {
-        let what = format!("S3: its records say {:?}, the checkpoint says {:?}", installed.totals, cut.totals);
+        let what = format!("S3: records add up to {:?}, but the checkpoint has {:?}", installed.totals, cut.totals);
         return Err(installed.damaged(cut.length, &what));
     }
     Ok(installed)
@@ -200,29 +202,29 @@ fn map(place: &Place, cut: &SegmentCut, path: &Path) -> Result<Appender, Fault> 
 }
 
 fn check_header(place: &Place, id: SegmentId, generation: Generation, file: &AppendFile) -> Result<(), Fault> {
-    let page = file.appender.get(0, PAGE_LEN).ok_or_else(|| file.damaged(0, "it is shorter than its header"))?;
+    let page = file.appender.get(0, PAGE_LEN).ok_or_else(|| file.damaged(0, "file is shorter than its header"))?;
     let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| file.damaged(0, &what))?;
     let expected = place.header(id, generation);
     if header != expected {
-        return Err(file.damaged(0, &format!("its header says {header:?} where {expected:?} belongs")));
+        return Err(file.damaged(0, &format!("file header is {header:?}, expected {expected:?}")));
     }
     Ok(())
 }
 
-/// The checkpoint's image of a segment. Images outside of checkpoints are never used at a start: they may cover
-/// records that a crash took away.
+/// Opens the checkpoint's image of a segment. Startup never uses images outside checkpoints, because they may cover
+/// records lost in a crash.
 fn usable_image(place: &Place, id: SegmentId, cut: &SegmentCut) -> Option<(u64, Totals, Image)> {
     let path = place.checkpoint.lock().as_ref()?.join(Place::image_name(id, cut.generation));
     match open_image(place, id, cut.generation, &path) {
         Ok(found) => found.filter(|(covered, _, _)| *covered <= cut.length),
         Err(fault) => {
-            tracing::warn!(%fault, "an image can't be used: the segment is indexed from its records");
+            tracing::warn!(%fault, "index image is unusable; rebuilding the index from the segment's records");
             None
         }
     }
 }
 
-/// Opens an image; `None` where there is none.
+/// Opens an image. Returns `None` if the file does not exist.
 pub(super) fn open_image(
     place: &Place,
     id: SegmentId,
@@ -237,7 +239,7 @@ pub(super) fn open_image(
     let bytes = file.map_private().map_err(Fault::io("mapping", path))?;
     let (header, image) = Image::open(bytes).map_err(|what| Fault::corrupt(path, 0, what))?;
     if (header.segment, header.generation, header.seed) != (id, generation, place.seed) {
-        let what = format!("it belongs to segment {} generation {}", header.segment, header.generation);
+        let what = format!("index image belongs to segment {} generation {}", header.segment, header.generation);
         return Err(Fault::corrupt(path, 0, what));
     }
     Ok(Some((header.covered, header.totals, image)))

@@ -4,8 +4,9 @@
 //! two, with the offset of its newest record. Tombstones stay in the index until compaction, so that an
 //! older cut can be read by walking the chain of versions from any key.
 //!
-//! A version that no cut names, no reader outside of the lock may see, and the disk was not given, is overwritten by the
-//! next one of the same length ([`Installed::append`]); every other one stays, and the next one is appended.
+//! A version is updated in place by a successor of the same length ([`Installed::append`]) if it is in no cut, is not
+//! visible to readers outside the lock, and has not been submitted for writeback. Otherwise the new version is
+//! appended.
 
 use super::ages::Ages;
 use super::delta::{Delta, DeltaSlot};
@@ -24,21 +25,21 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Where the file of an image lies.
+/// Location of a segment's index image file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ImageAt {
-    /// There is none.
+    /// No image file exists.
     Nowhere,
     /// In the newest checkpoint, which passes it on to the next one.
     Checkpoint,
-    /// In the folder of images that this process made, and in no checkpoint.
+    /// In this process's images directory, and not in any checkpoint.
     Images,
 }
 
-/// Bytes of a record, at most, that are asked for before its head was read: as many as a core waits for at once.
+/// Maximum bytes of a record to prefetch before its head is read: as many as a CPU core can have in flight.
 pub(crate) const PREFETCH_MAX: u64 = 1152;
 
-/// Where the index has a key.
+/// A key's slot in the index.
 #[derive(Debug, Clone, Copy)]
 enum Found {
     Image(Slot),
@@ -54,24 +55,24 @@ pub(crate) struct Installed {
     pub(super) image: Image,
     /// Length of the file that the image on disk covers.
     pub(super) covered: u64,
-    /// What the covered part holds, as far as versions in it were not replaced by ones that lie behind it.
+    /// Totals of the covered prefix, ignoring versions appended after it.
     pub(super) covered_totals: Totals,
-    /// Whether that is no longer what the image on disk says.
+    /// Whether `covered_totals` differs from the totals in the image file.
     pub(super) is_image_stale: bool,
-    /// Where that image is.
+    /// Location of the image file.
     pub(super) image_at: ImageAt,
-    /// Length of the file that the image in use covers, which is not on disk where that was full.
+    /// File length covered by the image in use. That image exists only in memory if the disk was full.
     pub(super) imaged: u64,
     pub(super) delta: Delta,
     pub(super) totals: Totals,
-    /// The newest tombstone that a compaction left out.
+    /// Tombstone GC horizon: the revision of the newest tombstone that compaction dropped.
     pub(super) untraced: Revision,
-    /// Of what was written since it was installed, or made.
+    /// Zone map of the records written since this generation was installed or created.
     pub(super) ages: Ages,
 }
 
 impl Installed {
-    /// A generation without records; its file is made by the first write.
+    /// Creates an empty generation. The first write creates its file.
     pub(crate) fn empty(place: &super::Place, id: SegmentId, generation: Generation) -> Installed {
         Installed {
             id,
@@ -91,17 +92,17 @@ impl Installed {
         }
     }
 
-    /// The segment.
+    /// Returns the segment's id.
     pub fn id(&self) -> SegmentId {
         self.id
     }
 
-    /// Its number.
+    /// Returns the generation number.
     pub fn generation(&self) -> Generation {
         self.generation
     }
 
-    /// Length of its file.
+    /// Returns the used length of the file in bytes.
     #[inline]
     pub fn length(&self) -> u64 {
         match &self.file {
@@ -110,41 +111,43 @@ impl Installed {
         }
     }
 
-    /// Its part of a cut taken now.
+    /// Returns this segment's part of a cut taken now.
     #[inline]
     pub fn cut(&self) -> SegmentCut {
         SegmentCut { generation: self.generation, length: self.length(), totals: self.totals }
     }
 
-    /// The newest removal of a key that left no trace here, since the segment was installed.
+    /// Returns the tombstone GC horizon: the newest deletion whose tombstone was dropped since the segment was
+    /// installed.
     pub fn untraced(&self) -> Revision {
         self.untraced
     }
 
-    /// Number of keys in the index's two parts, tombstones included.
+    /// Returns the number of keys in the image and in the delta, including tombstones.
     pub fn index_len(&self) -> (usize, usize) {
         (self.image.len(), self.delta.len())
     }
 
-    /// The hash of a key under the cluster's seed.
+    /// Hashes a key with the cluster's seed.
     #[inline]
     pub fn hash(&self, key: &[u8]) -> KeyHash {
         KeyHash::of(key, self.place.seed)
     }
 
-    /// Bytes of a record that are asked for before its head was read.
+    /// Returns the number of bytes to prefetch per record: the average record length, capped.
     #[inline]
     pub(super) fn usual_len(&self) -> u64 {
         (self.totals.live_bytes / self.totals.live_records.max(1)).min(PREFETCH_MAX)
     }
 
-    /// Where the index has a key, if it has it.
+    /// Returns the image bucket to prefetch for a key.
     #[inline]
     pub fn slot_of(&self, hash: KeyHash) -> Option<Needed> {
         self.image.needed(hash.digest())
     }
 
-    /// Where the record is that a key seems to have, and where its next one goes if it is written.
+    /// Reports the memory to prefetch for a key: its probable record and, for a write, the destination of the new
+    /// version.
     pub fn records_of(&self, hash: KeyHash, access: Access, frozen: u64, needed: &mut impl FnMut(Needed)) {
         let RecordFile::Appended(AppendFile { appender, .. }) = &self.file else { return };
         let (len, frozen) = (self.usual_len(), frozen.max(self.given()));
@@ -167,7 +170,7 @@ impl Installed {
         }
     }
 
-    /// Finds a key's newest record. From the offset `whole_from` on, more than its head is going to be used.
+    /// Finds a key's newest record. Candidates at or above the offset `whole_from` are prefetched in full.
     #[inline]
     fn find(&self, hash: KeyHash, key: &[u8], whole_from: u64) -> Result<Option<(Found, Record<'_>)>, Fault> {
         let file = &self.file;
@@ -181,7 +184,7 @@ impl Installed {
                 file.ask(offset, len);
             }
             let candidate = file.record(offset)?;
-            // Tags and digests collide: the key decides.
+            // Tags and digests can collide, so compare the key.
             if candidate.key == key {
                 record = Some(candidate);
             }
@@ -194,7 +197,7 @@ impl Installed {
         Ok(found.zip(record))
     }
 
-    /// Finds the key whose newest record is at an offset, without a look at any record.
+    /// Finds the slot that points to `offset`, without reading any record.
     fn find_offset(&self, hash: KeyHash, offset: u64) -> Option<Found> {
         let is_it = |other| Ok::<_, Infallible>(other == offset);
         if let Ok(Some((slot, _))) = self.image.find(hash.digest(), is_it) {
@@ -204,18 +207,18 @@ impl Installed {
         found.map(|(slot, _)| Found::Delta(slot))
     }
 
-    /// Whether the record at an offset is the newest one of its key, which has this hash.
+    /// Returns whether the record at `offset`, whose key hashes to `hash`, is that key's newest version.
     pub(super) fn is_newest(&self, hash: KeyHash, offset: u64) -> bool {
         self.find_offset(hash, offset).is_some()
     }
 
-    /// A key's newest record, a tombstone perhaps.
+    /// Returns a key's newest record, which may be a tombstone.
     #[inline]
     pub fn newest(&self, hash: KeyHash, key: &[u8]) -> Result<Option<Record<'_>>, Fault> {
         Ok(self.find(hash, key, u64::MAX)?.map(|(_, record)| record))
     }
 
-    /// Where the newest records of all keys with a hash are, tombstones included.
+    /// Returns the offsets of the newest records of all keys with this hash, including tombstones.
     pub(crate) fn offsets_with(&self, hash: KeyHash) -> Result<Vec<u64>, Fault> {
         let mut offsets = Vec::new();
         if !self.file.is_there() {
@@ -232,13 +235,13 @@ impl Installed {
         Ok(offsets)
     }
 
-    /// A key's present version.
+    /// Returns a key's current version.
     #[inline]
     pub fn stored(&self, hash: KeyHash, key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
         self.stored_unless(hash, key, |_| false)
     }
 
-    /// The same; its value is not checked where `is_checked` says of its record that it was.
+    /// Like [`Installed::stored`], but skips the value checksum if `is_checked` reports the record as already verified.
     #[inline]
     pub(crate) fn stored_unless(
         &self,
@@ -257,7 +260,7 @@ impl Installed {
         record.stored().map_err(|what| self.damaged(record.offset, what))
     }
 
-    /// The record at an offset that the index gave.
+    /// Reads the record at an offset obtained from the index.
     pub(crate) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
         self.file.record(offset)
     }
@@ -266,10 +269,10 @@ impl Installed {
         self.file.damaged(offset, what).unwrap_or_else(|| Fault::corrupt(&self.place.folder, offset, what))
     }
 
-    /// Makes room for records of this length in all, so that appending them can't fail for want of it (S4).
+    /// Reserves `len` bytes, so that appending records of that total length cannot run out of space (S4).
     ///
     /// # Errors
-    /// A full disk; nothing has changed then.
+    /// The disk is full; the segment is then unchanged.
     #[inline]
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
         if let RecordFile::Appended(AppendFile { appender, path, .. }) = &mut self.file {
@@ -282,22 +285,23 @@ impl Installed {
     fn appender(&mut self) -> &mut Appender {
         match &mut self.file {
             RecordFile::Appended(file) => &mut file.appender,
-            _ => unreachable!("room was reserved"),
+            _ => unreachable!("space was reserved"),
         }
     }
 
-    /// Writes a version. Room for it was [reserved](Installed::reserve) before.
+    /// Writes a version into space that was [reserved](Installed::reserve) earlier.
     ///
-    /// It is appended; where the version before lies at or above `frozen` and [`given`](Installed::given), nobody reads that outside of the lock, and
-    /// the two are of one length, it takes its place (S1).
+    /// The version replaces its predecessor in place if the two have the same length, and the predecessor lies at or
+    /// above both `frozen` and [`given`](Installed::given) and is not visible to readers outside the lock (S1).
+    /// Otherwise it is appended.
     ///
     /// # Errors
-    /// Only damage of the version that it replaces.
+    /// The replaced version is corrupt.
     pub fn append(&mut self, hash: KeyHash, key: &[u8], content: &Content<'_>, frozen: u64) -> Result<(), Fault> {
         self.write(hash, key, Head::new(key, content, 0), content.value.unwrap_or_default(), frozen)
     }
 
-    /// The same, of a head whose previous version is not known yet.
+    /// Like [`Installed::append`], but takes a prepared head and fills in its `previous` field.
     pub(super) fn write(
         &mut self,
         hash: KeyHash,
@@ -332,14 +336,14 @@ impl Installed {
     fn count_overwritten(&mut self, offset: u64, old: &Totals, new: &Totals) {
         self.totals.replace(old, new);
         if offset < self.covered {
-            // An image in a checkpoint covers what a cut names.
+            // A checkpoint's image covers only data below a cut.
             assert_eq!(self.image_at, ImageAt::Images, "S1: what a checkpoint's image covers is not overwritten");
             self.covered_totals.replace(old, new);
             self.is_image_stale = true;
         }
     }
 
-    /// Lets the index know of a record that the file has beyond what is indexed; checks all of it.
+    /// Verifies and indexes the first record that is not yet indexed. Returns the offset of the next record.
     pub(super) fn index_record(&mut self, offset: u64) -> Result<u64, Fault> {
         let record = self.record(offset)?;
         self.stored_of(&record)?;
@@ -349,18 +353,19 @@ impl Installed {
         Ok(end)
     }
 
-    /// The same without a look at any other record, which may have to come from the disk: the key's slot is the one that has the offset of its
-    /// previous version. Only where it `counts` is that read, and are the totals kept.
+    /// Like [`Installed::index_record`], but avoids reading other records, which may need disk reads: the key's slot is
+    /// identified by the offset of the previous version. Only if `counts` is set does it read that version and maintain
+    /// the totals.
     pub(super) fn follow_record(&mut self, offset: u64, counts: bool) -> Result<u64, Fault> {
         let record = self.record(offset)?;
         self.stored_of(&record)?;
         let (head, end, hash) = (record.head, record.end(), self.hash(record.key));
         if hash.segment(self.place.segments) != self.id {
-            return Err(self.damaged(offset, "a record's key belongs to another segment"));
+            return Err(self.damaged(offset, "record key belongs to another segment"));
         }
         let found = self.find_offset(hash, head.previous);
         if found.is_none() && head.previous != 0 {
-            return Err(self.damaged(offset, "a record does not point to its key's previous version"));
+            return Err(self.damaged(offset, "record does not point to its key's previous version"));
         }
         if counts {
             let previous = found.map(|found| self.record(head.previous).map(|old| (found, old.head))).transpose()?;
@@ -385,7 +390,7 @@ impl Installed {
         }
     }
 
-    /// Bytes at the start of its file that were given to the disk.
+    /// Returns the length of the file prefix that has been submitted for writeback.
     #[inline]
     pub(crate) fn given(&self) -> u64 {
         match &self.file {
@@ -394,8 +399,8 @@ impl Installed {
         }
     }
 
-    /// Its file is about to be written back up to an offset: that is made cheap ([`Appender::forget`]), and nothing below is overwritten
-    /// from now on. Answers with the file and its name.
+    /// Prepares the file for writeback up to `end`: drops its page table entries to make writeback cheap
+    /// ([`Appender::forget`]) and disables in-place updates below that offset. Returns the file and its path.
     pub(crate) fn give_to_disk(&mut self, end: u64) -> Option<(Arc<dyn DiskFile>, Arc<PathBuf>)> {
         let RecordFile::Appended(AppendFile { appender, path, given }) = &mut self.file else { return None };
         let end = end.clamp(*given, appender.tail());
@@ -404,12 +409,12 @@ impl Installed {
         Some((Arc::clone(appender.file()), Arc::clone(path)))
     }
 
-    /// Its file, to read without the lock as far as it is written now.
+    /// Returns a handle for reading everything written so far without the lock.
     pub(crate) fn share(&self) -> Option<SegmentFile> {
         self.file.share()
     }
 
-    /// Lets those who [share](Installed::share) the file read all that is written now.
+    /// Makes everything written so far visible to [shared](Installed::share) handles.
     pub(crate) fn show(&self) {
         self.file.show();
     }

@@ -1,12 +1,12 @@
-//! Segments that a backup lends: a directory that is restored on demand has no files of its own for them yet.
+//! Backup-backed segments: those that an on-demand restore has not yet copied into the data directory.
 //!
 //! ```text
-//! first use:  | the backup's pages, to be read                  | what is new, appended here |
-//! brought:    | the same bytes, copied and checked, in our file | what is new, appended here |
+//! first use:  | the backup's pages, mapped read-only            | new records, appended here |
+//! restored:   | the same bytes, copied and verified, local file | new records, appended here |
 //! ```
 //!
-//! So a command waits for the pages that it reads, and not for a copy of the segment. Nothing below the cut is ever written
-//! (S1), so that the two parts never meet.
+//! A command therefore waits only for the pages it reads, not for a copy of the whole segment. Nothing below the cut is
+//! ever written (S1), so the two parts never overlap.
 
 use super::install::Place;
 use super::{Installed, SegmentCut};
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a backup lends.
+/// The set of segments that are still backup-backed.
 #[derive(Default)]
 pub(crate) struct Lent {
     folder: PathBuf,
@@ -29,12 +29,12 @@ pub(crate) struct Lent {
 }
 
 impl Lent {
-    /// These segments, from the backup in this folder.
+    /// Creates the set for the backup in `folder`.
     pub(crate) fn new(folder: PathBuf, segments: BTreeSet<SegmentId>, images: BTreeSet<SegmentId>) -> Lent {
         Lent { folder, segments: Mutex::new(segments), images }
     }
 
-    /// The backup.
+    /// Returns the backup's directory.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
@@ -43,17 +43,17 @@ impl Lent {
         self.segments.lock().contains(&id)
     }
 
-    /// How many there are.
+    /// Returns the number of backup-backed segments.
     pub(crate) fn count(&self) -> usize {
         self.segments.lock().len()
     }
 
-    /// One of them.
+    /// Returns the lowest-numbered backup-backed segment.
     pub(crate) fn first(&self) -> Option<SegmentId> {
         self.segments.lock().first().copied()
     }
 
-    /// This one is here now; how many are left.
+    /// Marks a segment as restored and returns the number of segments remaining.
     pub(crate) fn is_here(&self, id: SegmentId) -> usize {
         let mut segments = self.segments.lock();
         segments.remove(&id);
@@ -61,14 +61,15 @@ impl Lent {
     }
 }
 
-/// Length of the part of a cut whose pages a backup can lend. The rest of the last one is copied, as new records follow on it.
+/// Returns the length of the page-aligned prefix that can be mapped from the backup. The final partial page is copied,
+/// because new records are appended to it.
 fn whole_pages(cut: &SegmentCut) -> u64 {
-    // A page that is lent is read-only as a whole, and may be longer than a block.
+    // A backup page is read-only in its entirety and may be larger than a block.
     let page = rustix::param::page_size().max(BLOCK) as u64;
     cut.length / page * page
 }
 
-/// Makes the file of a segment that a backup lends: with room for all of it, and with what is in the backup to be read there.
+/// Creates the local file of a backup-backed segment, allocates its full length, and maps the backup's pages over it.
 pub(super) fn borrow(place: &Place, id: SegmentId, cut: &SegmentCut, path: &Path) -> Result<Appender, Fault> {
     let disk = place.environment.disk.as_ref();
     let from = place.lent.folder.join(Place::segment_name(id, cut.generation));
@@ -90,7 +91,7 @@ pub(super) fn borrow(place: &Place, id: SegmentId, cut: &SegmentCut, path: &Path
     Ok(appender)
 }
 
-/// Makes a file; one that an attempt before left there goes.
+/// Creates a file, replacing one left by an earlier attempt.
 fn create_anew(disk: &dyn Disk, path: &Path) -> io::Result<std::sync::Arc<dyn crate::env::DiskFile>> {
     match disk.remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -98,8 +99,8 @@ fn create_anew(disk: &dyn Disk, path: &Path) -> io::Result<std::sync::Arc<dyn cr
     }
 }
 
-/// Copies the segment's image to where an installation looks for it, which also checks it. It is a help: without one, all of
-/// the segment is read.
+/// Copies the segment's index image to where the install step looks for it and verifies it. Best effort: without an
+/// image, the install reads the whole segment.
 fn borrow_image(place: &Place, id: SegmentId, cut: &SegmentCut) {
     let disk = place.environment.disk.as_ref();
     let name = Place::image_name(id, cut.generation);
@@ -109,16 +110,16 @@ fn borrow_image(place: &Place, id: SegmentId, cut: &SegmentCut) {
     if let Err(error) = copy() {
         let _ = disk.remove_file(&to);
         if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(path = %from.display(), %error, "an image can't be copied from the backup");
+            tracing::warn!(path = %from.display(), %error, "cannot copy index image from the backup");
         }
     }
 }
 
 impl Installed {
-    /// From now on the segment's own file is read, which has all that was borrowed.
+    /// Switches reads from the backup to the local file, which must now hold a complete copy.
     ///
     /// # Errors
-    /// Those of mapping it; nothing has changed then.
+    /// Failure to open or map the file; the segment is then unchanged.
     pub(crate) fn give_back(&mut self, cut: &SegmentCut) -> Result<(), Fault> {
         let path = self.place.segment_path(self.id, cut.generation);
         let super::file::RecordFile::Appended(file) = &mut self.file else { return Ok(()) };

@@ -6,35 +6,35 @@
 //! | 4 | 4 | record_len | whole record with padding to 8 bytes |
 //! | 8 | 8 | previous | offset of this key's previous version in the file, 0 for none |
 //! | 16 | 1 | kind | 1 put, 2 tombstone |
-//! | 17 | 1 | flags | 0 |
+//! | 16 | 1 | kind | 1 put, 2 tombstone |
 //! | 18 | 2 | key_len | |
 //! | 20 | 4 | value_len | |
 //! | 24 | 4 | value_crc | CRC-32 over the value |
 //! | 28 | 4 | reserved | 0 |
-//! | 32 | 8 | revision | who wrote it |
+//! | 32 | 8 | revision | of the command that wrote the record |
 //! | 40 | 8 | expires_at_ms | 0 for never |
 //! | 48 | | key, value, zeros | |
 //!
-//! All integers are little-endian. Two checksums instead of one, so that an update can check the version
-//! that it replaces without reading its value; together they cover every byte but the padding, which
-//! readers of whole files check to be zero.
+//! All integers are little-endian. There are two checksums so that an update can verify the version it replaces without
+//! reading the old value. Together they cover every byte except the padding, which a full file check verifies to be
+//! zero.
 
 use crate::command::MAX_KEY_LEN;
 use crate::evaluate::Stored;
 use crate::position::Revision;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bytes before the key.
+/// Size of the fixed fields before the key, in bytes.
 pub const RECORD_HEAD_LEN: usize = 48;
-/// Records start at multiples of this.
+/// Alignment of records in a file, in bytes.
 pub const RECORD_ALIGN: u64 = 8;
 
-/// What a record says about its key.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It has this value.
+    /// The key has the record's value.
     Put,
-    /// It does not exist.
+    /// The key was deleted.
     Tombstone,
 }
 
@@ -43,7 +43,7 @@ pub enum Kind {
 pub struct Head {
     /// Put or tombstone.
     pub kind: Kind,
-    /// Whole length with padding.
+    /// Total length in bytes, including padding.
     pub record_len: u32,
     /// Offset of the previous version; 0 for none.
     pub previous: u64,
@@ -53,13 +53,13 @@ pub struct Head {
     pub value_len: u32,
     /// CRC-32 of the value.
     pub value_crc: u32,
-    /// Who wrote it.
+    /// Revision of the command that wrote the record.
     pub revision: Revision,
-    /// When it expires; 0 for never.
+    /// Expiry time in Unix milliseconds; 0 for never.
     pub expires_at_ms: u64,
 }
 
-/// Length of a record with padding, in bytes.
+/// Returns the length of a record in bytes, including padding.
 pub fn record_len(key_len: usize, value_len: usize) -> u64 {
     ((RECORD_HEAD_LEN + key_len + value_len) as u64).next_multiple_of(RECORD_ALIGN)
 }
@@ -73,7 +73,7 @@ fn u64_at(bytes: &[u8; RECORD_HEAD_LEN], at: usize) -> u64 {
 }
 
 impl Head {
-    /// A head for these contents, its value's checksum computed.
+    /// Builds the head for a new version and computes its value checksum.
     pub fn new(key: &[u8], content: &Content<'_>, previous: u64) -> Head {
         let (kind, value, expires_at_ms) = match content.value {
             Some(value) => (Kind::Put, value, content.expires_at_ms),
@@ -92,7 +92,7 @@ impl Head {
         }
     }
 
-    /// Reads the fields without trusting them; `None` where they contradict each other.
+    /// Parses untrusted bytes. Returns `None` if the fields are inconsistent.
     fn parse(bytes: &[u8; RECORD_HEAD_LEN]) -> Option<Head> {
         let kind = match bytes[16] {
             1 => Kind::Put,
@@ -116,7 +116,7 @@ impl Head {
         fits.then_some(head)
     }
 
-    /// Writes the record into its room, which has exactly its length.
+    /// Serializes the record into `room`, which must be exactly `record_len` bytes long.
     pub fn write(&self, key: &[u8], value: &[u8], room: &mut [u8]) {
         let (head, rest) = room.split_at_mut(RECORD_HEAD_LEN);
         head[4..8].copy_from_slice(&self.record_len.to_le_bytes());
@@ -141,9 +141,9 @@ impl Head {
         padding.fill(0);
     }
 
-    /// What the version adds to its segment's digest: a sum over live records, in any order (S3).
+    /// Returns this version's contribution to the segment digest, an order-independent sum over live records (S3).
     ///
-    /// It is made of what is equal on all replicas: not of offsets or lengths with padding.
+    /// Only fields that are equal on all replicas are hashed, so offsets and padded lengths are excluded.
     #[inline]
     pub fn content_digest(&self, key_hash: u64) -> u64 {
         if self.kind == Kind::Tombstone {
@@ -158,7 +158,7 @@ impl Head {
         xxh3_64(&content)
     }
 
-    /// Where in the record the value starts.
+    /// Returns the offset of the value within the record.
     pub fn value_offset(&self) -> usize {
         RECORD_HEAD_LEN + usize::from(self.key_len)
     }
@@ -179,23 +179,23 @@ fn head_crc(fields: &[u8], key: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// What a new version holds.
+/// The contents of a new version.
 #[derive(Debug, Clone, Copy)]
 pub struct Content<'a> {
     /// The value, `None` for a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Who writes it.
+    /// Revision of the writing command.
     pub revision: Revision,
-    /// When it expires; 0 for never.
+    /// Expiry time in Unix milliseconds; 0 for never.
     pub expires_at_ms: u64,
 }
 
-/// A record whose head and key were checked, its value not yet.
+/// A record whose head and key have been verified, but not yet its value.
 #[derive(Debug, Clone, Copy)]
 pub struct Record<'a> {
     /// The fixed fields.
     pub head: Head,
-    /// Where it is.
+    /// Offset in the segment file.
     pub offset: u64,
     /// The key.
     pub key: &'a [u8],
@@ -203,28 +203,28 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Reads the record at `offset` of a segment's bytes through `get(offset, len)`; checks head and key.
+    /// Reads the record at `offset` through `get(offset, len)` and verifies its head and key.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the corruption.
     #[inline]
     pub fn read(get: impl Fn(u64, usize) -> Option<&'a [u8]>, offset: u64) -> Result<Record<'a>, &'static str> {
         let (fixed, head) = Record::head(&get, offset)?;
-        let whole = get(offset, head.record_len as usize).ok_or("a record reaches past the end of the segment")?;
+        let whole = get(offset, head.record_len as usize).ok_or("record extends past the end of the segment")?;
         let value_offset = head.value_offset();
         let key = &whole[RECORD_HEAD_LEN..value_offset];
         if head_crc(&fixed[4..], key) != u32_at(fixed, 0) {
-            return Err("the checksum of a record's head and key does not match");
+            return Err("checksum mismatch in record header or key");
         }
         let unchecked_value = &whole[value_offset..value_offset + head.value_len as usize];
         Ok(Record { head, offset, key, unchecked_value })
     }
 
-    /// The length that the head at `offset` says its record has: for whoever must read the rest of it first. Nothing but
-    /// the head is looked at, and its checksum is not.
+    /// Returns the record length stored in the head at `offset`, for callers that must load the record before verifying
+    /// it. Reads only the head and does not verify its checksum.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the corruption.
     pub fn claimed_len(get: impl Fn(u64, usize) -> Option<&'a [u8]>, offset: u64) -> Result<u32, &'static str> {
         Ok(Record::head(&get, offset)?.1.record_len)
     }
@@ -236,27 +236,27 @@ impl<'a> Record<'a> {
     ) -> Result<(&'a [u8; RECORD_HEAD_LEN], Head), &'static str> {
         let fixed: &[u8; RECORD_HEAD_LEN] = get(offset, RECORD_HEAD_LEN)
             .and_then(|bytes| bytes.try_into().ok())
-            .ok_or("a record's head reaches past the end of the segment")?;
-        Ok((fixed, Head::parse(fixed).ok_or("a record's head makes no sense")?))
+            .ok_or("record header extends past the end of the segment")?;
+        Ok((fixed, Head::parse(fixed).ok_or("invalid record header")?))
     }
 
-    /// The value, checked.
+    /// Verifies and returns the value.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the corruption.
     #[inline]
     pub fn value(&self) -> Result<&'a [u8], &'static str> {
         if crc32fast::hash(self.unchecked_value) == self.head.value_crc {
             Ok(self.unchecked_value)
         } else {
-            Err("the checksum of a record's value does not match")
+            Err("checksum mismatch in record value")
         }
     }
 
-    /// The version as commands see it, its value checked; `None` for a tombstone.
+    /// Verifies the value and returns the version as commands see it, or `None` for a tombstone.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the corruption.
     #[inline]
     pub fn stored(&self) -> Result<Option<Stored<'a>>, &'static str> {
         if self.head.kind == Kind::Put {
@@ -265,14 +265,14 @@ impl<'a> Record<'a> {
         Ok(self.stored_again())
     }
 
-    /// The same, for whoever has checked it a moment ago.
+    /// Like [`Record::stored`], but skips the checksum; for callers that have just verified it.
     #[inline]
     pub fn stored_again(&self) -> Option<Stored<'a>> {
         let Head { kind, revision, expires_at_ms, .. } = self.head;
         (kind == Kind::Put).then_some(Stored { value: self.unchecked_value, revision, expires_at_ms })
     }
 
-    /// Where the next record starts.
+    /// Returns the offset of the next record.
     pub fn end(&self) -> u64 {
         self.offset + u64::from(self.head.record_len)
     }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_version_1() {
+    fn layout_matches_version_1() {
         let bytes = written(b"key", Some(b"value"), 8);
         let mut expected = vec![0; 56];
         expected[4] = 56;
@@ -318,7 +318,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(key in proptest::collection::vec(any::<u8>(), 0..200), value in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn record_round_trips(key in proptest::collection::vec(any::<u8>(), 0..200), value in proptest::collection::vec(any::<u8>(), 0..300)) {
             let bytes = written(&key, Some(&value), 16);
             let record = read(&bytes).unwrap();
             prop_assert_eq!(record.key, &key[..]);
@@ -327,7 +327,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_found(key in proptest::collection::vec(any::<u8>(), 0..100), value in proptest::collection::vec(any::<u8>(), 0..100), position in any::<proptest::sample::Index>(), bit in 0_u8..8) {
+        fn bit_flip_is_detected(key in proptest::collection::vec(any::<u8>(), 0..100), value in proptest::collection::vec(any::<u8>(), 0..100), position in any::<proptest::sample::Index>(), bit in 0_u8..8) {
             let mut bytes = written(&key, Some(&value), 16);
             let covered = 48 + key.len() + value.len();
             bytes[position.index(covered)] ^= 1_u8 << bit;

@@ -1,10 +1,10 @@
-//! Refreshing: a new image for the present generation, in the background.
+//! Index refresh: builds a new index image for the current generation in the background.
 //!
 //! ```text
-//! lock: copy image and delta -- unlock: merge, write the file, map it, index what came since -- lock: the rest, swap
+//! lock: copy image and delta -- unlock: merge, write and map the file, index new records -- lock: catch up, swap
 //! ```
 //!
-//! For a checkpoint it is made as of the cut: each key that was written since goes back along its chain of versions.
+//! For a checkpoint, the image is built as of the cut: each key written since is rolled back along its version chain.
 
 use super::file::{RecordFile, SegmentFile};
 use super::image::Image;
@@ -16,82 +16,83 @@ use crate::key::KeyHash;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Keys in a delta below which no image is made for its sake.
+/// Minimum number of delta keys for the delta's size to trigger a refresh.
 const MIN_DELTA: usize = 1024;
-/// Bytes of file after the image, at least, that make a new one worth it.
+/// Minimum number of bytes not covered by the image for the file's growth to trigger a refresh.
 const MIN_TAIL: u64 = 8 << 20;
-/// The same for a checkpoint, which is what a start installs; and for each key: four times what it takes in an image, so that images are a
-/// fifth at most of all that is written.
+/// The corresponding minimum for a checkpoint, whose image is used at startup. The per-key threshold below is four
+/// times a key's size in an image, so images make up at most a fifth of all bytes written.
 const MIN_CUT_TAIL: u64 = 256 << 10;
 const CUT_TAIL_OF_A_KEY: u64 = 48;
-/// Keys in a delta from which on no image waits for a checkpoint: they are sorted under the lock.
+/// Delta size, in keys, above which a refresh may no longer wait for a checkpoint: the delta is sorted under the lock.
 const LONG_DELTA: usize = 32 << 10;
-/// Keys of an image that are read in order in the time of one search among them, at least.
+/// Lower bound on the cost of one binary search in an image, in sequential key reads.
 const SEARCH_COST: usize = 10;
-/// What is left to index when the lock is taken for the swap, in bytes: some 50 us.
+/// Bytes that may remain to be indexed under the lock during the swap: about 50 us of work.
 const SWAP_TAIL: u64 = 64 << 10;
-/// Rounds of following what was appended meanwhile that usually get there.
+/// Number of catch-up rounds that normally suffice to get below `SWAP_TAIL`.
 const USUAL_ROUNDS: u32 = 4;
 
-/// What may be left for the swap after so many rounds. It becomes more: where a long value is written again and again, every round
-/// finds another one.
+/// Returns how many bytes may remain for the swap after `rounds` catch-up rounds. The limit grows, because every round
+/// finds a new version of a large value that is rewritten continuously.
 pub(super) fn swap_tail(rounds: u32) -> u64 {
     SWAP_TAIL << rounds.saturating_sub(USUAL_ROUNDS).min(32)
 }
 
 impl Installed {
-    /// Whether an image should be made: the delta passes an eighth of the segment, or much came after the image.
+    /// Returns whether a refresh is due: the delta exceeds an eighth of the keys, or much of the file is not covered by
+    /// the image.
     pub fn wants_image(&self) -> bool {
         let (image, delta) = self.index_len();
         let tail = self.length().saturating_sub(self.imaged);
         delta > MIN_DELTA.max((image + delta) / 8) || tail > MIN_TAIL.max(self.length() / 4)
     }
 
-    /// Whether one should be made as of a cut.
+    /// Returns whether an image should be built as of `cut`.
     pub fn wants_image_for(&self, cut: &SegmentCut) -> bool {
         let (tail, keys) = (cut.length.saturating_sub(self.imaged), self.image.len() + self.delta.len());
         self.generation == cut.generation && tail > MIN_CUT_TAIL.max(keys as u64 * CUT_TAIL_OF_A_KEY)
     }
 
-    /// Whether one that is wanted can wait until a checkpoint has got the one that is there.
+    /// Returns whether a due refresh can be deferred until a checkpoint has taken the existing image.
     pub fn can_wait_for_image(&self) -> bool {
         self.delta.len() <= LONG_DELTA.max(self.image.len() / 3)
     }
 
-    /// Length of the file that the image in use covers.
+    /// Returns the file length, in bytes, that the image in use covers.
     pub fn imaged(&self) -> u64 {
         self.imaged
     }
 
-    /// Bytes of the file that installing would have to index.
+    /// Returns the number of bytes that installing this segment would have to index.
     pub fn tail_after_image(&self) -> u64 {
         self.length() - self.covered.min(self.length())
     }
 }
 
-/// Makes a new image of a segment, as of a cut or of now, and puts it in place. Answers `false` where another generation came in between, or the
-/// image that there is covers more than the cut.
+/// Builds a new image as of `cut` (or of the current state) and swaps it in. Returns `false` if the generation changed
+/// in the meantime, or if the existing image covers more than the cut.
 ///
 /// # Errors
-/// Those of the disk, and damage found in records. The segment goes on with the index that it has.
+/// Disk errors and corrupt records. The segment keeps its current index.
 pub(crate) fn refresh_at(segment: &Segment, cut: Option<&SegmentCut>) -> Result<bool, Fault> {
     NextImage::of(segment, cut)?.map_or(Ok(false), |next| next.put_in_place(segment))
 }
 
-/// An image that is made, in memory.
+/// A newly built image, still in memory.
 pub(crate) struct NextImage {
     place: Place,
     file: SegmentFile,
-    /// What it is of.
+    /// The state that the image indexes.
     cut: SegmentCut,
     image: Image,
 }
 
 impl NextImage {
-    /// The first half of [`refresh_at`], which changes nothing.
+    /// Builds the image. This first half of [`refresh_at`] does not change the segment's contents.
     pub(crate) fn of(segment: &Segment, cut: Option<&SegmentCut>) -> Result<Option<NextImage>, Fault> {
         read_new_keys(segment)?;
-        // What the lock is held for: two copies, some 10 bytes a key.
+        // The lock is held to copy the image and the delta: about 10 bytes per key.
         let Some(mut guard) = segment.lock_installed() else { return Ok(None) };
         let installed = guard.installed_mut();
         let cut = cut.copied().unwrap_or_else(|| installed.cut());
@@ -116,7 +117,7 @@ impl NextImage {
         Ok(Some(NextImage { place, file, cut, image }))
     }
 
-    /// The other half.
+    /// Writes the image and swaps it in: the second half of [`refresh_at`].
     pub(crate) fn put_in_place(self, segment: &Segment) -> Result<bool, Fault> {
         let NextImage { place, file, cut: SegmentCut { generation, length: covered, totals }, image } = self;
         let mut new = Installed::empty(&place, segment.id(), generation);
@@ -130,12 +131,12 @@ impl NextImage {
             if old.generation != generation {
                 return Ok(false);
             }
-            // What is indexed without the lock must not change meanwhile.
+            // Records indexed without the lock must not be overwritten concurrently.
             old.show();
             let tail = old.length();
             if tail - indexed <= swap_tail(rounds) {
                 new.index_records(indexed, tail)?;
-                assert_eq!(new.totals, old.totals, "S3: a new image says what the old index says");
+                assert_eq!(new.totals, old.totals, "S3: the new index has the same totals as the old one");
                 new.file = std::mem::take(&mut old.file);
                 (new.untraced, new.ages) = (old.untraced, std::mem::take(&mut old.ages));
                 let old = guard.replace(new, false);
@@ -150,7 +151,8 @@ impl NextImage {
     }
 }
 
-/// Reads the delta's keys without the lock, under which they are going to be sorted: what was written back is no longer in the process' page table.
+/// Faults in the delta's keys before they are sorted under the lock: pages that were written back have been dropped
+/// from the process's page table.
 fn read_new_keys(segment: &Segment) -> Result<(), Fault> {
     let Some(guard) = segment.lock_installed() else { return Ok(()) };
     let Some(file) = guard.installed().share() else { return Ok(()) };
@@ -159,7 +161,7 @@ fn read_new_keys(segment: &Segment) -> Result<(), Fault> {
     file.keys(offsets.iter().copied()).try_for_each(|key| key.map(drop))
 }
 
-/// For each of these keys, which are in order, how many of the image's come before it.
+/// Returns, for each of the sorted `added` keys, the number of image keys that precede it.
 fn positions_in(image: &Image, added: &[(u32, u64)], file: &SegmentFile) -> Result<Vec<usize>, Fault> {
     let new = file.keys(added.iter().map(|(_, offset)| *offset));
     if added.len() * SEARCH_COST < image.len() {
@@ -178,7 +180,7 @@ fn positions_in(image: &Image, added: &[(u32, u64)], file: &SegmentFile) -> Resu
     Ok(positions)
 }
 
-/// Makes a copy of an index that of the file's first `length` bytes, which has all keys of its image.
+/// Rolls a copy of the index back to the file's first `length` bytes, which must contain every key of the image.
 fn go_back(file: &SegmentFile, length: u64, image: &mut Image, added: &mut Vec<(u32, u64)>) -> Result<(), Fault> {
     let then = |offset: u64| -> Result<Option<u64>, Fault> {
         if offset < length {
@@ -187,7 +189,7 @@ fn go_back(file: &SegmentFile, length: u64, image: &mut Image, added: &mut Vec<(
         Ok(file.version_at(file.record(offset)?, length)?.map(|record| record.offset))
     };
     image.move_offsets(|offset| {
-        then(offset)?.ok_or_else(|| file.damaged(offset, "its versions do not lead back to the one in the image"))
+        then(offset)?.ok_or_else(|| file.damaged(offset, "version chain does not reach the record in the index image"))
     })?;
     let older = added.iter().map(|(digest, offset)| Ok(then(*offset)?.map(|offset| (*digest, offset))));
     *added = older.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
@@ -195,7 +197,7 @@ fn go_back(file: &SegmentFile, length: u64, image: &mut Image, added: &mut Vec<(
 }
 
 impl Installed {
-    /// Indexes the file's records from one offset to another.
+    /// Indexes the records between two offsets.
     pub(super) fn index_records(&mut self, from: u64, to: u64) -> Result<(), Fault> {
         let mut offset = from;
         while offset < to {
@@ -204,8 +206,8 @@ impl Installed {
         Ok(())
     }
 
-    /// Takes an image that covers the file up to `covered`: written to a file and mapped, so that it takes no
-    /// memory; where the disk is full, or the file can't be mapped, it stays in memory.
+    /// Adopts an image that covers the file up to `covered`. The image is written to a file and mapped so that it uses
+    /// no heap memory; it stays in memory if the disk is full or mapping fails.
     pub(super) fn use_image(&mut self, image: Image, covered: u64) -> Result<(), Fault> {
         let (place, id, generation) = (&self.place, self.id, self.generation);
         let path = place.image_path(id, generation);
@@ -218,7 +220,7 @@ impl Installed {
             return Ok(());
         }
         let opened = install::open_image(place, id, generation, &path).unwrap_or_else(|fault| {
-            tracing::warn!(%fault, "a new image can't be mapped, and stays in memory");
+            tracing::warn!(%fault, "cannot map the new index image; keeping it in memory");
             None
         });
         match opened {
@@ -231,21 +233,21 @@ impl Installed {
         Ok(())
     }
 
-    /// How much the image covers that the folder of images has, if that is right as it is.
+    /// Returns the file length covered by the image in the images directory, if there is one and it is not stale.
     pub(super) fn covered_in_images(&self) -> Option<u64> {
         (self.image_at == ImageAt::Images && !self.is_image_stale).then_some(self.covered)
     }
 
-    /// The newest checkpoint, which is of this cut, has got the image that was there for it.
+    /// Records that the newest checkpoint, taken at `cut`, now holds this segment's image.
     pub(crate) fn image_is_kept(&mut self, cut: &SegmentCut) {
-        // One that was made since may be lost to the next checkpoint so, which costs only time.
+        // The next checkpoint may miss an image built in the meantime, which costs only time.
         if self.generation == cut.generation && self.covered_in_images().is_some_and(|covered| covered <= cut.length) {
             self.image_at = ImageAt::Checkpoint;
         }
     }
 }
 
-/// Writes the file of an image under its name; answers `false` where the disk is full.
+/// Writes an image to a temporary file and renames it to `path`. Returns `false` if the disk is full.
 fn write_image(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<bool, Fault> {
     let new_path = path.with_extension("new");
     let write = || -> std::io::Result<()> {
@@ -269,14 +271,14 @@ fn write_image(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<bool, Fault
 }
 
 impl Segment {
-    /// Whether the folder of images has one that a checkpoint of this cut can use: of its generation, and covering no
-    /// more than it. No other image of the segment may be made meanwhile.
+    /// Returns whether the images directory has an image that a checkpoint at `cut` can use: one of the same generation
+    /// that covers no more than the cut. The caller must prevent concurrent refreshes of this segment.
     ///
-    /// Versions that were overwritten since the image was made are still where it says, but its totals are of
-    /// before. They are written anew here, without the lock: since the cut was taken nothing that it names changes, so that they stay right.
+    /// In-place updates leave the image's offsets valid but its totals stale. This function rewrites the totals without
+    /// holding the lock; they stay correct because data below the cut no longer changes.
     ///
     /// # Errors
-    /// Faults of the disk, damage.
+    /// Disk errors and corruption.
     pub(crate) fn has_image_for(&self, cut: &SegmentCut) -> Result<bool, Fault> {
         let Some(guard) = self.lock_installed() else { return Ok(false) };
         let it = guard.installed();
@@ -290,7 +292,7 @@ impl Segment {
         let disk = Arc::clone(&it.place.environment.disk);
         drop(guard);
         let bytes = match disk.read(&path, u64::MAX) {
-            // Another state has taken the place of this one.
+            // The state was replaced in the meantime.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
             result => result.map_err(Fault::io("reading", &path))?,
         };

@@ -1,4 +1,5 @@
-//! A segment against a map: index, versions, totals, and the bytes below cuts, whatever refresh and compaction do.
+//! Model-based segment tests: index, versions, totals and data below cuts must match a map across refreshes and
+//! compactions.
 //!
 //! ```text
 //! put, delete, refresh, compact (with writes in between), cut, reinstall  ->  stored, ranges, scans, totals = map's
@@ -21,7 +22,7 @@ enum Op {
     Delete(usize),
     Refresh,
     RefreshAtCut,
-    /// With these writes while it copies.
+    /// Compacts, performing these writes during the copy.
     Compact(Vec<(usize, Option<usize>)>),
     Cut,
     Reinstall,
@@ -30,7 +31,7 @@ enum Op {
 }
 
 fn op(keys: usize) -> impl Strategy<Value = Op> {
-    // Versions of one length can be overwritten, others not.
+    // Only versions of equal length are updated in place.
     let len = prop_oneof![0..300_usize, Just(100)];
     let write = (0..keys, prop_oneof![3 => len.clone().prop_map(Some), 1 => Just(None)]);
     prop_oneof![

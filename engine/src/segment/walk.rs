@@ -1,4 +1,4 @@
-//! Walking a segment's keys: in key order for ranges, in digest order for scans.
+//! Iteration over a segment's keys: in key order for ranges, in digest order for scans.
 
 use super::file::SegmentFile;
 use super::installed::Installed;
@@ -10,30 +10,30 @@ use crate::position::Instance;
 use std::cmp::Ordering;
 use std::ops::{self, Bound};
 
-/// Records that are asked for before they are read: what a core waits for at the same time.
+/// Prefetch distance in records: about as many cache misses as a CPU core can overlap.
 const ASKED_AHEAD: usize = 4;
 
-/// Keys of an image that are looked through for changed ones under one hold of the lock, about: 40 KiB of it.
+/// Approximate number of image keys (40 KiB of the image) checked for changes per lock acquisition.
 const SIFTED_PER_LOCK: usize = 4096;
 
-/// What is going to be read of the records of a scan.
+/// How much of each record a scan reads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Reading {
     /// Heads and keys.
     Heads,
-    /// Values, too.
+    /// Heads, keys and values.
     Records,
 }
 
 impl Installed {
-    /// Brings the delta in key order, which [`Installed::range_offsets`] needs.
+    /// Sorts the delta by key, as [`Installed::range_offsets`] requires.
     pub(crate) fn sort(&mut self) -> Result<(), Fault> {
         let file = &self.file;
         self.delta.sort(|offset| Ok(file.record(offset)?.key))
     }
 
-    /// Offsets of the newest records of the range's keys, tombstones included, in key order: at most `limit`.
-    /// After [`Installed::sort`].
+    /// Returns, in key order, up to `limit` offsets of the newest records in the range, including tombstones. Call
+    /// [`Installed::sort`] first.
     pub(crate) fn range_offsets(&self, range: &Range, limit: usize) -> Result<Vec<u64>, Fault> {
         let key_at = |offset: u64| Ok::<_, Fault>(self.record(offset)?.key);
         let is_before = |offset: u64| -> Result<bool, Fault> {
@@ -85,8 +85,8 @@ impl Installed {
         Ok(offsets)
     }
 
-    /// Visits the newest records of keys in digest order, from a digest on and about `limit` of them; answers with
-    /// the digest, up to 2^32, before which all were visited.
+    /// Visits the newest records of about `limit` keys, starting at digest `from`. Returns the digest (at most 2^32)
+    /// below which the scan is complete.
     pub(crate) fn scan(
         &self,
         from: u32,
@@ -96,7 +96,7 @@ impl Installed {
         self.scan_between(from.into()..1 << 32, limit, Reading::Records, &mut |_, record| visit(record))
     }
 
-    /// The same, of a range of digests, and with the keys' hashes.
+    /// Like [`Installed::scan`], but over a range of digests; also passes each key's hash to `visit`.
     pub(crate) fn scan_between(
         &self,
         digests: ops::Range<u64>,
@@ -108,7 +108,7 @@ impl Installed {
         self.scan_step(digests, limit).visit(reading, ask, |offset| self.record(offset), visit)
     }
 
-    /// Where the records are that such a scan visits. None is read.
+    /// Collects the offsets that [`Installed::scan_between`] would visit, without reading any record.
     pub(crate) fn scan_step(&self, digests: ops::Range<u64>, limit: usize) -> ScanStep {
         let (mut offsets, wanted) = match u32::try_from(digests.start) {
             Ok(from) => {
@@ -123,7 +123,8 @@ impl Installed {
         ScanStep { offsets, wanted, seed: self.place.seed, usual_len: self.usual_len() }
     }
 
-    /// The same from a digest on, of about `limit` keys that may have been written or removed after an instance. That is not before the installation's.
+    /// Like [`Installed::scan_step`], but collects about `limit` keys that may have been written or deleted after
+    /// `since`. `since` must not precede the instance at which the segment was installed.
     pub(crate) fn changes_step(&self, from: u32, since: Instance, limit: usize) -> ScanStep {
         let (mut offsets, mut sifted) = (Vec::new(), 0);
         let is_changed = |offset: &u64| self.ages.may_be_after(*offset, since);
@@ -144,16 +145,17 @@ impl Installed {
             end = u64::from(added.select_nth_unstable(limit - 1).1.0) + 1;
         }
         offsets.extend(added.into_iter().filter_map(|(digest, offset)| (u64::from(digest) < end).then_some(offset)));
-        // What has overflowed from a bucket was found with the next ones, too.
+        // A key that overflowed its bucket is found again with the following buckets.
         offsets.sort_unstable();
         offsets.dedup();
         ScanStep { offsets, wanted: from.into()..end, seed: self.place.seed, usual_len: self.usual_len() }
     }
 }
 
-/// A step of a scan, to be read without the segment's lock: its records lie all over the file, and each may have to come from the disk.
+/// One step of a scan. It is read without the segment lock because its records are scattered across the file, and each
+/// may need a disk read.
 pub(crate) struct ScanStep {
-    /// Keys with other digests can be among them.
+    /// May include keys whose digests are outside `wanted`.
     offsets: Vec<u64>,
     wanted: ops::Range<u64>,
     seed: u64,
@@ -161,7 +163,7 @@ pub(crate) struct ScanStep {
 }
 
 impl ScanStep {
-    /// Visits the records; answers with the digest, up to 2^32, before which all were visited.
+    /// Visits the records. Returns the digest (at most 2^32) below which the scan is complete.
     pub(crate) fn read(
         &self,
         file: &SegmentFile,
@@ -183,7 +185,7 @@ impl ScanStep {
             Reading::Records => self.usual_len,
         };
         for (number, offset) in self.offsets.iter().enumerate() {
-            // They lie in the file in the order in which they were written.
+            // Records are stored in write order, so these accesses are random.
             if let Some(later) = self.offsets.get(number + ASKED_AHEAD) {
                 ask(*later, len);
             }

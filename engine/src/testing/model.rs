@@ -1,9 +1,9 @@
-//! The model: what every command means, written down as simply as it can be.
+//! The reference model: the semantics of every command, written as simply as possible.
 //!
-//! A state is a map, a command changes it in place, a transaction works on a copy that is kept or
-//! dropped. No effects, no limits on time or memory; whatever executes commands for real must come
-//! to the same replies and the same map. Keys that have expired stay in the map, hidden, until they
-//! are overwritten or swept: [`Command::Count`] tells.
+//! The state is a map that commands change in place. A transaction works on a copy, which is then kept or dropped. The
+//! model has no effect lists and ignores time and memory costs. A real implementation must produce the same replies and
+//! the same map. Expired keys stay in the map, hidden, until they are overwritten or swept; only [`Command::Count`]
+//! reveals them.
 
 mod matching;
 mod write;
@@ -19,19 +19,19 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The state, by key.
+/// The model's state: a map from key to version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
     entries: BTreeMap<Vec<u8>, Versioned>,
 }
 
 impl Model {
-    /// The empty state.
+    /// Creates an empty state.
     pub fn new() -> Model {
         Model::default()
     }
 
-    /// All keys with their versions, those that have expired included.
+    /// Returns all keys and their versions, including expired ones.
     pub fn entries(&self) -> &BTreeMap<Vec<u8>, Versioned> {
         &self.entries
     }
@@ -47,7 +47,7 @@ impl Model {
         }
     }
 
-    /// The keys that a read at this time sees, in order.
+    /// Returns the keys visible at `now_ms`, in order.
     pub fn visible(&self, now_ms: u64) -> impl Iterator<Item = (&[u8], &Versioned)> {
         self.entries
             .iter()
@@ -55,7 +55,7 @@ impl Model {
             .map(|(key, version)| (key.as_slice(), version))
     }
 
-    /// The key's version, if a read at this time sees it.
+    /// Returns the key's version, if it is visible at `now_ms`.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Versioned> {
         let version = self.entries.get(key)?;
         (version.expires_at_ms == 0 || version.expires_at_ms > now_ms).then_some(version)
@@ -115,7 +115,7 @@ impl Model {
             Command::SetExpiry { key, expiry, rule } => self.set_expiry(key, *expiry, *rule, context)?,
             Command::ReadRange(query) => self.read_range(query, now_ms),
             Command::CountRange(query) => Reply::Integer(self.selected(query, now_ms).count() as i64),
-            // The order of a scan is the state's own; the model answers with all that may come. See `agree`.
+            // Scan order is implementation-defined, so the model returns every key that may appear. See `agree`.
             Command::Scan { pattern, .. } => Reply::Scanned {
                 keys: self
                     .visible(now_ms)
@@ -193,9 +193,9 @@ impl Model {
     }
 }
 
-/// Whether a reply is the one that the model gave.
+/// Returns whether a reply agrees with the model's.
 ///
-/// Equality, but for scans: a step of a scan may return any of the keys that are there, in any order, and any cursor.
+/// Replies must be equal, except that a scan step may return any subset of the keys, in any order, with any cursor.
 pub fn agree(model: &Reply, reply: &Reply) -> bool {
     match (model, reply) {
         (Reply::Scanned { keys: all, .. }, Reply::Scanned { keys, .. }) => keys.iter().all(|key| all.contains(key)),
@@ -206,7 +206,7 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
     }
 }
 
-/// The limits on what a command carries, which come before its meaning.
+/// Checks the limits on keys and values, which apply before a command is evaluated.
 fn refusal(command: &Command, context: Context) -> Option<CommandError> {
     let keys = named_keys(command);
     let longest = keys.iter().map(|key| key.len()).max().unwrap_or(0);
@@ -226,7 +226,7 @@ fn refusal(command: &Command, context: Context) -> Option<CommandError> {
     Some(CommandError::ValueTooLong { len: long.len() as u64, max })
 }
 
-/// The keys that a command names, a transaction's own and its commands' included.
+/// Returns the keys that a command references, including those of a transaction's preconditions and commands.
 fn named_keys(command: &Command) -> Vec<&Bytes> {
     match command {
         Command::Put(put) => vec![&put.key],
@@ -254,12 +254,12 @@ fn named_keys(command: &Command) -> Vec<&Bytes> {
     }
 }
 
-/// Bytes `start..=end` of a value; a negative position counts from the end, what lies outside is cut off.
+/// Returns bytes `start..=end` of a value. Negative positions count from the end, and the range is clamped.
 fn part(value: &[u8], start: i64, end: i64) -> Bytes {
     let len = value.len() as i128;
     let position = |at: i64| if at < 0 { len + i128::from(at) } else { i128::from(at) };
-    // Redis compares two positions that both count from the end before it cuts them off at the start:
-    // of "abc", -10 to -20 is nothing, while -20 to -10 is the first byte.
+    // Redis compares two negative positions before clamping them: for "abc", -10 to -20 is empty, while -20 to -10 is
+    // the first byte.
     if start < 0 && end < 0 && start > end {
         return Bytes::new();
     }

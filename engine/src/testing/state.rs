@@ -1,4 +1,4 @@
-//! A state in memory: the simplest [`View`] that effects can be applied to.
+//! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{Command, Pattern, Range, Reply, Versioned};
 use crate::evaluate::{Context, Effect, Outcome, Stored, View, Walk, evaluate};
@@ -14,17 +14,17 @@ pub struct MapState {
 }
 
 impl MapState {
-    /// The empty state.
+    /// Creates an empty state.
     pub fn new() -> MapState {
         MapState::default()
     }
 
-    /// All keys with their versions, those that have expired included.
+    /// Returns all keys and their versions, including expired ones.
     pub fn entries(&self) -> &BTreeMap<Vec<u8>, Versioned> {
         &self.entries
     }
 
-    /// What a command would do.
+    /// Evaluates a command without applying its effects.
     pub fn evaluate(&self, command: &Command, context: Context) -> Outcome {
         match evaluate(command, self, context) {
             Ok(outcome) => outcome,
@@ -35,7 +35,7 @@ impl MapState {
     /// Applies an effect of a command.
     ///
     /// # Panics
-    /// If a key is deleted that does not exist: effects must not do that.
+    /// Panics if the effect deletes a key that does not exist, which `evaluate` must never produce.
     pub fn apply(&mut self, effect: Effect, context: Context) {
         match effect {
             Effect::Put { key, value, expires_at_ms } => {
@@ -78,8 +78,8 @@ impl View for MapState {
         Ok(())
     }
 
-    /// In the order of the keys' hashes; a cursor is the hash of the key to go on with. That order does not change
-    /// when keys come and go, which is what the guarantee of a scan needs.
+    /// Scans in hash order; a cursor is the hash of the next key. Inserts and deletes do not change this order, as the
+    /// scan guarantee requires.
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
         let mut hashed: Vec<(u64, &Vec<u8>, &Versioned)> =
             self.entries.iter().map(|(key, version)| (xxh3_64(key), key, version)).collect();
@@ -87,7 +87,7 @@ impl View for MapState {
         let from = hashed.partition_point(|(hash, ..)| *hash < cursor);
         let mut last = None;
         for (visited, (hash, key, version)) in hashed[from..].iter().enumerate() {
-            // Keys of one hash stay together: the cursor could not tell them apart.
+            // Keys with the same hash stay in one step, because the cursor cannot distinguish them.
             if visited >= limit && last != Some(hash) {
                 return Ok(*hash);
             }
@@ -102,16 +102,16 @@ impl View for MapState {
     }
 }
 
-/// The keys of a whole scan of `limit` keys a step, from cursor 0 to cursor 0; what `execute` does besides is its own affair.
+/// Runs a full scan with `limit` keys per step and returns the keys. `execute` may run other commands as well.
 ///
 /// # Panics
-/// If a step is answered with anything but keys, or the scan has not ended after 10,000 steps.
+/// Panics if a step's reply is not [`Reply::Scanned`], or if the scan has not ended after 10,000 steps.
 pub fn scan_all(limit: u32, pattern: Option<Pattern>, mut execute: impl FnMut(&Command) -> Reply) -> Vec<Bytes> {
     let (mut all, mut next) = (Vec::new(), 0);
     for _ in 0..10_000 {
         let reply = execute(&Command::Scan { cursor: next, limit, pattern: pattern.clone() });
         let Reply::Scanned { keys, cursor } = reply else {
-            panic!("a scan is answered with keys, not {reply:?}");
+            panic!("expected a scan reply, got {reply:?}");
         };
         all.extend(keys);
         if cursor == 0 {

@@ -1,8 +1,7 @@
-//! Strategies that make commands for property tests.
+//! Proptest strategies that generate commands.
 //!
-//! The key space is small, so that commands meet; revisions, times and values are drawn from where
-//! something is decided: revisions that were given, times around now, values at the length limit, numbers
-//! at the ends of their range, text that is nearly a number.
+//! The key space is small, so that commands conflict. Other inputs are concentrated at boundaries: revisions in use,
+//! times near the current one, values at the length limit, extreme integers, and text that is almost a number.
 
 use crate::command::{
     Command, Condition, Expiry, ExpiryRule, MAX_KEY_LEN, Pattern, Precondition, Put, PutMode, Range, RangeQuery,
@@ -17,25 +16,25 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::sample::select;
 use std::ops::{Bound, RangeInclusive};
 
-/// The longest value in most contexts of [`history`], so short that commands meet it; the others have half of it.
+/// The value length limit in most histories; the rest use half of it. It is small so that commands reach it.
 pub const MAX_VALUE_LEN: usize = 24;
 
 /// The time of a history's first command, in milliseconds.
 pub const START_MS: u64 = 1_000;
 
-/// A command of a history, with when and where it executes.
+/// One command of a history, with its execution context.
 #[derive(Debug, Clone)]
 pub struct Step {
     /// The command.
     pub command: Command,
-    /// Its position, its time, and the limit on values.
+    /// The command's revision and time, and the value length limit.
     pub context: Context,
 }
 
-/// Commands that follow each other; time moves on between them, by nothing at all or by a lot.
+/// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     let advance_ms = prop_oneof![6 => Just(0_u64), 6 => 1..20_u64, 1 => 20..300_u64];
-    // Sometimes shorter than a number.
+    // The smaller limit is shorter than the longest integer.
     let max_value_len = select(vec![MAX_VALUE_LEN, MAX_VALUE_LEN, MAX_VALUE_LEN / 2]);
     (vec((advance_ms, command()), len), max_value_len).prop_map(|(commands, max_value_len)| {
         let mut now_ms = START_MS;
@@ -48,12 +47,12 @@ pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-/// A command of any kind, transactions included.
+/// Generates any command, including transactions.
 pub fn command() -> impl Strategy<Value = Command> {
     prop_oneof![8 => single_command(), 2 => transaction().prop_map(Command::Transaction)]
 }
 
-/// A transaction of a few commands; now and then one of them is a transaction, which is not allowed.
+/// Generates a short transaction. It occasionally contains a nested transaction, which is invalid.
 pub fn transaction() -> impl Strategy<Value = Transaction> {
     let precondition = (key(), of(revision())).prop_map(|(key, revision)| Precondition { key, revision });
     let preconditions = prop_oneof![3 => Just(vec![]), 1 => vec(precondition, 1..3)];
@@ -70,9 +69,9 @@ pub fn transaction() -> impl Strategy<Value = Transaction> {
     })
 }
 
-/// A command that is not a transaction.
+/// Generates a command that is not a transaction.
 pub fn single_command() -> impl Strategy<Value = Command> {
-    // Writes come more often than reads: the final state is compared anyway.
+    // Favor writes: the resulting state is compared even without reads.
     prop_oneof![
         12 => write(),
         8 => read(),
@@ -83,7 +82,7 @@ pub fn single_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A command that writes keys that it names.
+/// Generates a write that lists its keys.
 pub fn write() -> impl Strategy<Value = Command> {
     let offset = prop_oneof![8 => 0..MAX_VALUE_LEN as u64 + 4, 1 => any::<u64>()];
     prop_oneof![
@@ -100,7 +99,7 @@ pub fn write() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A command that only reads.
+/// Generates a read-only command.
 pub fn read() -> impl Strategy<Value = Command> {
     let cursor = prop_oneof![Just(0_u64), any::<u64>()];
     prop_oneof![
@@ -119,7 +118,7 @@ pub fn read() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A put of any kind.
+/// Generates a put with any combination of options.
 pub fn put() -> impl Strategy<Value = Put> {
     let mode = select(vec![PutMode::Upsert, PutMode::Upsert, PutMode::Create, PutMode::Update]);
     let unmet = select(vec![Unmet::Missing, Unmet::Fail]);
@@ -136,7 +135,7 @@ pub fn put() -> impl Strategy<Value = Put> {
     )
 }
 
-/// A key, one of a dozen; seldom one that is too long.
+/// Generates one of about a dozen keys, or rarely a key at or just above the length limit.
 pub fn key() -> impl Strategy<Value = Bytes> {
     let usual = select(vec![&b""[..], b"a", b"aa", b"ab", b"b", b"ba", b"c", b"a*", b"a%", b"\xff", b"\xff\xff"]);
     prop_oneof![
@@ -145,12 +144,12 @@ pub fn key() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// A few keys, perhaps none, perhaps one twice.
+/// Generates a short list of keys, which may be empty or contain duplicates.
 pub fn keys() -> impl Strategy<Value = Vec<Bytes>> {
     vec(key(), 0..6)
 }
 
-/// A value: a number, nearly a number, a few bytes, or about as long as is allowed.
+/// Generates a value: an integer, a malformed integer, a few random bytes, or bytes near the length limit.
 pub fn value() -> impl Strategy<Value = Bytes> {
     let not_quite =
         select(vec!["", "-", "-0", "+1", "007", " 1", "1 ", "9223372036854775808", "-9223372036854775809", "abc"]);
@@ -162,7 +161,7 @@ pub fn value() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// A number, small or near an end of its range.
+/// Generates an integer, usually small or near the limits of `i64`.
 pub fn integer() -> impl Strategy<Value = i64> {
     prop_oneof![
         6 => -20..20_i64,
@@ -172,12 +171,12 @@ pub fn integer() -> impl Strategy<Value = i64> {
     ]
 }
 
-/// One of the first revisions, which a history has given to somebody.
+/// Generates a low revision, which a history is likely to have used.
 pub fn revision() -> impl Strategy<Value = Revision> {
     (0..20_u64).prop_map(Revision::from_raw)
 }
 
-/// A condition, which seldom holds.
+/// Generates a condition, which is rarely met.
 pub fn condition() -> impl Strategy<Value = Condition> {
     prop_oneof![
         (0..5_i64).prop_map(|number| Condition::ValueIs(number.to_string().into())),
@@ -186,21 +185,21 @@ pub fn condition() -> impl Strategy<Value = Condition> {
     ]
 }
 
-/// An expiry, mostly around the time of a history.
+/// Generates an expiry, usually near the times of a history.
 pub fn expiry() -> impl Strategy<Value = Expiry> {
     let start = START_MS as i64;
     prop_oneof![
         4 => Just(Expiry::Never),
         2 => Just(Expiry::Keep),
         4 => (-3..300_i64).prop_map(Expiry::InMs),
-        // Coarse, so that some are equal, and so far on that not all have passed when a history gets there.
+        // Coarse, so that some are equal, and far enough ahead that some are still in the future late in a history.
         4 => (-1..15_i64).prop_map(move |hundreds| Expiry::AtMs(start + 100 * hundreds)),
         1 => select(vec![i64::MIN, -1, 0, i64::MAX]).prop_map(Expiry::InMs),
         1 => select(vec![i64::MIN, -1, 0, i64::MAX]).prop_map(Expiry::AtMs),
     ]
 }
 
-/// When an expiry applies.
+/// Generates a rule for when an expiry applies.
 pub fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
     select(vec![
         ExpiryRule::Always,
@@ -212,7 +211,7 @@ pub fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
     ])
 }
 
-/// A query over any range, the empty and the upside-down ones included.
+/// Generates a range query, including empty and inverted ranges.
 pub fn range_query() -> impl Strategy<Value = RangeQuery> {
     let limit = prop_oneof![5 => 0..6_u32, 1 => Just(u32::MAX)];
     (range(), of(pattern()), limit, any::<bool>()).prop_map(|(range, pattern, limit, with_values)| RangeQuery {
@@ -223,7 +222,7 @@ pub fn range_query() -> impl Strategy<Value = RangeQuery> {
     })
 }
 
-/// A range whose ends are keys, in any order.
+/// Generates a range with arbitrary bounds, which may be inverted.
 pub fn range() -> impl Strategy<Value = Range> {
     (bound(), bound()).prop_map(|(start, end)| Range { start, end })
 }
@@ -232,7 +231,7 @@ fn bound() -> impl Strategy<Value = Bound<Bytes>> {
     prop_oneof![Just(Bound::Unbounded), key().prop_map(Bound::Included), key().prop_map(Bound::Excluded)]
 }
 
-/// A pattern of either kind out of the bytes that mean something in it, and a few that don't.
+/// Generates a `LIKE` or glob pattern from its special characters and a few literals.
 pub fn pattern() -> impl Strategy<Value = Pattern> {
     let like = vec(select(b"%_\\aab".to_vec()), 0..6);
     let glob = vec(select(b"**??\\[]^-aabbc\xff".to_vec()), 0..8);

@@ -1,4 +1,4 @@
-//! A simulated disk that asks before it does some things.
+//! A simulated disk that calls a hook before selected operations.
 
 use crate::env::sim::SimDisk;
 use crate::env::{Disk, DiskFile, Metadata, Open};
@@ -6,23 +6,23 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What is about to be done to a path.
+/// The operation about to be performed on a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Touch {
-    /// It is opened like this.
+    /// Opening the file in this mode.
     Open(Open),
-    /// The file is removed.
+    /// Removing the file.
     Remove,
-    /// Something is given this name.
+    /// Renaming something to this path.
     Rename,
-    /// The folder's names are read.
+    /// Listing the folder.
     List,
-    /// The folder's names are made durable.
+    /// Syncing the folder.
     SyncFolder,
 }
 
-/// A disk that calls a function before it does one of these, and fails with its error. The function may take its time, and use
-/// the disk itself.
+/// Wraps `disk` so that `look` is called before each [`Touch`] operation, which fails if `look` returns an error. The
+/// hook may block and may use the disk itself.
 pub fn watched(disk: SimDisk, look: impl Fn(&Path, Touch) -> io::Result<()> + Send + Sync + 'static) -> Arc<dyn Disk> {
     Arc::new(WatchedDisk { disk, look })
 }

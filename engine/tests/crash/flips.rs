@@ -1,5 +1,5 @@
-//! Flipped bits: whatever bit of the data directory changes while no process runs, the next one says which file is
-//! damaged, or answers as if nothing had happened.
+//! Bit flips: after any one bit of a stopped replica's data directory changes, the next process either names the
+//! corrupt file or returns correct results.
 
 use crate::oracle::{Commands, Oracle};
 use crate::replica::{Machine, root};
@@ -9,7 +9,7 @@ use skink_engine::error::Fault;
 use skink_engine::position::LogPosition;
 use std::path::{Path, PathBuf};
 
-/// One seed's run: some history, an end, then flips of one bit each.
+/// Runs one seed: writes a history, stops the replica, flips one bit and checks the outcome.
 pub fn flips(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let machine = Machine::new(seed, &mut random);
@@ -56,7 +56,7 @@ pub fn flips(seed: u64) {
         }
         Err(other) => panic!("{label}: {other}"),
     }
-    // Whatever it finds, it gets to the end of it.
+    // `verify` must terminate without panicking, whatever it finds.
     let _ = skink_engine::verify::verify(&machine.environment, root());
 }
 
@@ -66,7 +66,7 @@ fn read_everything(machine: &Machine, oracle: &Oracle, label: &str) -> Result<()
     replica.compare(oracle)
 }
 
-/// A byte to flip: anywhere, near the start, or one that is not zero.
+/// Picks a byte to flip: anywhere, near the start, or a non-zero one.
 fn position(bytes: &[u8], random: &mut StdRng) -> Option<u64> {
     if bytes.is_empty() {
         return None;
@@ -82,8 +82,8 @@ fn position(bytes: &[u8], random: &mut StdRng) -> Option<u64> {
     Some(at as u64)
 }
 
-/// Whether the byte is in the log's very last write, with neither a seal nor an orderly stop after it. Such a flip
-/// can't be told from a torn write, which was never acknowledged: it is the one that may go unnoticed.
+/// Returns whether the byte is in the WAL's last write, with no seal or graceful shutdown after it. Such a flip is
+/// indistinguishable from an unacknowledged torn write, and is the only kind that may go undetected.
 fn is_in_last_write(path: &Path, offset: u64, last_write: Option<(LogPosition, LogPosition)>) -> bool {
     let Some((start, end)) = last_write else { return false };
     let file_len = 128 << 10;
@@ -93,7 +93,7 @@ fn is_in_last_write(path: &Path, offset: u64, last_write: Option<(LogPosition, L
 }
 
 #[test]
-fn a_byte_is_in_the_last_write_or_not() {
+fn last_write_bounds_are_exact() {
     let write = Some((LogPosition::new((128 << 10) + 4096), LogPosition::new((128 << 10) + 8192)));
     let path = Path::new("/data/log/0000000000020000.log");
     assert!(is_in_last_write(path, 4096, write) && is_in_last_write(path, 8191, write));

@@ -5,7 +5,7 @@
 //!                                                      ^------ crash again ------|
 //! ```
 //!
-//! `SKINK_SEEDS=from..to` runs other seeds than the usual ones; a failure prints the command that repeats it.
+//! `SKINK_SEEDS=from..to` overrides the default seeds. A failure prints the command that reproduces it.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod flips;
@@ -40,11 +40,11 @@ fn seeds(usual: Range<u64>) -> Range<u64> {
         text.split_once("..").and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
     match ends {
         Some((from, to)) => from..to,
-        None => panic!("SKINK_SEEDS is {text:?} where from..to belongs"),
+        None => panic!("SKINK_SEEDS is {text:?}, expected from..to"),
     }
 }
 
-/// Runs every seed, on all processors.
+/// Runs every seed, using all CPUs.
 fn for_seeds(test: &'static str, usual: Range<u64>, run: impl Fn(u64) + Sync) {
     let seeds = seeds(usual);
     let next = AtomicU64::new(seeds.start);
@@ -66,24 +66,24 @@ fn for_seeds(test: &'static str, usual: Range<u64>, run: impl Fn(u64) + Sync) {
 }
 
 #[test]
-fn what_was_acknowledged_outlives_every_crash() {
-    for_seeds("what_was_acknowledged_outlives_every_crash", 0..3000, runs::crashes);
+fn acknowledged_writes_survive_every_crash() {
+    for_seeds("acknowledged_writes_survive_every_crash", 0..3000, runs::crashes);
 }
 
 #[test]
-fn a_flipped_bit_is_found_or_changes_nothing() {
-    for_seeds("a_flipped_bit_is_found_or_changes_nothing", 0..1500, flips::flips);
+fn bit_flip_is_detected_or_harmless() {
+    for_seeds("bit_flip_is_detected_or_harmless", 0..1500, flips::flips);
 }
 
 #[test]
-fn a_seed_gives_the_same_run_twice() {
+fn same_seed_is_deterministic() {
     let trace = |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let machine = Machine::new(seed, &mut random);
         runs::run(machine, &mut random, 40).files()
     };
     for seed in seeds(0..5) {
-        let _reproduce = Reproduce { test: "a_seed_gives_the_same_run_twice", seed };
+        let _reproduce = Reproduce { test: "same_seed_is_deterministic", seed };
         assert!(trace(seed) == trace(seed), "seed {seed}");
     }
 }

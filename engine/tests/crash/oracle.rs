@@ -1,5 +1,5 @@
-//! What must be there after a crash: the model after all acknowledged batches, and the one write that may have
-//! become durable without an acknowledgement.
+//! The expected state after a crash: the model after all acknowledged batches, plus the one write that may have become
+//! durable without being acknowledged.
 
 use proptest::strategy::{BoxedStrategy, Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
@@ -12,7 +12,7 @@ use skink_engine::position::Instance;
 use skink_engine::testing::model::Model;
 use skink_engine::testing::strategies;
 
-/// Longest value that the replica takes.
+/// Maximum value length that the replica accepts, in bytes.
 pub const MAX_VALUE_LEN: usize = 16 << 10;
 
 /// Commands that are ordered together.
@@ -28,7 +28,7 @@ pub struct Batch {
 pub struct Header {
     pub instance: u64,
     pub time_ms: u64,
-    /// Where the payload's frame is.
+    /// WAL position of the payload's frame.
     pub payload: u64,
 }
 
@@ -42,18 +42,18 @@ pub fn context(instance: Instance, index: usize, now_ms: u64) -> Context {
     Context { revision: instance.revision(index as u16), now_ms, max_value_len: MAX_VALUE_LEN }
 }
 
-/// The state that every acknowledged batch gives, and what is on its way.
+/// The state after all acknowledged batches, and the batches in flight.
 #[derive(Debug, Clone, Default)]
 pub struct Oracle {
     pub model: Model,
     pub instance: Instance,
     pub time_ms: u64,
-    /// In the write that is being made: all of it is there after a crash, or nothing of it.
+    /// The batches of the write in flight. A crash preserves all of them or none.
     pub in_flight: Vec<Batch>,
 }
 
 impl Oracle {
-    /// The write in flight is durable; answers with what its batches are answered with.
+    /// Marks the write in flight as durable and returns its batches with their expected replies.
     pub fn acknowledge(&mut self) -> Vec<(Batch, Vec<Reply>)> {
         let mut answered = Vec::new();
         for batch in std::mem::take(&mut self.in_flight) {
@@ -65,22 +65,22 @@ impl Oracle {
         answered
     }
 
-    /// A replica came back with everything up to this instance.
+    /// Reconciles the model with a replica that recovered up to `recovered`.
     pub fn settle(&mut self, recovered: Instance) {
         let with_in_flight = self.in_flight.last().map_or(self.instance, |batch| batch.instance);
         if recovered == with_in_flight {
             self.acknowledge();
         }
-        assert_eq!(recovered, self.instance, "what came back is neither without nor with the last write");
+        assert_eq!(recovered, self.instance, "recovery must end just before or just after the last write");
         self.in_flight.clear();
     }
 }
 
-/// Makes commands.
+/// Generates random commands.
 pub struct Commands {
     runner: TestRunner,
     strategy: BoxedStrategy<Command>,
-    /// How many keys with long values there are; 0 for none.
+    /// Number of keys with large values; 0 for none.
     bulk_keys: u32,
 }
 
@@ -102,7 +102,7 @@ impl Commands {
             if random.random_bool(0.1) {
                 return Command::Delete { key: key.into(), condition: None };
             }
-            // One length in half of the cases: such a version can take the place of the one before.
+            // Use a fixed length half of the time, to exercise in-place updates.
             let len = if random.random_bool(0.5) { MAX_VALUE_LEN / 2 } else { random.random_range(0..MAX_VALUE_LEN) };
             let value = vec![random.random::<u8>(); len];
             return Command::Put(Put::new(PutMode::Upsert, key, value));
@@ -113,7 +113,7 @@ impl Commands {
         }
     }
 
-    /// A write's batches.
+    /// Generates the batches of one write.
     pub fn batches(&mut self, random: &mut StdRng, oracle: &Oracle) -> Vec<Batch> {
         let (mut instance, mut time_ms) = (oracle.instance, oracle.time_ms);
         let count = random.random_range(1..4);

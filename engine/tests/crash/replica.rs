@@ -1,6 +1,6 @@
-//! A replica as small as can be: batches into the log, acknowledged when durable, then executed.
+//! A minimal replica: appends batches to the WAL, acknowledges them once durable, then executes them.
 //!
-//! What its methods return is the fault that ended it; a full disk does not.
+//! Its methods return only fatal faults; a full disk is tolerated.
 
 use crate::oracle::{Batch, Header, MAX_VALUE_LEN, Oracle, context};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use skink_engine::verify::verify;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-/// What outlives the process.
+/// The state that outlives the process.
 pub struct Machine {
     pub environment: Environment,
     pub disk: SimDisk,
@@ -32,9 +32,9 @@ pub struct Replica {
     writer: LogWriter,
     instance: Instance,
     time_ms: u64,
-    /// Cuts whose checkpoints are still to be made, in their order.
+    /// Cuts that await their checkpoints, oldest first.
     cuts: VecDeque<Cut>,
-    /// From the first to past the last byte of the last write, if nothing sealed it.
+    /// The half-open byte range of the last write, unless it was sealed.
     pub last_write: Option<(LogPosition, LogPosition)>,
 }
 
@@ -65,7 +65,7 @@ impl Machine {
             let commands: Vec<Command> = postcard::from_bytes(&payload).unwrap();
             instance = instance.next();
             time_ms = header.time_ms;
-            assert_eq!(instance.get(), header.instance, "the log goes on where the checkpoint ends, without gaps");
+            assert_eq!(instance.get(), header.instance, "the WAL continues from the checkpoint without gaps");
             for (index, command) in commands.iter().enumerate() {
                 engine.execute(command, context(instance, index, time_ms))?;
             }
@@ -74,12 +74,12 @@ impl Machine {
         Ok(Replica { engine, writer, instance, time_ms, cuts: VecDeque::new(), last_write: None })
     }
 
-    /// Bytes of all files.
+    /// Returns the total length of all files, in bytes.
     pub fn used(&self) -> u64 {
         self.disk.paths().iter().filter_map(|path| self.disk.metadata(path).ok()).map(|metadata| metadata.len).sum()
     }
 
-    /// All files with their bytes.
+    /// Returns all files with their contents.
     pub fn files(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let paths = self.disk.paths().into_iter();
         paths.map(|path| (path.clone(), self.disk.read(&path, u64::MAX).unwrap_or_default())).collect()
@@ -98,7 +98,7 @@ impl Replica {
         self.instance
     }
 
-    /// Writes batches in as few writes as can be, acknowledges and executes them.
+    /// Appends batches in as few writes as possible, then acknowledges and executes them.
     pub fn submit(&mut self, machine: &Machine, oracle: &mut Oracle, batches: Vec<Batch>) -> Result<(), Fault> {
         let mut acknowledged = Vec::new();
         for batch in batches {
@@ -138,7 +138,7 @@ impl Replica {
     fn execute(&mut self, machine: &Machine, batch: &Batch, replies: &[Reply]) -> Result<(), Fault> {
         for (index, (command, expected)) in batch.commands.iter().zip(replies).enumerate() {
             let reply = match self.engine.execute(command, batch.context(index)) {
-                // What is in the log must be executed: once there is room, it is, as if nothing had been.
+                // A logged command must be executed: free up space and retry, expecting the same result.
                 Err(fault) if fault.is_transient() => {
                     machine.disk.set_faults(Faults::default());
                     self.engine.execute(command, batch.context(index))?
@@ -186,7 +186,7 @@ impl Replica {
         }
     }
 
-    /// Ends in order; `true` if the disk had room for it.
+    /// Shuts down gracefully. Returns `false` if the disk was too full for the final checkpoint.
     pub fn stop(self) -> Result<bool, Fault> {
         tolerate_full(self.engine.refresh_images(1000))?;
         let cut = self.engine.cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new());

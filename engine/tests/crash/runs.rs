@@ -1,4 +1,4 @@
-//! Runs with crashes at random.
+//! Runs with random crashes.
 
 use crate::oracle::{Commands, Oracle};
 use crate::replica::{Machine, Replica};
@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
 
-/// One seed's run, to the end.
+/// Runs one seed to completion.
 pub fn crashes(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let machine = Machine::new(seed, &mut random);
@@ -15,7 +15,7 @@ pub fn crashes(seed: u64) {
     run(machine, &mut random, steps);
 }
 
-/// So many steps, with crashes in between, and a last power cut.
+/// Runs `steps` steps with crashes in between, followed by a final power cut.
 pub fn run(machine: Machine, random: &mut StdRng, steps: usize) -> Machine {
     let mut oracle = Oracle::default();
     let mut commands = Commands::new(random);
@@ -52,7 +52,7 @@ fn plan_faults(machine: &Machine, random: &mut StdRng) {
     }
 }
 
-/// One step; `None` if the process is gone.
+/// Runs one step. Returns `None` if the process has exited.
 fn step(
     mut replica: Replica,
     machine: &Machine,
@@ -73,7 +73,7 @@ fn step(
         14 => replica.prepare_next_file()?,
         15 => {
             replica.stop()?;
-            // Nothing tells a process that has ended from one that was killed; the power may go, too.
+            // A graceful exit looks like a kill to the disk, and a power cut may follow it.
             if random.random_bool(0.5) {
                 machine.disk.kill()
             } else {
@@ -95,11 +95,11 @@ fn step(
     Ok(Some(replica))
 }
 
-/// Ends the process, with or without the power.
+/// Ends the process with a kill or a power cut.
 fn crash(machine: &Machine, random: &mut StdRng, fault: Option<&Fault>) {
     match fault {
         None | Some(Fault::Io { .. }) => {}
-        Some(other) => panic!("no disk did that: {other:?}"),
+        Some(other) => panic!("fault was not injected by the disk: {other:?}"),
     }
     if !machine.disk.is_powered() || random.random_bool(0.5) {
         machine.disk.power_cut();
@@ -109,7 +109,7 @@ fn crash(machine: &Machine, random: &mut StdRng, fault: Option<&Fault>) {
     }
 }
 
-/// Opens, again and again until no crash comes in between; then everything is compared.
+/// Reopens until an attempt completes without a crash, then compares the state with the oracle.
 fn recover(machine: &Machine, random: &mut StdRng, oracle: &mut Oracle) -> Replica {
     loop {
         let none = Faults::default();
@@ -122,7 +122,7 @@ fn recover(machine: &Machine, random: &mut StdRng, oracle: &mut Oracle) -> Repli
             Ok(replica) => {
                 oracle.settle(replica.instance());
                 if let Err(fault) = replica.compare(oracle) {
-                    panic!("reading what came back: {fault:?}");
+                    panic!("reading the recovered state: {fault:?}");
                 }
                 machine.expect_clean();
                 return replica;

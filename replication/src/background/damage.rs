@@ -1,11 +1,12 @@
-//! Damage that is found before a command needs what it hit: people are told, and the replica, which stops when the others can do without it.
+//! The scrubber, which finds corruption before a command does. A finding raises an alarm, and the replica stops once
+//! the cluster can do without it.
 
 use super::Worker;
 use skink_engine::error::Fault;
 use std::time::{Duration, Instant};
 
 impl Worker {
-    /// Reads everything once in a while, so that damage is found while there are copies to repair it from.
+    /// Verifies the next segment if one is due, so that corruption is found while other copies exist to repair it from.
     pub(super) fn scrub(&mut self) -> Result<(), Fault> {
         let rate = self.shared.options.scrub_bytes_per_second;
         if rate == 0 || Instant::now() < self.scrub_due {

@@ -1,29 +1,30 @@
-//! When it is looked whether a checkpoint would free space. To find out takes a tenth of the time that compacting a segment does.
+//! Decides when to check whether a checkpoint would free disk space. One check costs about a tenth of compacting a
+//! segment.
 
 use std::time::{Duration, Instant};
 
-/// Time between two looks while there is more to compact.
+/// Interval between checks while compaction is running.
 const STEP: Duration = Duration::from_millis(50);
-/// Time between two checkpoints that are to make room on a full disk, at first and at most: each takes some room itself.
+/// Initial and maximum interval between checkpoints requested to relieve a full disk. Each one uses some space itself.
 const RELIEF_STEP: Duration = Duration::from_secs(1);
 const MAX_RELIEF_STEP: Duration = Duration::from_secs(60);
 
-/// How things stand after a look for maintenance.
+/// The state after one maintenance step.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Maintenance {
-    /// The turn before had something to do, and this one.
+    /// Whether the previous step and the current step found work.
     pub(super) had_worked: bool,
     pub(super) has_worked: bool,
     pub(super) is_disk_full: bool,
-    /// Something that the last checkpoint has replaced is still being removed.
+    /// Files made obsolete by the last checkpoint are still being removed.
     pub(super) has_leftovers: bool,
 }
 
 pub(super) struct SpaceWatch {
     due: Instant,
-    /// A look waits until leftovers are gone.
+    /// A check is deferred until the obsolete files are gone.
     awaits_removal: bool,
-    /// When another checkpoint may be asked for, for the sake of room on a full disk.
+    /// When the next checkpoint may be requested to relieve a full disk.
     relief_due: Instant,
     relief_step: Duration,
 }
@@ -33,7 +34,7 @@ impl SpaceWatch {
         SpaceWatch { due: now, awaits_removal: false, relief_due: now, relief_step: RELIEF_STEP }
     }
 
-    /// Whether to look now: in between while maintenance goes on, and once behind its end.
+    /// Returns whether to check now: periodically during maintenance, and once after it ends.
     pub(super) fn is_due(&mut self, maintenance: Maintenance, now: Instant) -> bool {
         let Maintenance { had_worked, has_worked, is_disk_full, has_leftovers } = maintenance;
         if !is_disk_full {
@@ -44,7 +45,7 @@ impl SpaceWatch {
             true => now >= self.due,
             false => had_worked || self.awaits_removal,
         };
-        // Another checkpoint would remove at once what the last one has left to be removed in turns.
+        // Another checkpoint would delete at once the files that the last one left for gradual removal.
         self.awaits_removal = !is_disk_full && (is_due || self.awaits_removal) && has_leftovers;
         let is_due = is_due && !self.awaits_removal;
         if is_due {
@@ -53,7 +54,7 @@ impl SpaceWatch {
         is_due
     }
 
-    /// A checkpoint was asked for. Where one has not helped, the next one will hardly.
+    /// Records a checkpoint request and backs off: if one checkpoint did not help, the next is unlikely to.
     pub(super) fn asked(&mut self, now: Instant) {
         self.relief_due = now + self.relief_step;
         self.relief_step = (2 * self.relief_step).min(MAX_RELIEF_STEP);
@@ -70,7 +71,7 @@ mod tests {
     const REMOVAL: Maintenance = Maintenance { has_leftovers: true, ..IDLE };
     const FULL: Maintenance = Maintenance { is_disk_full: true, ..REMOVAL };
 
-    /// The turns in which it looks, so many milliseconds apart, where each look asks for a checkpoint.
+    /// Returns the steps, `ms` milliseconds apart, at which a check is due. Every check requests a checkpoint.
     fn looks(ms: u64, turns: &[Maintenance]) -> Vec<u64> {
         let start = Instant::now();
         let (mut watch, mut had_worked) = (SpaceWatch::new(start), false);
@@ -83,22 +84,22 @@ mod tests {
     }
 
     #[test]
-    fn it_looks_now_and_then_during_maintenance_and_once_behind_it() {
+    fn checks_periodically_during_maintenance_and_once_after() {
         assert_eq!(looks(30, &[IDLE, IDLE, WORK, WORK, WORK, IDLE, IDLE, IDLE]), [2, 4, 5]);
     }
 
     #[test]
-    fn a_look_waits_for_leftovers_to_be_gone_and_is_not_forgotten() {
+    fn check_is_deferred_until_obsolete_files_are_gone() {
         assert_eq!(looks(100, &[WORK, REMOVAL, REMOVAL, IDLE, IDLE, REMOVAL, IDLE]), [0, 3]);
     }
 
     #[test]
-    fn a_full_disk_waits_for_no_leftovers_but_longer_each_time_up_to_a_minute() {
+    fn full_disk_checks_back_off_to_one_minute() {
         assert_eq!(looks(1000, &[FULL; 200]), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
     }
 
     #[test]
-    fn room_in_between_makes_those_waits_short_again() {
+    fn free_space_resets_backoff() {
         assert_eq!(looks(1000, &[FULL, FULL, IDLE, FULL, FULL, FULL, FULL]), [0, 1, 3, 4, 6]);
     }
 }

@@ -1,7 +1,8 @@
-//! The digests of a batch's keys, in memory as they are encoded: 4 bytes a key, little-endian, so that both ways are a copy at most.
+//! The key digests of a batch. They are kept in memory in their encoded form, 4 little-endian bytes per key, so
+//! encoding and decoding cost at most a copy.
 //!
-//! A replica that was away for a million commands gets as many of them before its first answer, and each is encoded for every
-//! other replica and for every log.
+//! A replica that missed a million commands receives as many digests before its first reply, and each digest is encoded
+//! once per peer and per WAL.
 
 use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Error};
@@ -11,7 +12,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
-/// Digests as bytes, which may be a part of the message that they came in.
+/// Encoded digests. They may share the buffer of the message that they arrived in.
 #[derive(Clone, PartialEq, Eq, Default)]
 struct Encoded(Bytes);
 
@@ -43,15 +44,15 @@ impl<'de> Deserialize<'de> for Encoded {
     }
 }
 
-/// What a batch does with a key.
+/// How a batch accesses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Touch {
-    /// Only [blind](skink_engine::command::Command::is_blind) commands touch it. Those need no order among each other, as one that comes
-    /// too late [changes nothing](skink_engine::engine::Engine::note_ahead).
+    /// Only [blind](skink_engine::command::Command::is_blind) commands access the key. They can run in any order,
+    /// because a superseded one [changes nothing](skink_engine::engine::Engine::note_ahead).
     Overwrite,
-    /// It is written, and may be read.
+    /// The key is written, and may also be read.
     Write,
-    /// It is only read.
+    /// The key is only read.
     Read,
 }
 
@@ -64,22 +65,22 @@ impl From<Access> for Touch {
     }
 }
 
-/// The keys that a batch touches, each once, by the low 32 bits of their hashes. They have numbers from 0: first those that it
-/// overwrites, then the others that it writes, then those that it only reads; each of the three ascending.
+/// The distinct keys that a batch accesses, as the low 32 bits of their hashes. Keys are numbered from 0 in three
+/// ascending runs: overwritten keys, other written keys, and read-only keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyDigests {
-    /// How many are overwritten; and how many are written, these included.
+    /// The number of overwritten keys, and the number of written keys including those.
     overwritten: u32,
     written: u32,
     encoded: Encoded,
 }
 
-/// How many are written, and the digests; not known to be in order.
+/// The number of written keys and the digests, whose order has not been validated.
 #[derive(Serialize, serde::Deserialize)]
 pub(super) struct Parts<'k>(u32, Cow<'k, Encoded>);
 
 impl KeyDigests {
-    /// Those of these touches. A key with different ones counts as written.
+    /// Builds the set from `(digest, access)` pairs. A key with different kinds of access counts as written.
     pub fn new(touches: impl IntoIterator<Item = (u32, impl Into<Touch>)>) -> KeyDigests {
         let mut touches: Vec<(u32, Touch)> =
             touches.into_iter().map(|(digest, touch)| (digest, touch.into())).collect();
@@ -105,43 +106,43 @@ impl KeyDigests {
 
     pub(super) fn from_parts(overwritten: u32, Parts(written, encoded): Parts<'_>) -> Result<KeyDigests, &'static str> {
         let keys = KeyDigests { overwritten, written, encoded: encoded.into_owned() };
-        // Without an early end, so that many are compared at once.
+        // No early exit, so that the comparisons vectorize.
         let is_ascending = |run: &[[u8; 4]]| {
             let pairs = run.iter().zip(run.iter().skip(1));
             pairs.fold(true, |is, (one, next)| is & (u32::from_le_bytes(*one) < u32::from_le_bytes(*next)))
         };
         let fits = overwritten <= written && written as usize <= keys.len();
         let is_right = fits && keys.runs().into_iter().all(|run| is_ascending(&keys.encoded.digests()[run]));
-        is_right.then_some(keys).ok_or("digests that are not in their order")
+        is_right.then_some(keys).ok_or("key digests are not sorted")
     }
 
-    /// The numbers of those that are overwritten, otherwise written, and read.
+    /// Returns the index ranges of the overwritten, otherwise written and read-only keys.
     fn runs(&self) -> [Range<usize>; 3] {
         let (overwritten, written) = (self.overwritten as usize, self.written as usize);
         [0..overwritten, overwritten..written, written..self.len()]
     }
 
-    /// How many they are.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.encoded.digests().len()
     }
 
-    /// Whether the batch touches no key.
+    /// Returns whether the batch accesses no key.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many of them the batch [overwrites](Touch::Overwrite): those with the first numbers.
+    /// Returns the number of [overwritten](Touch::Overwrite) keys, which have the lowest indexes.
     pub fn overwritten(&self) -> usize {
         self.overwritten as usize
     }
 
-    /// The number of a key, if the batch touches it.
+    /// Returns the index of a key, if the batch accesses it.
     pub fn number(&self, digest: u32) -> Option<usize> {
         self.search(digest, &self.runs())
     }
 
-    /// The same, if it does more than overwrite it.
+    /// Like [`Self::number`], but returns `None` for a key that is only overwritten.
     pub fn number_unless_overwritten(&self, digest: u32) -> Option<usize> {
         self.search(digest, &self.runs()[1..])
     }
@@ -153,12 +154,12 @@ impl KeyDigests {
         })
     }
 
-    /// The key of a number.
+    /// Returns the digest at an index.
     pub fn get(&self, number: usize) -> Option<u32> {
         self.encoded.digests().get(number).copied().map(u32::from_le_bytes)
     }
 
-    /// All of them, in the order of their numbers.
+    /// Iterates over the digests in index order.
     pub fn iter(&self) -> impl Iterator<Item = u32> {
         self.encoded.digests().iter().copied().map(u32::from_le_bytes)
     }
@@ -177,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_key_is_there_once_and_is_overwritten_or_read_only_if_that_is_all(touches in vec((0_u32..60, select(&TOUCHES)), 0..100)) {
+        fn keys_are_unique_and_classified_by_access(touches in vec((0_u32..60, select(&TOUCHES)), 0..100)) {
             let touches = touches.into_iter().map(|(key, touch)| (key << 20, touch));
             let mut expected = BTreeMap::new();
             for (digest, touch) in touches.clone() {
@@ -200,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_decoded_is_in_its_order(
+        fn decoding_accepts_only_sorted_digests(
             digests in vec(any::<u32>(), 0..4),
             (overwritten, written) in (0_usize..4, 0_usize..4),
             extra in any::<bool>(),

@@ -1,4 +1,5 @@
-//! Whether requests are taken: a majority that can't be reached, a state that isn't here, a replica that was removed.
+//! Decides whether requests are accepted, and times them out. Requests are rejected without a quorum, without the
+//! state, or after this replica's removal.
 
 use super::batches::PendingReply;
 use super::reads::Passing;
@@ -10,23 +11,23 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Ticks between two looks whether a majority answers again.
+/// Ticks between two probes for whether a quorum is responding again.
 const LOOK_TICKS: u64 = 50;
 
 impl Node {
-    /// Whether it is the only replica, and has executed what its log had at the start. Nothing comes from elsewhere: it is never
-    /// behind again, and executes nothing ahead of order.
+    /// Returns whether this is a standalone replica that has finished replaying its WAL. With no peers it never falls
+    /// behind again, and executes nothing out of order.
     pub(super) fn is_over_the_old(&self) -> bool {
         self.protocol.is_alone() && self.executed() >= self.old
     }
 
-    /// Whether it is the only replica, and all that was acknowledged is in its state from now on.
+    /// Returns whether this is a standalone replica whose state, from now on, includes every acknowledged write.
     pub fn is_current_alone(&self) -> bool {
         self.is_over_the_old() && self.is_in_order()
     }
 
-    /// Whether requests are taken, and answered as soon as what they touch is here: a majority is reached, and this replica need not
-    /// execute all that it missed first.
+    /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
+    /// and this replica need not replay everything first.
     pub fn is_ready(&self) -> bool {
         let answers = match self.own_status().condition {
             Condition::Serving => true,
@@ -36,24 +37,26 @@ impl Node {
                     && !self.needs_all()
                     && !self.members.have_changed()
             }
-            // Reads go on where nobody else has anything that they must see.
+            // A standalone replica keeps serving reads, because no peer can have newer data.
             Condition::DiskFull => self.protocol.is_alone(),
             _ => false,
         };
         answers && self.refusal().is_none()
     }
 
-    /// Whether something that touches everything was ordered during a hand-off: all that comes after it waits for the whole state.
+    /// Returns whether a command on all keys was ordered during a hand-off. All later commands then wait for the
+    /// complete state.
     fn needs_all(&self) -> bool {
         self.handoffs.is_open() && self.execution.plan.barrier(Instance::MAX).is_some()
     }
 
-    /// Reads wait, each for itself, until the state of what they touch is here as new as all that was acknowledged by
-    /// now. What is told then, in the node's thread, is between two batches.
+    /// Linearizable read barrier: each read waits until its keys reflect all writes acknowledged so far. The callback
+    /// runs on the node's thread, between two batches.
     pub fn when_current(&mut self, question: Question) {
         self.execution.rest.asked(self.now);
         if question.is_present {
-            // Between two turns it is that of an instance, unless something waits for room on the disk: reads go on then.
+            // Between time slices the state is a log prefix, unless a batch waits for disk space. Reads proceed even
+            // then.
             let view = View::Held(Arc::clone(&self.execution.early.views));
             return self.outputs.push(Output::Pass(question.tell, Passes::Rest, Ok(view)));
         }
@@ -67,7 +70,7 @@ impl Node {
         }
     }
 
-    /// Why requests are not taken, where they are not.
+    /// Returns why requests are currently rejected, if they are.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         if self.is_removed() {
             return Some(Refusal::NoMajority(self.removed_text()));
@@ -81,7 +84,8 @@ impl Node {
         }
         if self.batches.incarnation().is_none() {
             return Some(Refusal::NoMajority(
-                "this replica is new or lost its disk, and has not got the state yet; use another one, or try again later"
+                "this replica is new or lost its disk, and has not received the state yet; use another replica, or \
+                 try again later"
                     .into(),
             ));
         }
@@ -89,17 +93,18 @@ impl Node {
     }
 
     fn removed_text(&self) -> String {
-        format!("replica {} was removed from the cluster: use another one", self.own)
+        format!("replica {} was removed from the cluster: use another replica", self.own)
     }
 
-    /// The read that tells when a majority answers again is asked for anew: too many others may have waited when it first was.
+    /// Repeats the probe read that detects a responding quorum. Too many other reads may have been pending the first
+    /// time.
     pub(super) fn look_for_majority(&mut self) {
         if let Some(read) = self.down.filter(|_| self.now.is_multiple_of(LOOK_TICKS)) {
             self.protocol.handle(Event::ReadArrived { read });
         }
     }
 
-    /// Tells those who have waited too long.
+    /// Fails the requests that have timed out.
     pub(super) fn expire(&mut self) {
         if self.protocol.is_alone() {
             return self.expire_alone();
@@ -113,8 +118,8 @@ impl Node {
         let is_why = if is_full { "'s disk is full: it" } else { " is catching up: it" };
         for Passing { tell, passes, .. } in parked {
             let why = format!(
-                "this replica{is_why} has not executed within {ms} ms what the read must see; use another one, or try \
-                 again later"
+                "this replica{is_why} has not executed the writes that the read must see within {ms} ms; use another \
+                 replica, or try again later"
             );
             self.outputs.push(Output::Pass(tell, passes, Err(Refusal::CatchingUp(why))));
         }
@@ -125,16 +130,16 @@ impl Node {
                 &format!("this replica {state} and did not execute the write within {ms} ms"),
             );
         }
-        // Somebody leads, and has said so.
+        // These reads did get a read index from a leader.
         for tell in reads.without_headers {
             let why = format!(
-                "this replica{is_why} has not heard within {ms} ms of all that the read must see; use another one, or try \
-                 again later"
+                "this replica{is_why} has not received the writes that the read must see within {ms} ms; use another \
+                 replica, or try again later"
             );
             self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::CatchingUp(why))));
         }
         let (batches, reads) = (batches.unknown, reads.without_index);
-        // While some are given up no write is taken, and so none could wait in vain any more.
+        // While timed-out batches remain, no write is accepted, so no further timeout would reveal the lost quorum.
         let is_cut_off = self.statuses.is_cut_off(self.now) && (self.leads() || !self.reaches_leader());
         let is_lost_since = is_cut_off && self.down.is_none() && self.batches.is_any_given_up();
         if batches.is_empty() && reads.is_empty() && !is_lost_since {
@@ -158,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Whether the leader is reached, and a majority of those who have a vote said a moment ago that it is there.
+    /// Returns whether the leader is reachable and a quorum of voters has reported recently.
     fn hears_majority(&self) -> bool {
         let is_heard = |member: ReplicaId| self.statuses.has_vote(member) && self.statuses.says(member).is_some();
         let configuration = self.configuration();
@@ -166,18 +171,18 @@ impl Node {
         !self.is_looking() && heard.count() >= configuration.majority()
     }
 
-    /// Why writes are not seen to get their places, though a majority is there.
+    /// Describes why writes are not being committed although a quorum is reachable.
     fn hindrance(&self) -> String {
         if self.own_status().condition == Condition::DiskFull {
             return "this replica's disk is full".into();
         }
         if self.transfers.is_receiving() || self.members.have_changed() {
-            return "this replica needs the state from another one first".into();
+            return "this replica is waiting for the state from another replica".into();
         }
-        self.full_disk_in_majority().unwrap_or_else(|| "the replicas have too much to do".into())
+        self.full_disk_in_majority().unwrap_or_else(|| "the cluster is overloaded".into())
     }
 
-    /// Says whose disk is full, where there is no majority without that replica.
+    /// Describes a replica with a full disk, if there is no quorum without it.
     pub(super) fn full_disk_in_majority(&self) -> Option<String> {
         let configuration = self.configuration();
         let voters = configuration.members().iter().filter(|it| **it == self.own || self.statuses.has_vote(**it));
@@ -187,10 +192,10 @@ impl Node {
         Some(format!("the disk of replica {full} is full, and there is no majority without it"))
     }
 
-    /// A majority is there, and the order is not as fast as what clients want.
+    /// Fails writes that timed out although a quorum is reachable.
     fn tell_of_hindrance(&mut self, batches: Vec<PendingReply>, ms: u128) {
         let why = self.hindrance();
-        tracing::warn!(batches = batches.len(), "{why}: commands got no place in the order within {ms} ms");
+        tracing::warn!(batches = batches.len(), "{why}: writes were not ordered within {ms} ms");
         self.answer_uncertain(batches, &format!("{why}: the write was not ordered within {ms} ms"));
     }
 
@@ -198,19 +203,20 @@ impl Node {
         self.outputs.extend(batches.into_iter().map(|reply| reply.uncertain(cause)));
     }
 
-    /// Why a write is not taken: what is handed in while others have waited in vain would only wait behind them, and take memory.
+    /// Returns why a write is rejected, if it is. While timed-out writes are pending, a new one would only queue behind
+    /// them and use memory.
     pub(super) fn write_refusal(&self) -> Option<Refusal> {
         let hindered = || {
             Refusal::CatchingUp(format!(
-                "{}: commands of before are not executed yet; the request was not executed, try again later",
+                "{}: earlier writes are still pending; the request was not executed, try again later",
                 self.hindrance()
             ))
         };
         self.refusal().or_else(|| self.batches.are_given_up().then(hindered))
     }
 
-    /// The same where there is nobody else. It waits for its disk as long as that takes, and so do its clients, unless the disk
-    /// is full.
+    /// Like `expire`, for a standalone replica. Its clients wait for a slow disk indefinitely, and time out only if the
+    /// disk is full.
     fn expire_alone(&mut self) {
         if !self.lacks_room() {
             return;
@@ -220,13 +226,13 @@ impl Node {
         let waiting = late.decided.into_iter().chain(late.unknown).chain(begun);
         self.answer_uncertain(waiting, "the disk is full, and the write is waiting for free space");
         for Passing { tell, passes, .. } in self.reads.expired_parked(self.now, ticks) {
-            let why = "the disk is full: older commands on these keys wait for room; free some space";
+            let why = "the disk is full: earlier commands on these keys are waiting for space; free some space";
             self.outputs.push(Output::Pass(tell, passes, Err(Refusal::DiskFull(why.into()))));
         }
     }
 
-    /// This replica takes part no more: nobody who waits gets an answer from it. What it had proposed may have got its place in the
-    /// order without that it knows.
+    /// Fails all waiting requests after this replica's removal. Its proposals may have been decided without its
+    /// knowledge.
     pub(super) fn refuse_all(&mut self) {
         let text = self.removed_text();
         self.checkpoints.refuse(&text);
@@ -234,7 +240,7 @@ impl Node {
         self.down = None;
     }
 
-    /// The last cycle is over: all who still wait are told, and need not wait for the last checkpoint to hear nothing.
+    /// Fails all waiting requests after the last cycle, so that clients need not wait for the final checkpoint.
     pub fn shut_down(&mut self) {
         self.send_all_decisions();
         let cause = "the server is shutting down";
@@ -243,10 +249,11 @@ impl Node {
         self.end_change(Err(WriteError::Uncertain(cause.into())));
     }
 
-    /// For a stop in order: else damage of the last write, in all the time until the next start, would pass for a torn one.
+    /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be
+    /// mistaken for a torn write.
     ///
     /// # Errors
-    /// Faults of the disk, other than that it is full.
+    /// Returns disk faults other than a full disk.
     pub fn seal_log(&mut self) -> Result<(), Fault> {
         if self.has_unread_log() { Ok(()) } else { self.log.seal() }
     }
@@ -271,7 +278,7 @@ impl Node {
         self.propose_all();
     }
 
-    /// Whether requests are refused as no majority answers.
+    /// Returns whether requests are rejected because no quorum responds.
     pub fn is_down(&self) -> bool {
         self.down.is_some()
     }

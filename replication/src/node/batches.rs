@@ -1,12 +1,12 @@
-//! Batches of this replica's own clients, on their way through the order.
+//! Tracks the batches of this replica's own clients from submission to execution.
 //!
 //! ```text
 //! submit -> payload to all, header to the leader -> ... delivered -> executed -> answered
-//!             ^-- again, under the same id: another leader, another session, or no answer for a while
+//!             ^-- retried under the same id after a leader change, a new session or a timeout
 //! ```
 //!
-//! A batch stays here until it was executed, also when its client was told that it took too long: a gap in the
-//! sequence would hold up all later ones (O3).
+//! A batch stays here until it is executed, even after its client has received a timeout, because a gap in the sequence
+//! would block all later batches (O3).
 
 use super::Output;
 use super::latency::Latency;
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of batches that nobody waits for any more, and that are not executed yet, from which on no more are taken.
+/// Bytes of unexecuted batches without a waiting client at which new writes are rejected.
 const MAX_UNAWAITED: usize = 32 << 20;
 
 /// Why a write has no reply when it is part of a state that came from a donor.
@@ -44,64 +44,64 @@ impl PendingReply {
     }
 }
 
-/// A batch that was not executed yet.
+/// A batch that has not been executed yet.
 pub(super) struct Outstanding {
     pub(super) header: Arc<Header>,
     pub(super) payload: Bytes,
     pub(super) commands: Vec<LocalCommand>,
-    /// Who gets the answer; nobody any more, or never.
+    /// The reply callback; `None` if the client has already been answered or there is none.
     pub(super) reply: Option<PendingReply>,
     submitted: u64,
-    /// The same, more exactly.
+    /// The submission time, more precisely than `submitted`.
     came: Duration,
     proposed: u64,
-    /// It has its place in the order.
+    /// Whether the batch has been decided.
     is_decided: bool,
-    /// Its client was told that nobody knows what becomes of it, and that is still so.
+    /// Whether its client was told that the outcome is unknown, and it is still undecided.
     is_given_up: bool,
-    /// What it takes of the memory, counted when nobody waits for it any more.
+    /// Its memory size, computed once no client waits for it.
     bytes: OnceCell<usize>,
 }
 
-/// Who waits for the answer to a batch that is being executed.
+/// The waiter for the reply to a batch that is being executed.
 pub(super) struct Asker {
     pub(super) reply: PendingReply,
-    /// Tick at which it came.
+    /// The tick at which the batch was submitted.
     submitted: u64,
 }
 
 impl Asker {
-    /// Takes out who has waited so long.
+    /// Takes the reply callback if the waiter has waited for `ticks` ticks.
     pub(super) fn take_late(asker: &mut Option<Asker>, now: u64, ticks: u64) -> Option<PendingReply> {
         asker.take_if(|asker| now.saturating_sub(asker.submitted) >= ticks).map(|asker| asker.reply)
     }
 }
 
 impl Outstanding {
-    /// The payload may be compressed, the commands are not.
+    /// Returns the size of the payload, which may be compressed, plus that of the uncompressed commands.
     fn bytes(&self) -> usize {
         *self.bytes.get_or_init(|| self.payload.len() + self.commands.iter().map(|it| it.command.size()).sum::<usize>())
     }
 
-    /// Its commands, and who waits.
+    /// Splits the batch into its commands and its waiter.
     pub(super) fn into_parts(self) -> (Vec<LocalCommand>, Option<Asker>) {
         let submitted = self.submitted;
         (self.commands, self.reply.map(|reply| Asker { reply, submitted }))
     }
 }
 
-/// Who has waited too long for a batch.
+/// The reply callbacks of batches that have timed out.
 #[derive(Default)]
 pub(super) struct Late {
-    /// The batch has its place in the order, and will be executed here.
+    /// The batch is decided and will be executed here.
     pub(super) decided: Vec<PendingReply>,
-    /// Nobody knows.
+    /// The outcome is unknown.
     pub(super) unknown: Vec<PendingReply>,
 }
 
 /// The batches of this replica's proxies.
 pub(super) struct OwnBatches {
-    /// Number of this start of the process; `None` while it can't be known which ones were used.
+    /// The incarnation of this run; `None` while it is unknown which ones have been used.
     incarnation: Option<u64>,
     sequences: HashMap<u32, u64>,
     outstanding: BTreeMap<BatchId, Outstanding>,
@@ -120,16 +120,16 @@ impl OwnBatches {
     }
 
     pub(super) fn set_incarnation(&mut self, incarnation: u64) {
-        assert!(self.outstanding.is_empty(), "batches have ids of one incarnation");
+        assert!(self.outstanding.is_empty(), "outstanding batches must share one incarnation");
         self.incarnation = Some(incarnation);
     }
 
-    /// When the one came that has waited longest.
+    /// Returns the submission tick of the oldest batch.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.outstanding.values().map(|outstanding| outstanding.submitted).min()
     }
 
-    /// Takes a batch in; answers with its id.
+    /// Adds a batch and returns its id, or `None` while the incarnation is unknown.
     pub(super) fn add(
         &mut self,
         proxy: u32,
@@ -159,7 +159,7 @@ impl OwnBatches {
         Some(id)
     }
 
-    /// All of them get this time. None may have been proposed.
+    /// Sets the time of all batches. None of them may have been proposed yet.
     pub(super) fn set_time(&mut self, time_ms: u64) {
         self.outstanding.values_mut().for_each(|it| Arc::make_mut(&mut it.header).time_ms = time_ms);
     }
@@ -168,15 +168,14 @@ impl OwnBatches {
         self.outstanding.get(id)
     }
 
-    /// It is executed now.
+    /// Removes a batch that is being executed, and records its latency.
     pub(super) fn take(&mut self, id: &BatchId) -> Option<Outstanding> {
         let outstanding = self.outstanding.remove(id)?;
         self.latency.note(self.clock.elapsed().saturating_sub(outstanding.came));
         Some(outstanding)
     }
 
-    /// A tick is over: how long batches take from when they come until they are executed, on average of the last ones; `None`
-    /// where there are none.
+    /// Ends a tick and returns the recent average time from submission to execution, or `None` if there are no batches.
     pub(super) fn tick_latency(&mut self) -> Option<Duration> {
         self.latency.tick(!self.outstanding.is_empty())
     }
@@ -185,12 +184,12 @@ impl OwnBatches {
         self.outstanding.len()
     }
 
-    /// Whether somebody waits for the answer to one of them.
+    /// Returns whether a client waits for the reply to any batch.
     pub(super) fn is_any_awaited(&self) -> bool {
         self.outstanding.values().any(|outstanding| outstanding.reply.is_some())
     }
 
-    /// All of them, those of a proxy in their sequence; they count as proposed now.
+    /// Returns all batches, in sequence order per proxy, and marks them as proposed now.
     pub(super) fn propose_all(&mut self, now: u64) -> Vec<(Arc<Header>, Bytes)> {
         self.outstanding
             .values_mut()
@@ -201,12 +200,13 @@ impl OwnBatches {
             .collect()
     }
 
-    /// Whether something was proposed that long ago, and is not answered.
+    /// Returns whether any outstanding batch was last proposed at least `ticks` ticks ago.
     pub(super) fn is_repeat_due(&self, now: u64, ticks: u64) -> bool {
         self.outstanding.values().any(|outstanding| now.saturating_sub(outstanding.proposed) >= ticks)
     }
 
-    /// Whether a delivered batch of this replica's proxies is one of this process, or of one before.
+    /// Returns whether a delivered batch attributed to this replica can have been created by this run or an earlier
+    /// one.
     pub(super) fn can_have_made(&self, header: &Header) -> bool {
         match self.outstanding.get(&header.id) {
             Some(outstanding) => *outstanding.header == *header,
@@ -214,13 +214,13 @@ impl OwnBatches {
         }
     }
 
-    /// The same, where only the id is known.
+    /// Like `can_have_made`, when only the id is known.
     pub(super) fn can_have_used(&self, id: &BatchId) -> bool {
         let last = self.sequences.get(&id.proxy).copied().unwrap_or(0);
         self.incarnation.is_none_or(|own| (id.incarnation, id.sequence) <= (own, last))
     }
 
-    /// These have their places in the order.
+    /// Marks batches as decided.
     pub(super) fn decided(&mut self, ids: impl Iterator<Item = BatchId>) {
         for id in ids {
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
@@ -229,7 +229,7 @@ impl OwnBatches {
         }
     }
 
-    /// Those who have waited so long: they are told, and their batches go on.
+    /// Takes the reply callbacks of batches that have waited for `ticks` ticks. The batches themselves stay in flight.
     pub(super) fn expired(&mut self, now: u64, ticks: u64) -> Late {
         let mut late = Late::default();
         for outstanding in self.outstanding.values_mut().filter(|it| now.saturating_sub(it.submitted) >= ticks) {
@@ -240,26 +240,28 @@ impl OwnBatches {
         late
     }
 
-    /// Whether there are some whose clients were told that nobody knows what becomes of them.
+    /// Returns whether any undecided batch has had its outcome reported as unknown.
     pub(super) fn is_any_given_up(&self) -> bool {
         self.outstanding.values().any(|outstanding| outstanding.is_given_up)
     }
 
-    /// The same, or many that nobody waits for: their proxies count them no more.
+    /// Like `is_any_given_up`, but also true if batches without a waiter use too much memory. Their proxies no longer
+    /// count them.
     pub(super) fn are_given_up(&self) -> bool {
         self.is_any_given_up() || self.unawaited().1 >= MAX_UNAWAITED
     }
 
-    /// Batches that nobody waits for, and their bytes.
+    /// Returns the number and total bytes of the batches that no client waits for.
     pub(super) fn unawaited(&self) -> (usize, usize) {
         let unawaited = self.outstanding.values().filter(|outstanding| outstanding.reply.is_none());
         unawaited.fold((0, 0), |(count, bytes), outstanding| (count + 1, bytes + outstanding.bytes()))
     }
 
-    /// Nobody proposes them any more; those who wait are to be told.
+    /// Stops proposing all batches, and returns the reply callbacks, which the caller must answer.
     pub(super) fn give_up(&mut self) -> Vec<PendingReply> {
         let replies = self.outstanding.values_mut().filter_map(|outstanding| outstanding.reply.take()).collect();
-        // What is begun ahead of order is known by its positions among all commands, and the payload lacks the reads.
+        // Keep decided batches with local reads: out-of-order execution tracks commands by position, and the payload
+        // lacks the reads.
         self.outstanding.retain(|_, it| it.is_decided && it.commands.iter().any(|local| !local.is_ordered));
         replies
     }
@@ -278,7 +280,7 @@ mod tests {
     use skink_engine::env::Environment;
 
     #[test]
-    fn one_that_was_given_up_counts_as_such_until_it_is_decided() {
+    fn batch_stays_given_up_until_decided() {
         let mut own = OwnBatches::new(Some(4), Environment::real().clock);
         let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
         let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content, payload };
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn decided_ones_that_nobody_waits_for_are_bounded() {
+    fn unawaited_decided_batches_are_bounded() {
         let mut own = OwnBatches::new(Some(4), Environment::real().clock);
         for _ in 0..2 {
             assert!(!own.are_given_up());
@@ -307,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_that_this_process_and_those_before_did_not_make_are_known_as_such() {
+    fn detects_batches_this_replica_did_not_create() {
         let mut own = OwnBatches::new(Some(4), Environment::real().clock);
         let batch = |time_ms| {
             let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
@@ -319,16 +321,16 @@ mod tests {
             let id = BatchId { proxy: 7, incarnation, sequence };
             own.can_have_made(&Header { id, time_ms, content: Content::CheckpointMarker })
         };
-        assert!(can_have_made(&own, 3, 900, 5), "of a process before");
+        assert!(can_have_made(&own, 3, 900, 5), "from an earlier run");
         assert!(can_have_made(&own, 4, 2, 20));
-        assert!(!can_have_made(&own, 4, 2, 21), "another one with its id");
+        assert!(!can_have_made(&own, 4, 2, 21), "a different batch with the same id");
         assert!(!can_have_made(&own, 4, 3, 30), "not made yet");
-        assert!(!can_have_made(&own, 5, 1, 30), "of a process to come");
+        assert!(!can_have_made(&own, 5, 1, 30), "from a future run");
         let first = BatchId { proxy: 7, incarnation: 4, sequence: 1 };
         drop(own.take(&first));
         assert!(can_have_made(&own, 4, 1, 10), "executed");
         assert!(own.can_have_used(&first) && !own.can_have_used(&BatchId { sequence: 3, ..first }));
         let silent = OwnBatches::new(None, Environment::real().clock);
-        assert!(can_have_made(&silent, 9, 9, 9), "of the disk before");
+        assert!(can_have_made(&silent, 9, 9, 9), "from the previous disk");
     }
 }

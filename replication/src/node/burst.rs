@@ -1,36 +1,38 @@
-//! How much is executed in one turn, before heartbeats and messages are looked at again.
+//! The execution budget of one time slice, after which the node handles heartbeats and messages again.
 //!
-//! A replica that is behind gets payloads faster than it executes them, if it keeps to what is usual. Memory then has the newest
-//! ones, and each next one must be read from the log. So its turns are longer, until it has caught up with what came; unless a client waits for
-//! something that is executed ahead: then they are brief.
+//! With the normal budget, a lagging replica receives payloads faster than it executes them. The cache then holds only
+//! the newest ones, and every payload must be read back from the WAL. A lagging replica therefore uses longer time
+//! slices until it has caught up with the arrivals, unless a client waits for out-of-order execution, which needs short
+//! ones.
 
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;
 use std::time::Duration;
 
-/// What is executed in one turn is about so much at most, so that a turn takes a millisecond where the state is in memory.
+/// Approximate limits of one time slice, chosen so that it takes about 1 ms if the state is in memory.
 pub(super) const MAX_BURST_COMMANDS: u64 = 512;
 pub(super) const MAX_BURST_BYTES: usize = 1 << 20;
-/// How many times as much it may be where this replica is behind: some ten milliseconds.
+/// Budget multiplier for a lagging replica, which gives time slices of about 10 ms.
 const LONGER: usize = 8;
 
-/// After this no further batch is begun in a turn: where each command waits for the disk, counting them bounds nothing.
+/// Time after which a time slice starts no further batch. Counting commands is no bound if each waits for the disk.
 const LONGEST_TURN: Duration = Duration::from_millis(20);
 
-/// Unless a command took less than this on average: the turn was long then, and not slow.
+/// Average time per command below which a time slice counts as merely long, not disk-bound.
 const SLOW_COMMAND: Duration = Duration::from_micros(50);
-/// A turn of a replay that has clients: a request takes several round trips, and each waits for a turn of each kind.
+/// Time slice of a replay with active clients. A request takes several round trips, and each waits for one time slice
+/// of each kind of replay.
 const BRIEF_TURN: Duration = Duration::from_micros(500);
-/// What a crew gets at a time then: nothing stops it before it is done.
+/// Commands given to the worker pool at once in such a time slice, because the pool cannot be interrupted.
 pub(super) const BRIEF_COMMANDS: u64 = 128;
-/// A turn that took less may have waited for a processor.
+/// A shorter time slice causes no back-off: it may only have waited for a CPU.
 const SHORTEST_REST: Duration = Duration::from_millis(5);
-/// A turn that took longer was held up by something else.
+/// Upper limit of the back-off. A longer time slice was delayed by something else.
 const LONGEST_REST: Duration = Duration::from_millis(200);
-/// Ticks without a request after which there are no clients.
+/// Ticks without a request after which clients count as inactive.
 const QUIET_TICKS: u64 = 20;
 
-/// A turn's time.
+/// The timer of one time slice.
 pub(super) struct Turn<'c> {
     clock: &'c dyn Clock,
     began: Duration,
@@ -42,28 +44,29 @@ impl Turn<'_> {
         Turn { clock, began: clock.elapsed() }
     }
 
-    /// Whether it waits for the disk, by what so many commands took.
+    /// Returns whether the time slice is over time and disk-bound, judging by how long `commands` commands took.
     pub(super) fn is_slow(&self, commands: u64) -> bool {
         self.clock.elapsed() >= self.began + LONGEST_TURN.max(SLOW_COMMAND.saturating_mul(commands as u32))
     }
 }
 
-/// Old commands that wait for the disk leave half of the time to this replica's clients, who would else be served once a turn.
+/// Replay back-off: disk-bound replay leaves half of the time to local clients, which would otherwise be served only
+/// once per time slice.
 #[derive(Debug, Default)]
 pub(super) struct Rest {
-    /// Tick in which a client last asked for something.
+    /// The tick of the last client request.
     asked: Option<u64>,
-    /// By [`Clock::elapsed`].
+    /// The end of the back-off, according to [`Clock::elapsed`].
     until: Duration,
 }
 
 impl Rest {
-    /// A client asks for something in this tick.
+    /// Records a client request in tick `now`.
     pub(super) fn asked(&mut self, now: u64) {
         self.asked = Some(now);
     }
 
-    /// A turn of so many old commands ends, in this tick.
+    /// Ends a time slice of `commands` old commands, and starts a back-off if it was slow and clients are active.
     pub(super) fn after(&mut self, turn: &Turn<'_>, commands: u64, now: u64) {
         let end = turn.clock.elapsed();
         let taken = end.saturating_sub(turn.began);
@@ -72,26 +75,26 @@ impl Rest {
         }
     }
 
-    /// Whether a turn has taken as long as clients should wait, if there are any in this tick.
+    /// Returns whether a time slice should end now because clients are active.
     pub(super) fn cuts_short(&self, turn: &Turn<'_>, now: u64) -> bool {
         self.has_clients(now) && turn.clock.elapsed() >= turn.began + BRIEF_TURN
     }
 
-    /// Whether there are any in this tick.
+    /// Returns whether clients have been active recently.
     pub(super) fn has_clients(&self, now: u64) -> bool {
         self.asked.is_some_and(|asked| now.saturating_sub(asked) < QUIET_TICKS)
     }
 
-    /// Whether a turn that is about to begin had better not.
+    /// Returns whether a time slice that is about to start falls within the back-off.
     pub(super) fn forbids(&self, turn: &Turn<'_>) -> bool {
         turn.began < self.until
     }
 }
 
-/// A turn's execution.
+/// The work done in one time slice, measured against its budget.
 #[derive(Debug, Default)]
 pub(super) struct Burst {
-    /// Batches to execute in any case, as far as a longer turn goes.
+    /// Minimum number of batches to execute, within the extended budget.
     least: usize,
     batches: usize,
     commands: u64,
@@ -99,24 +102,24 @@ pub(super) struct Burst {
 }
 
 impl Burst {
-    /// A turn of a replica that is behind, and got so many payloads since the last one.
+    /// Returns the budget for a lagging replica that has received `arrived` payloads since the last time slice.
     pub(super) fn behind(arrived: usize) -> Burst {
         Burst { least: 2 * arrived, ..Burst::default() }
     }
 
-    /// So much more was executed, or read for it.
+    /// Charges executed batches and commands, and the payload bytes read for them.
     pub(super) fn add(&mut self, batches: u64, commands: u64, bytes: usize) {
         self.batches += batches as usize;
         self.commands += commands;
         self.bytes += bytes;
     }
 
-    /// Its commands so far.
+    /// Returns the number of commands executed so far.
     pub(super) fn commands(&self) -> u64 {
         self.commands
     }
 
-    /// Whether others have their turn now.
+    /// Returns whether the budget is exhausted.
     pub(super) fn is_over(&self) -> bool {
         let times = if self.batches < self.least { LONGER } else { 1 };
         self.commands >= times as u64 * MAX_BURST_COMMANDS || self.bytes >= times * MAX_BURST_BYTES
@@ -127,7 +130,7 @@ impl Burst {
 mod tests {
     use super::{Burst, LONGER, MAX_BURST_BYTES, MAX_BURST_COMMANDS};
 
-    /// Batches of a turn.
+    /// Returns how many batches of the given size fit in one time slice.
     fn batches(mut burst: Burst, commands: u64, bytes: usize) -> u64 {
         let mut batches = 0;
         while !burst.is_over() {
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_executes_twice_what_came_where_that_is_not_too_much() {
+    fn lagging_replica_executes_twice_the_arrivals_within_limits() {
         assert_eq!(batches(Burst::default(), 50, 50_000), 11);
         assert_eq!(batches(Burst::behind(3), 50, 50_000), 11);
         assert_eq!(batches(Burst::behind(20), 50, 50_000), 40);

@@ -1,14 +1,14 @@
-//! Checkpoints: markers in the order, and cuts at them.
+//! Checkpoints: markers in the replicated log, and the cuts taken at them.
 //!
 //! ```text
-//! leader: much log, or much time --> marker --> every replica cuts there --> a checkpoint in the background
-//!                                                      '--> its digest, to be compared (`digests.rs`)
+//! leader: log size or interval reached --> marker --> every replica cuts there --> background checkpoint
+//!                                                            '--> digest, to be compared (`digests.rs`)
 //! ```
 //!
-//! Some cuts are of one replica alone: of what was handed over to it, and to make room on its disk.
+//! Some cuts are local to one replica: those that persist a hand-off, and those that free disk space.
 //!
-//! A checkpoint lets the log before it go, as far as the order allows. Its manifest says what the order needs to know
-//! of it ([`OrderingFacts`](super::OrderingFacts)).
+//! A checkpoint allows the WAL before it to be trimmed, as far as Paxos permits. Its manifest holds the consensus state
+//! at the cut ([`OrderingFacts`](super::OrderingFacts)).
 
 use super::message::StateDigest;
 use super::{Node, OWN_PROXY, Output};
@@ -23,54 +23,56 @@ use skink_engine::position::{Instance, LogPosition};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Ordering frames, in eighths of what a sync can hold: so many since the last cut call for a checkpoint; with so many the leader takes
-/// no more; nor with so many since the last cut that is durable. One more eighth is for entries that are kept below that, and one for those
-/// that are under way.
+/// Thresholds on the bytes of ordering frames, in eighths of the maximum sync size. A checkpoint is due at `FRAMES_DUE`
+/// since the last cut. The leader stops proposing at `FRAMES_FULL` since the last cut, or at `FRAMES_UNSAVED` since the
+/// last durable cut. One more eighth is reserved for entries kept below that cut, and one for entries in flight.
 const FRAMES_DUE: u64 = 1;
 const FRAMES_FULL: u64 = 4;
 const FRAMES_UNSAVED: u64 = 6;
 
-/// Intervals between two checkpoints while a member catches up: a checkpoint lets go of the log that it needs. In the first one it is
-/// given to gently (`docs/decisions/0043-a-gentle-replay.md`).
+/// Intervals between two checkpoints while a member is catching up, because a checkpoint trims the log that it needs.
+/// The stricter replay throttle applies only during the first interval.
 const INTERVALS_PUT_OFF: u64 = 2;
-const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "no client waits for a checkpoint that is put off");
+const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "a postponed checkpoint must not block clients");
 
-/// Ticks for which a follower that wants space waits for a marker. The leader has the same state, and wants it at about the same time.
+/// Ticks for which a follower that needs disk space waits for a marker. The leader has the same state, and needs the
+/// space at about the same time.
 const MARKER_PATIENCE: u64 = 100;
 
-/// Entries below a checkpoint that are freed in a tick: some 0.1 ms. Tens of thousands at once would hold up all clients for 10 ms.
+/// Entries below a checkpoint that are freed per tick (about 0.1 ms). Freeing tens of thousands at once would stall all
+/// clients for 10 ms.
 const FREED_IN_A_TICK: usize = 256;
 
-/// Bytes of headers that a follower can be sent who lacks all of the kept log: they may come as one message, and are one frame in a file of its
-/// log (rule 1).
+/// Returns the maximum bytes of headers in a sync to a follower that lacks the whole retained log. They may arrive as
+/// one message, and become one frame in one file of its WAL (rule 1).
 pub(crate) fn max_sync_len(log_file_len: u64) -> u64 {
     log_file_len.min(MAX_BODY_LEN as u64)
 }
 
-/// What is known of checkpoints.
+/// The state of checkpointing.
 pub(super) struct Checkpoints {
-    /// Markers of this replica that are on their way, and who waits for them.
+    /// This replica's markers in flight, with the callers that wait for them.
     markers: BTreeMap<BatchId, Vec<CheckpointReply>>,
-    /// Who waits for the next one.
+    /// Callers that wait for the next marker.
     wanted: Vec<CheckpointReply>,
-    /// Ticks for which somebody has waited, and no majority could be reached or nothing executed.
+    /// Ticks for which callers have waited while no quorum was reachable or execution was blocked.
     unreached: u64,
     /// Cuts that are being made durable.
     under_way: usize,
-    /// Bytes of the ordering frames that these are going to let go of.
+    /// Bytes of ordering frames that those cuts will allow to be trimmed.
     cut_frame_bytes: u64,
-    /// Whether the last one that came to its end did not become durable.
+    /// Whether the last finished checkpoint failed.
     has_failed: bool,
     /// The last cut.
     last: Instance,
-    /// The last one that the others have made too, as far as is known: what is behind it was not compared (S3).
+    /// The last cut that the peers are believed to have taken too. Later state has not been compared (S3).
     last_of_all: Instance,
     log_position: LogPosition,
     /// Tick of the last cut.
     taken: u64,
-    /// Whether this process has made one.
+    /// Whether this run has taken a cut.
     has_cut: bool,
-    /// The first tick after it in which one was due for the sake of space.
+    /// The first tick since the last cut at which a checkpoint was needed to free space.
     space_wanted: Option<u64>,
     /// See [`Node::checkpoint_stall`].
     stall: Duration,
@@ -103,25 +105,24 @@ impl Checkpoints {
         self.is_under_way() || !self.wanted.is_empty() || !self.markers.is_empty()
     }
 
-    /// A checkpoint from elsewhere took the place of the state.
+    /// Records that a checkpoint from another replica has replaced the state.
     pub(super) fn installed(&mut self, instance: Instance, log_position: LogPosition) {
         (self.last, self.last_of_all, self.log_position) = (instance, instance, log_position);
     }
 
-    /// Markers that are over, and that this replica did not execute: a checkpoint took their place. Whoever waits for one gets
-    /// the next.
+    /// Moves the callers of markers that an installed state has skipped to the next marker.
     pub(super) fn want_again(&mut self, is_over: impl Fn(&BatchId) -> bool) {
         let over = self.markers.extract_if(.., |marker, _| is_over(marker));
         self.wanted.extend(over.flat_map(|(_, waiting)| waiting));
     }
 
-    /// There will be none: those who wait are told why.
+    /// Fails all waiting callers with `why`, and forgets the markers in flight.
     pub(super) fn refuse(&mut self, why: &str) {
         self.tell_waiting(why);
         self.markers.clear();
     }
 
-    /// Nobody waits any longer.
+    /// Fails all waiting callers with `why`.
     fn tell_waiting(&mut self, why: &str) {
         for reply in self.markers.values_mut().chain([&mut self.wanted]).flat_map(std::mem::take) {
             reply(Err(why.into()));
@@ -135,7 +136,7 @@ fn digest_of(cut: &Cut) -> StateDigest {
 }
 
 impl Node {
-    /// Asks for a checkpoint of all replicas; the answer comes when the one here is durable.
+    /// Requests a checkpoint on all replicas. `reply` is called once the local one is durable, or on failure.
     pub fn checkpoint(&mut self, reply: CheckpointReply) {
         match self.refusal() {
             Some(refusal) => reply(Err(refusal.to_string())),
@@ -145,7 +146,7 @@ impl Node {
         self.propose_marker();
     }
 
-    /// Nobody waits for ever where a marker gets no place, or is not got to.
+    /// Times out the callers of a marker that cannot be ordered or executed.
     fn refuse_unreached(&mut self) {
         let waits = !self.checkpoints.wanted.is_empty() || !self.checkpoints.markers.is_empty();
         let is_apart = waits && (self.is_looking() || self.is_full());
@@ -157,13 +158,13 @@ impl Node {
         }
         let ms = self.options.request_timeout.as_millis();
         match hindrance.filter(|_| !is_apart) {
-            // The marker is still on its way: with another one for each who asks they would pile up for as long as that disk is full.
+            // Keep the marker in flight. Otherwise each request would add another for as long as that disk is full.
             Some(why) => self
                 .checkpoints
                 .tell_waiting(&format!("{why}: no checkpoint was ordered within {ms} ms; free some space")),
             None if self.is_full() => self
                 .checkpoints
-                .refuse(&format!("this replica's disk is full, and there was no room within {ms} ms; free some space")),
+                .refuse(&format!("this replica's disk is full, and still was after {ms} ms; free some space")),
             None => self
                 .checkpoints
                 .refuse(&format!("no majority of the replicas answered within {ms} ms; try again later")),
@@ -183,7 +184,7 @@ impl Node {
         let last = if self.protocol.is_alone() { state.last } else { state.last_of_all };
         let has_news = self.executed() > last || state.has_failed && !state.is_under_way();
         if self.has_long_log() && self.may_cut_alone() {
-            // Nothing gets a place before there is another cut, and so no marker.
+            // Nothing, not even a marker, can be ordered until there is another cut.
             return self.cut_alone();
         }
         let state = &self.checkpoints;
@@ -192,13 +193,14 @@ impl Node {
         if self.leads() && is_due && state.wanted.is_empty() && state.markers.is_empty() {
             self.checkpoints.wanted.push(Box::new(|_| ()));
         } else if !self.leads() && is_due && state.has_failed {
-            // The leader's has not failed, and it may have nothing new for long.
+            // The leader's checkpoint succeeded, so it may not propose another marker for a long time.
             self.cut_if_possible();
         }
         self.propose_marker();
     }
 
-    /// Whether so many times the time, the log or the headers have come since the last cut that call for a checkpoint.
+    /// Returns whether the time, WAL bytes or header bytes since the last cut have reached `times` times the checkpoint
+    /// threshold.
     fn is_interval_over(&self, times: u64) -> bool {
         let (state, options) = (&self.checkpoints, &self.options);
         self.now.saturating_sub(state.taken) / times >= options.ticks(options.checkpoint_interval)
@@ -207,11 +209,11 @@ impl Node {
     }
 
     fn frames_reach(&self, eighths: u64, bytes: u64) -> bool {
-        // Alone, nobody has to be brought up to date with them.
+        // A standalone replica has no follower to sync.
         !self.protocol.is_alone() && bytes >= max_sync_len(self.engine.format().log_file_len) / 8 * eighths
     }
 
-    /// Whether the kept log is so long that no more may come before there is a checkpoint.
+    /// Returns whether the retained log is so long that nothing more may be proposed until the next checkpoint.
     pub(super) fn has_long_log(&self) -> bool {
         let since_cut = self.log.frame_bytes();
         let is_long = self.frames_reach(FRAMES_FULL, since_cut)
@@ -236,26 +238,27 @@ impl Node {
         }
     }
 
-    /// A marker is executed: the cut.
+    /// Handles an executed checkpoint marker by taking the cut.
     pub(super) fn marker_passed(&mut self, instance: Instance, marker: &BatchId) {
         let replies = self.checkpoints.markers.remove(marker).unwrap_or_default();
         if !self.execution.is_in_order() {
-            // R3: what was executed ahead is not part of the state here. The next marker is as good.
-            tracing::info!(%instance, "no checkpoint here: the replica is catching up");
+            // R3: with commands executed out of order, the state is not that of this instance. Wait for the next
+            // marker.
+            tracing::info!(%instance, "checkpoint skipped: this replica is catching up");
             self.checkpoints.wanted.extend(replies);
             return;
         }
         if instance >= self.configuration().start() {
             return self.cut(instance, replies, self.turn_after(marker));
         }
-        // A start executes what is left of a configuration that is over: its end is where the next cut is.
+        // Startup is replaying the rest of an old configuration. The next cut is at its stop sign.
         for reply in replies {
-            reply(Err("the members have changed: ask again".into()));
+            reply(Err("the membership has changed: try again".into()));
         }
     }
 
-    /// How many replicas make a cut durable before this one. Who asked for it is the first, as somebody may wait there, and so is who
-    /// leads: the next marker can't come before.
+    /// Returns how many replicas write this checkpoint before this one. The requester goes first, because a client may
+    /// be waiting there. So does the leader, because the next marker depends on it.
     fn turn_after(&self, marker: &BatchId) -> u32 {
         if self.leads() {
             return 0;
@@ -266,7 +269,7 @@ impl Node {
         ((place(Some(self.own)) + members.len() - first) % members.len()) as u32
     }
 
-    /// A cut at what was just executed, as all replicas make it there.
+    /// Takes the cut that all replicas take at the instance just executed.
     pub(super) fn cut(&mut self, instance: Instance, replies: Vec<CheckpointReply>, turn: u32) {
         let cut = self.cut_here(instance);
         self.checkpoints.last_of_all = instance;
@@ -274,15 +277,16 @@ impl Node {
         self.outputs.push(Output::Checkpoint { cut, replies, turn });
     }
 
-    /// A cut of what was handed over, of this replica alone, so that the next start need not be handed it again.
+    /// Takes a local cut after a hand-off, so that a restart need not repeat the hand-off.
     pub(super) fn cut_handed_over(&mut self) {
         if self.may_cut_alone() && self.handoffs.is_cut_due(self.now, self.engine.last_checkpoint()) {
             self.cut_alone();
         }
     }
 
-    /// A checkpoint would let go of segment files that compaction has replaced. It would let go of the log, too: while a member may need that,
-    /// they stay, unless the disk is full. They are no more than the kept checkpoints name. To be called in each tick, until there is one.
+    /// Requests a checkpoint to release segment files that compaction has replaced. A checkpoint also trims the WAL, so
+    /// it is postponed while a member may need the log, unless the disk is full. The files kept meanwhile are only
+    /// those that the retained checkpoints refer to. Call every tick until the checkpoint is taken.
     pub fn free_space(&mut self) {
         let is_due = self.all_peers_serve() && !self.checkpoints.is_under_way();
         let has_waited = is_due && self.now >= *self.checkpoints.space_wanted.get_or_insert(self.now) + MARKER_PATIENCE;
@@ -291,8 +295,8 @@ impl Node {
         }
     }
 
-    /// A checkpoint would let go of files here. Whoever leads takes one of all, unless its disk is full: its log may have no room
-    /// for a marker then.
+    /// Takes a checkpoint to free disk space. The leader requests a cluster-wide one, unless its disk is full and a
+    /// marker may not fit in its WAL.
     pub fn make_room(&mut self) {
         if self.checkpoints.is_under_way() {
             return;
@@ -304,7 +308,7 @@ impl Node {
         }
     }
 
-    /// A cut of this replica alone, where one can be made. The others' logs are looked after by the next marker, which is due as before.
+    /// Takes a local cut if possible, without delaying the next marker, which the peers need to trim their WALs.
     pub(super) fn cut_between_markers(&mut self) {
         if self.may_cut_alone() {
             let (taken, log_position) = (self.checkpoints.taken, self.checkpoints.log_position);
@@ -313,14 +317,15 @@ impl Node {
         }
     }
 
-    /// A peer needs a later checkpoint than there is, as a sync was too long for it. A marker may need that peer's vote.
+    /// Takes a local cut for a peer whose sync would be too long and that needs a newer checkpoint. A marker might need
+    /// that peer's vote.
     pub(super) fn cut_for_peer(&mut self, at_least: Instance) {
         if self.engine.last_checkpoint() < at_least && at_least <= self.executed() {
             self.cut_if_possible();
         }
     }
 
-    /// A cut of this replica alone, unless something is in the way.
+    /// Takes a local cut, unless something prevents it.
     pub(super) fn cut_if_possible(&mut self) {
         if self.may_cut_alone() && !self.engine.is_disk_full() {
             self.cut_alone();
@@ -332,14 +337,15 @@ impl Node {
         is_here && !self.checkpoints.is_under_way() && !self.has_unread_log()
     }
 
-    /// A cut of what is executed here, of this replica alone.
+    /// Takes a local cut at the last executed instance.
     pub(super) fn cut_alone(&mut self) {
         let cut = self.cut_here(self.executed());
         self.digests.note_alone(digest_of(&cut));
         self.outputs.push(Output::Checkpoint { cut, replies: Vec::new(), turn: 0 });
     }
 
-    /// Whether a cut could not let go of the log that a start found, as nothing was written since. The next one can, behind a frame.
+    /// Returns whether a cut could not trim the WAL found at startup, because nothing has been written since. After one
+    /// more frame, the next cut can.
     pub(super) fn lacks_frame_for_cuts(&self) -> bool {
         self.checkpoints.has_cut && !self.log.has_own_frame() && self.protocol.is_alone()
     }
@@ -361,8 +367,8 @@ impl Node {
         cut
     }
 
-    /// The longest time on end that the last checkpoint has taken of the thread that orders: for its cut, or to let go of the log before it.
-    /// Waits for a disk or a segment that it keeps busy are not in it.
+    /// Returns the longest pause that the last checkpoint caused on the consensus thread, for taking the cut or
+    /// trimming the log. Waits for a disk or a segment that the checkpoint keeps busy are not included.
     pub fn checkpoint_stall(&self) -> Duration {
         self.checkpoints.stall
     }
@@ -375,12 +381,13 @@ impl Node {
         self.engine.environment().clock.elapsed()
     }
 
-    /// A cut of what is executed, for a stop in order: the next start has little to execute again. `None` in the middle
-    /// of a batch that waits for room, of a hand-off, or of anything else out of order. People are told what is left out.
+    /// Takes a final cut for a graceful shutdown, so that the next start has little to replay. Returns `None` if none
+    /// is needed or the state is not in order, for example during a hand-off or a batch that waits for disk space. Logs
+    /// a warning if the newest checkpoint lacks decided writes.
     pub fn last_cut(&mut self) -> Option<Cut> {
         let instance = self.executed();
         let is_here = instance >= self.configuration().start();
-        // Not by the last cut, which may have failed, or may yet.
+        // Compare with the last durable checkpoint, not the last cut, which may have failed or may still fail.
         let has_news = instance > self.engine.last_checkpoint() || !self.has_saved_all();
         let is_needed = is_here && has_news && self.execution.is_in_order();
         let checkpoint = if is_needed { instance } else { self.engine.last_checkpoint() };
@@ -389,14 +396,14 @@ impl Node {
             tracing::warn!(
                 %checkpoint,
                 decided,
-                "the newest checkpoint lacks acknowledged writes, as the replica stops before it has caught up; the next start goes on \
-                 with them, a restore of that checkpoint would not have them (see skink restore --force-new-cluster)"
+                "stopping before catching up, so the newest checkpoint lacks acknowledged writes; the next start \
+                 recovers them, but a restore of that checkpoint would not (see skink restore --force-new-cluster)"
             );
         }
         is_needed.then(|| self.cut_here(instance))
     }
 
-    /// A checkpoint was made durable, or not.
+    /// Handles a finished checkpoint. `info` is `None` if it failed.
     pub fn checkpoint_done(&mut self, info: Option<&CheckpointInfo>) {
         self.checkpoints.under_way = self.checkpoints.under_way.saturating_sub(1);
         self.checkpoints.has_failed = info.is_none();
@@ -415,7 +422,7 @@ impl Node {
         self.is_stirred = true;
     }
 
-    /// Old log files may be gone.
+    /// Updates the bookkeeping after old WAL files may have been deleted.
     pub(super) fn log_dropped(&mut self) {
         match self.engine.log_files().start() {
             Ok(before) => {
@@ -423,8 +430,8 @@ impl Node {
                 self.members.forget_payloads(before);
                 self.protocol.handle(Event::LogDropped { before });
             }
-            // What is there is not forgotten.
-            Err(fault) => tracing::warn!(%fault, "the log's files can't be listed"),
+            // Forget nothing, since the files may still exist.
+            Err(fault) => tracing::warn!(%fault, "cannot list the WAL files"),
         }
     }
 }

@@ -1,20 +1,21 @@
-//! Which clock a replica goes by. The time of the order never goes back (E2), so one batch with a time that is hours ahead would take
-//! all keys that expire by then.
+//! Chooses the clock that a replica follows. The replicated log's time never goes backwards (E2), so a single batch
+//! with a time hours ahead would delete all keys that expire by then.
 //!
 //! ```text
-//! start: nothing is proposed --> most members' clocks agree --------> it goes by theirs
-//!                            '-> those that it hears don't, for long -> by the earliest
+//! startup, nothing is proposed yet --> a majority's clocks agree ---------------> follow those clocks
+//!                                  '-> the known clocks keep disagreeing -------> follow the earliest
 //! ```
 
 use super::Node;
 use crate::paxos::{Delivered, DeliveredContent, ReplicaId};
 use std::collections::BTreeMap;
 
-/// Clocks that differ by more make expiry times of one replica's clients those of nobody else's, in milliseconds.
+/// Tolerated clock skew in milliseconds. Beyond it, expiry times set by one replica's clients are wrong for the others.
 const CLOCK_SKEW_MS: u64 = 5000;
-/// Ticks for which a start that has heard of most clocks waits for most to agree.
+/// Ticks to wait at startup for a majority of clocks to agree, once a majority of them is known.
 const PATIENCE: u64 = 20;
-/// For so long a peer's clock must be heard to be set back, in milliseconds: a message that has waited here says the same.
+/// Milliseconds for which a peer's clock must appear set back before that is believed. A delayed message looks the
+/// same.
 const SET_BACK_MS: u64 = 1000;
 /// How far the ordered time may be ahead of a majority's clocks, in milliseconds. Tolerated skew accounts for twice `CLOCK_SKEW_MS` (a
 /// replica goes by a clock near one that is near the majority), and a delayed reading of a peer's clock for once more.
@@ -41,20 +42,21 @@ impl OrderedTime {
 /// What is known of the members' clocks.
 #[derive(Default)]
 pub(super) struct Clocks {
-    /// What the others' machines showed when the monotonic clock here began, in milliseconds since 1970. That stays true when this machine's
-    /// clock is set.
+    /// Each peer's origin: its wall-clock time, in milliseconds since the Unix epoch, when the local monotonic clock
+    /// was zero. A step of the local wall clock does not affect it.
     origins: BTreeMap<ReplicaId, i64>,
-    /// Origins that are far before the known ones, and when they were first heard, by the monotonic clock.
+    /// Reported origins far earlier than the known ones, with the monotonic time of the first such report.
     set_back: BTreeMap<ReplicaId, (i64, u64)>,
-    /// Whose clocks are far from the own one, and since when by the monotonic clock; `None` once it was complained of.
+    /// Peers whose clocks are far from the local one, with the monotonic time since when; `None` once a warning was
+    /// logged.
     skewed: BTreeMap<ReplicaId, Option<u64>>,
-    /// This machine's origin when they were last compared.
+    /// The local origin at the last comparison.
     own_origin: i64,
-    /// The tick at which those of a majority were known.
+    /// The tick at which a majority of the clocks was first known.
     most_heard: Option<u64>,
-    /// What is to be added to the machine's clock, in milliseconds; `None` until there were enough to compare.
+    /// The correction to add to the local clock, in milliseconds; `None` until enough clocks are known.
     shift_ms: Option<i64>,
-    /// What the runtime was told to add.
+    /// The correction last reported to the runtime.
     told_ms: i64,
     /// The latest time of a decided batch, executed or not.
     delivered_ms: u64,
@@ -68,7 +70,7 @@ fn is_near(one: i64, other: i64) -> bool {
     one.abs_diff(other) <= CLOCK_SKEW_MS
 }
 
-/// The largest value that `count` of the values reach.
+/// Returns the largest value that at least `count` of the values reach.
 fn reached_by(count: usize, values: impl Iterator<Item = u64> + Clone) -> Option<u64> {
     if count == 0 {
         return Some(u64::MAX);
@@ -77,7 +79,7 @@ fn reached_by(count: usize, values: impl Iterator<Item = u64> + Clone) -> Option
 }
 
 impl Clocks {
-    /// A peer says what its clock shows. Where that is far from the own one, it is told once.
+    /// Records a peer's clock reading, and warns once if it is far from the local clock.
     fn hear(&mut self, peer: ReplicaId, theirs: u64, own: u64, elapsed_ms: u64) {
         let heard = origin(theirs, elapsed_ms);
         if self.origins.get(&peer).is_some_and(|known| heard < *known && !is_near(heard, *known)) {
@@ -95,21 +97,21 @@ impl Clocks {
             self.skewed.remove(&peer);
             return;
         }
-        // A message that has waited here looks like one of a clock that is behind.
+        // A delayed message looks like one from a slow clock.
         let is_sure = |since: &mut u64| theirs > own || elapsed_ms >= *since + SET_BACK_MS;
         if self.skewed.entry(peer).or_insert(Some(elapsed_ms)).take_if(is_sure).is_some() {
             tracing::warn!(%peer, differ_ms, "the clocks are far apart: let both follow the same time server");
         }
     }
 
-    /// Finds the shift: none where the own clock is near those of most members, else what makes it like theirs. Where no clocks are those of
-    /// most, the time stays as it is, as long as that is still like one of them.
+    /// Computes the correction: zero if the local clock is close to a majority's, otherwise the offset to that
+    /// majority. If no majority agrees, keeps the current time as long as it is close to some member's clock.
     fn compare(&mut self, members: &[ReplicaId], own_origin: i64, now: u64) {
         self.origins.retain(|peer, _| members.contains(peer));
         let all = || std::iter::once(0).chain(self.origins.values().map(|origin| origin.saturating_sub(own_origin)));
         let are_most = |of: &i64| all().filter(|other| is_near(*of, *other)).count() > members.len() / 2;
         let is_late = all().count() > members.len() / 2 && now >= *self.most_heard.get_or_insert(now) + PATIENCE;
-        // Where this machine's clock was set, the same time takes another shift.
+        // If the local clock was stepped, keeping the same time requires a different correction.
         let step = own_origin.saturating_sub(std::mem::replace(&mut self.own_origin, own_origin));
         let before = self.shift_ms.map(|shift| if is_near(step, 0) { shift } else { shift.saturating_sub(step) });
         self.shift_ms = match (all().find(are_most), before) {
@@ -146,19 +148,19 @@ impl Clocks {
         self.shift_ms.filter(|shift| std::mem::replace(&mut self.told_ms, *shift) != *shift)
     }
 
-    /// Whether it is known what time it is.
+    /// Returns whether the clocks have been compared, so that the time is known.
     pub(super) fn are_compared(&self) -> bool {
         self.shift_ms.is_some()
     }
 
-    /// Whether another clock says something else, and it is not known yet which is right.
+    /// Returns whether a peer's clock disagrees and it is not yet known which is right.
     pub(super) fn are_in_doubt(&self) -> bool {
         !self.are_compared() && !self.skewed.is_empty()
     }
 }
 
 impl Node {
-    /// The machine's clock, without what is added to it: who compares corrected ones goes by whoever was first.
+    /// Returns the uncorrected local clock. Comparing corrected clocks would make all replicas follow the first one.
     pub(super) fn machine_ms(&self) -> u64 {
         self.engine.environment().clock.now_ms().saturating_sub_signed(self.clocks.told_ms)
     }
@@ -174,7 +176,7 @@ impl Node {
         }
     }
 
-    /// Looks at all clocks. The first time that this tells the time, the batches that have waited for it go on.
+    /// Compares all clocks. When that first establishes the time, proposes the batches that were waiting for it.
     pub(super) fn compare_clocks(&mut self) {
         let (were_compared, own) = (self.clocks.are_compared(), origin(self.machine_ms(), self.elapsed_ms()));
         self.clocks.compare(self.protocol.configuration().members(), own, self.now);
@@ -193,14 +195,15 @@ impl Node {
         self.machine_ms().saturating_add_signed(self.clocks.shift_ms.unwrap_or(0))
     }
 
-    /// The time of a new batch, which has this one from a clock that may just have been set.
+    /// Returns the time for a new batch: `time_ms`, unless that is far from the agreed time because the clock was just
+    /// stepped.
     pub(super) fn checked_time(&mut self, time_ms: u64) -> u64 {
         self.compare_clocks();
         let agreed = self.agreed_ms();
         if time_ms.abs_diff(agreed) > CLOCK_SKEW_MS { agreed } else { time_ms }
     }
 
-    /// How many milliseconds must be added to the machine's clock from now on, so that it is like those of most replicas; told once.
+    /// Returns, once per change, the milliseconds to add to the local clock so that it matches the majority's.
     pub fn take_clock_shift(&mut self) -> Option<i64> {
         self.clocks.take_shift()
     }
@@ -212,7 +215,7 @@ mod tests {
     use crate::node::tests::logged::Logged;
 
     #[test]
-    fn clocks_that_are_far_apart_are_told_of_once_until_they_were_not() {
+    fn skew_warning_is_logged_once_per_episode() {
         let (logged, _guard) = Logged::start();
         let [one, two] = [1, 2].map(|number| ReplicaId::new(number).unwrap());
         let mut clocks = Clocks::default();
@@ -223,15 +226,15 @@ mod tests {
         let now = 1_700_000_000_000;
         assert_eq!(told(one, now + CLOCK_SKEW_MS, now), 0);
         assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 1);
-        assert_eq!(told(one, now + 2 * CLOCK_SKEW_MS, now), 1, "it was told");
-        assert_eq!(told(two, now, now + CLOCK_SKEW_MS + 1), 2, "the other way round, of another one");
+        assert_eq!(told(one, now + 2 * CLOCK_SKEW_MS, now), 1, "already logged");
+        assert_eq!(told(two, now, now + CLOCK_SKEW_MS + 1), 2, "another peer, skewed the other way");
         assert_eq!(told(one, now, now), 2);
-        assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 3, "it was well in between");
+        assert_eq!(told(one, now + CLOCK_SKEW_MS + 1, now), 3, "the skew had cleared in between");
         assert_eq!(logged.count(&["peer=1", "differ_ms=5001"]), 2, "{:?}", logged.lines());
     }
 
     #[test]
-    fn the_ordered_time_is_ahead_only_of_a_majority_of_the_clocks() {
+    fn ordered_time_lead_is_measured_against_majority() {
         let (now, behind) = (1_000_000, 1_000_000 - MAX_LEAD_MS - 1);
         let excess = |own: u64, peers: &[u64], majority| {
             let mut clocks = Clocks::default();
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn readings_that_look_set_back_count_at_once_only_if_the_local_clock_agrees() {
+    fn set_back_readings_need_local_confirmation() {
         let (mut clocks, now) = (Clocks::default(), 1_000_000);
         for theirs in [now, 0] {
             [2, 3].into_iter().filter_map(ReplicaId::new).for_each(|peer| clocks.hear(peer, theirs, now, 0));
@@ -254,9 +257,9 @@ mod tests {
         assert_eq!([time.excess_ms(now), time.excess_ms(0)], [None, Some(now)]);
     }
 
-    /// As those that came while a start installed all segments.
+    /// Messages are delayed like this when they arrive while startup installs all segments.
     #[test]
-    fn first_messages_that_have_waited_are_no_reason_to_warn() {
+    fn delayed_first_messages_cause_no_warning() {
         let (logged, _guard) = Logged::start();
         let mut clocks = Clocks::default();
         (1..=300).for_each(|tenth| clocks.hear(ReplicaId::FIRST, 100 * tenth, 30_000, 30_000));
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_never_tells_the_time_and_a_majority_that_differs_goes_by_the_earliest() {
+    fn disagreeing_majority_follows_earliest_clock() {
         let members: Vec<ReplicaId> = (1..=5).filter_map(ReplicaId::new).collect();
         let (mut clocks, hour) = (Clocks::default(), 3_600_000);
         clocks.origins.insert(members[1], hour);
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_have_waited_are_not_taken_for_clocks_that_were_set_back() {
+    fn delayed_messages_are_not_treated_as_clock_steps() {
         let members: Vec<ReplicaId> = (1..=3).filter_map(ReplicaId::new).collect();
         let mut clocks = Clocks::default();
         let mut shift = |theirs: u64, own: u64| {
@@ -287,11 +290,11 @@ mod tests {
         };
         assert_eq!(shift(1000, 1000), None);
         assert_eq!([shift(2000, 31_000), shift(3000, 31_001), shift(32_500, 32_500)], [None; 3]);
-        assert_eq!([shift(10_000, 40_000), shift(11_000, 41_000)], [None, Some(-30_000)], "these were");
+        assert_eq!([shift(10_000, 40_000), shift(11_000, 41_000)], [None, Some(-30_000)], "these clocks were set back");
     }
 
     #[test]
-    fn a_clock_that_is_set_counts_only_when_most_are() {
+    fn clock_step_counts_only_with_majority() {
         let members: Vec<ReplicaId> = (1..=3).filter_map(ReplicaId::new).collect();
         let (mut clocks, hour) = (Clocks::default(), 3_600_000);
         let shifts = [(0, 0), (hour, 0), (hour, hour)].map(|(own, other)| {
@@ -303,25 +306,25 @@ mod tests {
     }
 
     #[test]
-    fn who_is_far_from_most_others_goes_by_their_time() {
+    fn outlier_follows_majority_time() {
         let members: Vec<ReplicaId> = (1..=5).filter_map(ReplicaId::new).collect();
         let hour = 3_600_000;
         let mut clocks = Clocks::default();
-        // How far the others of so many are ahead.
+        // Compares `count` members, with the peers' clocks ahead by the given offsets.
         let mut shift = |count: usize, ahead: &[i64]| {
             clocks.origins.extend(members[1..count].iter().copied().zip(ahead.iter().copied()));
             clocks.compare(&members[..count], 0, 0);
             let shift = clocks.take_shift();
-            assert_eq!(clocks.take_shift(), None, "it is told once");
+            assert_eq!(clocks.take_shift(), None, "a correction is reported once");
             shift
         };
-        assert_eq!(shift(5, &[hour, hour]), None, "two of five are not most");
+        assert_eq!(shift(5, &[hour, hour]), None, "two of five are not a majority");
         assert_eq!(shift(5, &[hour, hour, 0, 9]), None);
-        assert_eq!(shift(3, &[hour, 0]), None, "another one is wrong");
+        assert_eq!(shift(3, &[hour, 0]), None, "a peer's clock is wrong");
         assert_eq!(shift(3, &[-hour, 9 - hour]), Some(-hour));
-        assert_eq!(shift(3, &[7 - hour, 9 - hour]), None, "that is as good");
-        assert_eq!(shift(3, &[0, -hour]), Some(0), "it was set right");
+        assert_eq!(shift(3, &[7 - hour, 9 - hour]), None, "the correction is still close enough");
+        assert_eq!(shift(3, &[0, -hour]), Some(0), "the local clock agrees with a majority again");
         assert_eq!(shift(3, &[hour, -hour]), None, "all differ");
-        assert_eq!(shift(2, &[hour]), None, "two can't tell");
+        assert_eq!(shift(2, &[hour]), None, "two members cannot decide");
     }
 }

@@ -1,49 +1,50 @@
-//! How much a replica gives to those that come back, of its state, its log or a checkpoint: less where
-//! clients wait longer for it than they did before (R4): its own, or, where it has none that write, those of the others.
+//! The recovery throttle (R4): limits how fast a replica serves its state, its log or a checkpoint to recovering peers.
+//! The rate drops when write latency rises above its baseline. The latency is that of local clients or, if none are
+//! writing, that of other replicas' clients.
 //!
-//! A replay is given to more gently than the rest (`docs/decisions/0043-a-gentle-replay.md`): it goes on for long, and each of its bytes is read from a
-//! disk and written to another one.
+//! Log replay is throttled harder than the rest: it lasts long, and every byte is read from one disk and written to
+//! another.
 
 use std::time::Duration;
 
-/// Of how many parts a share is.
+/// The denominator of a share: `WHOLE` is the full rate.
 const WHOLE: u32 = 256;
-/// The least that is given: a replica that never gets up to date helps nobody either.
+/// The minimum share. A replica that never catches up is of no use to clients either.
 const LEAST: u32 = WHOLE / 4;
-/// The same to a replay that has time. It begins with that.
+/// The minimum, and initial, share for a replay that is not urgent.
 const LEAST_GENTLE: u32 = WHOLE / 8;
-/// Ticks without anything given after which what clients see is usual again.
+/// Cool-down: ticks without recovery traffic after which latency counts as baseline again.
 const AFTERMATH: u32 = 20;
-/// What is longer than so many whole ticks give counts as those.
+/// Maximum token debt, in ticks at the full rate.
 const MAX_DEBT: i64 = 4;
-/// What is no matter to anybody; and the same where it goes on for long.
+/// Latency increase that the throttle ignores: 1 ms for state transfer, 0.3 ms for log replay.
 const NOTHING: Duration = Duration::from_millis(1);
 const NOTHING_FOR_LONG: Duration = Duration::from_micros(300);
 
-/// For each time that clients wait so long anyway, a part of a state is once as long as usual; so many times at most, which fits a message with
-/// the longest value.
+/// Chunk size scales with client latency: 1x per 20 ms, capped at 4x so that a chunk plus the largest value fits in one
+/// message.
 const WAIT_OF_A_PART: Duration = Duration::from_millis(20);
 const LONGEST_PART: u128 = 4;
 
-/// How long own batches take, and entries of the order, on average; where there are any. The first one that is known counts.
+/// Average latencies of local batches and of Paxos log entries, if there are any. The first available one is used.
 type Waits = [Option<Duration>; 2];
 
-/// What clients are used to, and what that leaves for others.
+/// The recovery throttle: a token bucket whose rate depends on client latency relative to its baseline.
 #[derive(Debug)]
 pub(super) struct Courtesy {
     usual: Waits,
-    /// How long clients wait now, and did before anything was given.
+    /// The lower of the current and the baseline latency.
     anyway: Duration,
     share: u32,
-    /// The share while only a replay is given to.
+    /// The share while only log replay is being served.
     gentle: u32,
-    /// Whether anybody's clients write.
+    /// Whether clients of any replica are writing.
     has_clients: bool,
-    /// Bytes of a tick with the whole share.
+    /// Bytes per tick at the full rate.
     per_tick: usize,
-    /// Bytes that may be given before the next tick; below zero, what was given beyond that.
+    /// Tokens: bytes that may be sent before the next tick. Negative after an overrun.
     room: i64,
-    /// Ticks for which it still counts as giving; and as being in a hurry with it.
+    /// Remaining ticks for which recovery traffic counts as active (`giving`) and as urgent (`hurrying`).
     giving: u32,
     hurrying: u32,
 }
@@ -65,7 +66,7 @@ impl Default for Courtesy {
 }
 
 impl Courtesy {
-    /// A tick is over, with these waits. The next one has so many bytes at most.
+    /// Ends a tick with the given latencies, and refills the bucket with at most `per_tick` bytes.
     pub(super) fn tick(&mut self, recent: Waits, per_tick: usize) {
         self.giving = self.giving.saturating_sub(1);
         self.hurrying = self.hurrying.saturating_sub(1);
@@ -77,33 +78,35 @@ impl Courtesy {
         (self.per_tick, self.room) = (per_tick, (self.room + bytes).min(bytes));
     }
 
-    /// Whether something that nobody waits for may be given now.
+    /// Returns whether background data, which no client waits for, may be sent now.
     pub(super) fn has_room(&self) -> bool {
         self.room > 0
     }
 
-    /// Bytes of a part of a state that usually has so many. Few are given in a cycle, and under overload there are few cycles.
+    /// Returns the size in bytes of a state chunk whose normal size is `usual`. Chunks grow under overload, because
+    /// only a few are sent per cycle and cycles are then rare.
     pub(super) fn part_len(&self, usual: usize) -> usize {
         usual * (self.anyway.as_nanos() / WAIT_OF_A_PART.as_nanos()).clamp(1, LONGEST_PART) as usize
     }
 
-    /// So many bytes of a state were given.
+    /// Charges `bytes` bytes of state.
     pub(super) fn give(&mut self, bytes: usize) {
         self.count(bytes);
         self.hurry();
     }
 
-    /// So many were, of a checkpoint. They count half: who gets them is in a race with the next checkpoint here, and begins again if it loses.
+    /// Charges `bytes` bytes of a checkpoint, at half weight: the receiver must finish before the next checkpoint here,
+    /// or start over.
     pub(super) fn give_of_checkpoint(&mut self, bytes: usize) {
         self.give(bytes.div_ceil(2));
     }
 
-    /// So many were, of the log. They count half, too.
+    /// Charges `bytes` bytes of log, also at half weight.
     pub(super) fn give_of_log(&mut self, bytes: usize) {
         self.count(bytes.div_ceil(2));
     }
 
-    /// There is no time to be gentle in the next ticks.
+    /// Bypasses the stricter replay throttle for the next ticks.
     pub(super) fn hurry(&mut self) {
         self.hurrying = AFTERMATH;
     }
@@ -131,7 +134,7 @@ impl Courtesy {
             true => (self.share / 2).max(LEAST),
             false => (self.share + WHOLE / 16).min(WHOLE),
         };
-        // Clients feel a step some ticks later: larger ones would go from too little to too much and back.
+        // Latency reacts a few ticks late, so larger steps would oscillate.
         self.gentle = match wait > usual * 13 / 10 + NOTHING_FOR_LONG {
             true => (self.gentle * 9 / 10).max(LEAST_GENTLE),
             false => (self.gentle + 1).min(WHOLE),
@@ -144,7 +147,7 @@ mod tests {
     use super::Courtesy;
     use std::time::Duration;
 
-    /// The room after so many ticks of 1,600 bytes in which clients wait so long, if there are any, and this is given.
+    /// Returns the tokens after `ticks` ticks of 1,600 bytes with client latency `ms`, calling `give` in each.
     fn room(courtesy: &mut Courtesy, ticks: usize, ms: Option<u64>, give: fn(&mut Courtesy, usize)) -> i64 {
         for _ in 0..ticks {
             give(courtesy, 0);
@@ -153,7 +156,7 @@ mod tests {
         courtesy.room
     }
 
-    /// Its clients wait for 4 ms.
+    /// Returns a throttle with a baseline latency of 4 ms.
     fn used() -> Courtesy {
         let mut courtesy = Courtesy::default();
         assert_eq!(room(&mut courtesy, 300, Some(4), |_, _| ()), 1600);
@@ -161,22 +164,22 @@ mod tests {
     }
 
     #[test]
-    fn less_is_given_while_own_clients_wait_for_it() {
+    fn throttles_when_local_client_latency_rises() {
         for give in [Courtesy::give, Courtesy::give_of_checkpoint] {
             let courtesy = &mut used();
-            assert_eq!(room(courtesy, 50, Some(8), give), 1600, "twice the usual is no reason yet");
+            assert_eq!(room(courtesy, 50, Some(8), give), 1600, "twice the baseline is tolerated");
             assert_eq!(room(courtesy, 1, Some(10), give), 800);
             assert_eq!(room(courtesy, 50, Some(100), give), 400, "never less than a quarter");
             assert_eq!(room(courtesy, 50, Some(5), give), 1600);
-            assert_eq!(room(courtesy, 500, Some(100), give), 400, "what is usual while it gives is not what is usual");
+            assert_eq!(room(courtesy, 500, Some(100), give), 400, "the baseline is frozen while serving");
             courtesy.tick([Some(Duration::from_millis(100)), None], 1);
-            assert_eq!(courtesy.room, 1, "something always is");
-            assert_eq!(room(courtesy, 1, None, give), 1600, "without clients there is nobody to wait");
+            assert_eq!(courtesy.room, 1, "the rate never drops to zero");
+            assert_eq!(room(courtesy, 1, None, give), 1600, "no throttling without clients");
         }
     }
 
     #[test]
-    fn the_orders_latency_counts_without_own_clients_and_against_what_is_usual_for_it() {
+    fn falls_back_to_commit_latency_without_local_clients() {
         let (mut courtesy, ms) = (used(), |ms| Some(Duration::from_millis(ms)));
         (0..300).for_each(|_| courtesy.tick([None, ms(1)], 1600));
         let rooms = [[None, ms(1)], [ms(4), ms(1)], [None, ms(4)]].map(|waits| {
@@ -188,19 +191,19 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_gets_little_at_first_and_more_for_as_long_as_clients_hardly_feel_it() {
+    fn replay_rate_ramps_up_while_latency_stays_low() {
         let (courtesy, give) = (&mut used(), Courtesy::give_of_log);
         assert_eq!(room(courtesy, 8, Some(5), give), 250);
         assert_eq!(room(courtesy, 300, Some(5), give), 1600);
-        assert_eq!(room(courtesy, 50, Some(6), give), 200, "half as long again is too much");
-        assert_eq!(room(courtesy, 1, None, give), 1600, "without clients there is nobody to wait");
+        assert_eq!(room(courtesy, 50, Some(6), give), 200, "1.5 times the baseline is too much");
+        assert_eq!(room(courtesy, 1, None, give), 1600, "no throttling without clients");
         assert_eq!(room(courtesy, 300, Some(4), give), 1600);
         assert_eq!(room(courtesy, 30, Some(4), |_, _| ()), 1600);
-        assert_eq!(room(courtesy, 8, Some(4), give), 250, "the next one begins anew");
+        assert_eq!(room(courtesy, 8, Some(4), give), 250, "the next replay starts slowly again");
     }
 
     #[test]
-    fn parts_are_longer_where_clients_wait_long_anyway_and_not_where_they_do_for_the_parts() {
+    fn chunk_size_grows_only_with_baseline_latency() {
         let part_len = |mut courtesy: Courtesy, before, meanwhile| {
             room(&mut courtesy, 500, Some(before), |_, _| ());
             room(&mut courtesy, 50, meanwhile, Courtesy::give);
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_in_a_hurry_gets_as_much_as_a_checkpoint() {
+    fn urgent_replay_bypasses_replay_throttle() {
         let courtesy = &mut used();
         assert_eq!(room(courtesy, 50, Some(6), Courtesy::give_of_log), 200);
         courtesy.hurry();

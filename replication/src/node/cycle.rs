@@ -1,13 +1,14 @@
-//! A node's cycle. After each step the runtime does what has come out.
+//! The steps of a node's cycle. After each step the runtime performs the node's outputs.
 //!
 //! ```text
-//! what happened -> begin_cycle --------> answer_decided -------> write --------> vote ---------> end_cycle
-//!                   | the order's gates   | what earlier writes   | one durable   | a follower's   | what waited for the write leaves,
-//!                   | frames to the log   | hold is executed      | log write     | leaves first   | and is executed and answered;
-//!                   | what may leave now  | and answered          |               |                | cuts, jumps, what nobody waits for
+//! events -> begin_cycle ------> answer_decided -----> write --------> vote -------> end_cycle
+//!           | Paxos send gates  | execute and answer  | one durable   | a follower  | send, execute and answer
+//!           | frames to the WAL | what is already     | WAL write     | sends its   | what awaited the write;
+//!           | early sends       | durable             |               | vote first  | cuts, jumps, background work
 //! ```
 //!
-//! A long write is begun before what is decided is executed, and goes on meanwhile (`docs/decisions/0041-long-writes.md`).
+//! A long WAL write starts before decided batches are executed and continues in the background, so that the two
+//! overlap.
 
 use super::Node;
 use super::burst::MAX_BURST_COMMANDS;
@@ -16,10 +17,10 @@ use crate::paxos::{Delivered, DeliveredContent, Event};
 use skink_engine::error::Fault;
 
 impl Node {
-    /// Ends what has gathered: appends to the log, and gives out what may leave before the log is durable.
+    /// Processes the accumulated events: appends to the WAL and emits the messages that need not wait for durability.
     ///
     /// # Errors
-    /// Faults of the disk: stop.
+    /// Returns disk faults, after which the replica must stop.
     pub fn begin_cycle(&mut self) -> Result<(), Fault> {
         self.is_stirred = false;
         if self.has_unread_log() {
@@ -37,21 +38,22 @@ impl Node {
         self.give_before_write()
     }
 
-    /// Executes and answers what does not need this cycle's log write. Under load the news that a batch is decided comes together with
-    /// the next batches, and its clients would wait for the disk a second time.
-    /// Whether there is anything to do for the runtime.
+    /// Executes and answers batches that do not depend on this cycle's WAL write. Under load a decision arrives
+    /// together with the next batches, and its clients would otherwise wait for the disk a second time. Returns whether
+    /// there are outputs for the runtime.
     ///
     /// # Errors
-    /// Faults of the disk: stop.
+    /// Returns disk faults, after which the replica must stop.
     pub fn answer_decided(&mut self) -> Result<bool, Fault> {
-        // Who only has a burst to work off executes in order first, or no marker would find its state in order.
+        // With only a short backlog, execute in order first. Otherwise no checkpoint marker would find the state in
+        // order.
         let is_far_behind = self.is_learner() && self.is_behind() && !self.is_up_to_date();
         if !(self.log.has_work() || is_far_behind) || self.protocol.is_alone() || self.handoffs.is_about_to_jump() {
             return Ok(false);
         }
         let delivered = &self.execution.delivered;
-        // A cut names a place in the log, and a promise: both are to be written first. Who has much to execute lets the others have its
-        // vote before.
+        // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote
+        // first.
         let is_plain = delivered.len() <= self.burst() && delivered.iter().all(is_of_commands);
         if is_far_behind {
             self.plan_ahead();
@@ -60,7 +62,7 @@ impl Node {
             self.pull();
         } else if is_plain && self.is_in_order() {
             let is_long = self.log.gathered() >= self.options.long_write && self.is_write_due();
-            // A short write is what the others wait for. A long one goes on meanwhile.
+            // Peers are waiting for a short write, so do not delay it. A long write overlaps with execution.
             if !delivered.is_empty() && (is_long || self.is_execution_urgent()) {
                 if is_long {
                     self.log.begin_write()?;
@@ -73,7 +75,7 @@ impl Node {
         Ok(!self.outputs.is_empty())
     }
 
-    /// Whether somebody here waits for what is delivered, or the turn after the write would not be enough for it.
+    /// Returns whether a local client waits for the delivered batches, or they exceed the time slice after the write.
     fn is_execution_urgent(&self) -> bool {
         let delivered = &self.execution.delivered;
         let is_read = self.reads.parked() > 0 || self.reads.highest_index(self.execution.delivered()).is_some();
@@ -82,15 +84,15 @@ impl Node {
             || self.expected_commands(delivered.len()) as u64 > MAX_BURST_COMMANDS
     }
 
-    /// From now on a long log write may go on in a thread of its own.
+    /// Allows long WAL writes to run in a separate thread from now on.
     pub(crate) fn allow_log_thread(&mut self) {
         self.log.allow_thread();
     }
 
-    /// One durable write of what was appended, unless nobody needs that yet; it blocks. Whether there was one.
+    /// Writes the appended records durably, unless the write can be deferred. Blocks. Returns whether it wrote.
     ///
     /// # Errors
-    /// Faults of the disk: stop.
+    /// Returns disk faults, after which the replica must stop.
     pub fn write(&mut self) -> Result<bool, Fault> {
         if !self.is_write_due() {
             return Ok(false);
@@ -100,24 +102,25 @@ impl Node {
         Ok(true)
     }
 
-    /// After a write, a follower gives out what waited for it before anything is executed: others' clients wait for its vote.
+    /// On a follower, emits the messages that waited for the write before executing anything, because other replicas'
+    /// clients wait for this vote.
     ///
     /// # Errors
-    /// Faults of the disk: stop.
+    /// Returns disk faults, after which the replica must stop.
     pub fn vote(&mut self) -> Result<(), Fault> {
-        // Another state takes the place of this one only right behind a write.
+        // The state may be replaced only directly after a write, before anything else is appended.
         let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
         if self.has_unread_log() || needs_written_log || self.leads() { Ok(()) } else { self.perform_all() }
     }
 
-    /// Gives out what waited for the log, executes what is decided, answers.
+    /// Emits the messages that waited for the WAL write, executes decided batches and answers clients.
     ///
     /// # Errors
-    /// Faults of the disk, and a state that is not that of the others: stop.
+    /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
     pub fn end_cycle(&mut self) -> Result<(), Fault> {
         self.jump()?;
         if self.has_unread_log() {
-            // While the donor's answer is on its way, the disk has time.
+            // Do this run's initial WAL write while waiting for the donor's answer.
             return if self.handoffs.is_asking() { self.log.begin() } else { Ok(()) };
         }
         self.come_in()?;

@@ -1,11 +1,12 @@
-//! Digests of the state, which must be the same on all replicas at the same instance (S3).
+//! Compares state digests, which must be equal on all replicas at the same instance (S3).
 //!
 //! ```text
-//! a cut at a marker --> digest --> all: does a majority have another one? stop, and never start on this directory again
+//! cut at a marker --> digest --> all peers; if a quorum has a different one: stop, and never restart on this directory
 //! ```
 //!
-//! Who was away at a cut, or gets there late, is told too: the last digest goes to whoever comes, and one that differs is
-//! answered with one's own. After a start the last digest is that of the checkpoint.
+//! Replicas that were offline at a cut, or reach it late, take part too: the last digest is sent to every peer that
+//! connects, and a differing digest is answered with the local one. After startup the last digest is that of the
+//! checkpoint.
 
 use super::divergence::mark_diverged;
 use super::message::{PeerMessage, StateDigest};
@@ -16,34 +17,35 @@ use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Digests that are kept to be compared.
+/// Number of digests kept for comparison.
 const MAX_DIGESTS: usize = 16;
 
-/// The last digests of all.
+/// The recent digests of all replicas.
 #[derive(Default)]
 pub(super) struct StateDigests {
     own: BTreeMap<Instance, u64>,
     peers: BTreeMap<Instance, BTreeMap<ReplicaId, u64>>,
     has_news: bool,
-    /// The members before the last stop sign, and its instance. The cut there is theirs: one that comes in has only a copy.
+    /// The configuration before the last stop sign, and its instance. Only those members took that cut; a new one has
+    /// just a copy.
     ended: Option<(Configuration, Instance)>,
-    /// Where and from whose digests the own one differs, and whether it was that of a majority when it was said.
+    /// The mismatches already logged: the instance, the peer, and whether a quorum agreed on a digest at that time.
     told: BTreeSet<(Instance, ReplicaId, bool)>,
 }
 
 impl StateDigests {
-    /// At a start from this checkpoint.
+    /// Starts with the digest of the checkpoint loaded at startup.
     pub(super) fn at(manifest: &Manifest) -> StateDigests {
         let own = (manifest.instance > Instance::ZERO).then(|| (manifest.instance, manifest.digest()));
         StateDigests { own: own.into_iter().collect(), ..StateDigests::default() }
     }
 
-    /// A stop sign is executed.
+    /// Records an executed stop sign.
     pub(super) fn note_end(&mut self, configuration: Configuration, at: Instance) {
         self.ended = Some((configuration, at));
     }
 
-    /// Whether a peer was a member before the last stop sign.
+    /// Returns whether a peer was a member before the last stop sign.
     pub(super) fn has_cut_with(&self, peer: ReplicaId) -> bool {
         self.ended.as_ref().is_some_and(|(configuration, _)| configuration.has_member(peer))
     }
@@ -55,7 +57,7 @@ impl StateDigests {
         reported(false) && !reported(true)
     }
 
-    /// Whether it was not known.
+    /// Records a peer's digest. Returns whether it is new.
     fn note_peer(&mut self, peer: ReplicaId, digest: StateDigest) -> bool {
         let known = self.peers.entry(digest.instance).or_default().insert(peer, digest.digest);
         while self.peers.len() > MAX_DIGESTS {
@@ -65,7 +67,8 @@ impl StateDigests {
         known != Some(digest.digest)
     }
 
-    /// Of a cut of this replica alone. Where the others have cut there, too, no marker may follow for long: it was handed their state, and nobody writes.
+    /// Records the digest of a local cut if peers have cut at the same instance. After a hand-off in an idle cluster,
+    /// no marker may follow for a long time.
     pub(super) fn note_alone(&mut self, digest: StateDigest) {
         if self.peers.contains_key(&digest.instance) {
             self.note_own(digest);
@@ -82,7 +85,7 @@ impl StateDigests {
 }
 
 impl Node {
-    /// Of a cut that all make.
+    /// Records and broadcasts the digest of a cut that all replicas take.
     pub(super) fn tell_digest(&mut self, digest: StateDigest) {
         self.digests.note_own(digest);
         let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
@@ -91,8 +94,8 @@ impl Node {
         }
     }
 
-    /// A peer's digest came. One that differs is answered: the peer may not have the own one. As only what is new is, two that
-    /// differ don't answer each other for ever.
+    /// Handles a peer's digest. A differing one is answered with the local digest, which the peer may lack. Only new
+    /// digests are answered, so two replicas do not reply to each other forever.
     pub(super) fn digest_heard(&mut self, peer: ReplicaId, digest: StateDigest) {
         let (is_new, instance) = (self.digests.note_peer(peer, digest), digest.instance);
         if let Some(own) = self.digests.own.get(&instance).copied().filter(|own| is_new && *own != digest.digest) {
@@ -100,14 +103,14 @@ impl Node {
         }
     }
 
-    /// A peer is there: at the last cut it may have been away.
+    /// Sends the last digest to a newly connected peer, which may have been offline at that cut.
     pub(super) fn send_last_digest(&mut self, peer: ReplicaId) {
         if let Some((&instance, &digest)) = self.digests.own.last_key_value() {
             self.send(peer, Channel::Control, &PeerMessage::Digest(StateDigest { instance, digest }));
         }
     }
 
-    /// S3: states are equal at the same instance. Where a majority has another one than this node, it stops.
+    /// Checks that states are equal at the same instance (S3). Stops this node if a quorum has a different digest.
     pub(super) fn compare_digests(&mut self) -> Result<(), Fault> {
         if !std::mem::take(&mut self.digests.has_news) {
             return Ok(());
@@ -115,7 +118,7 @@ impl Node {
         let configuration = self.protocol.configuration();
         let StateDigests { own, peers, told, ended, .. } = &mut self.digests;
         told.retain(|(instance, ..)| own.contains_key(instance));
-        // What other members said, who were more, may be a majority of these.
+        // Skip earlier configurations: a minority of a larger one could pass for a quorum of this one.
         for (instance, own) in own.range(configuration.start()..) {
             let Some(peers) = peers.get_mut(instance) else { continue };
             let voters = ended.as_ref().filter(|(_, at)| at == instance).map_or(configuration, |(before, _)| before);
@@ -126,9 +129,9 @@ impl Node {
             let right = votes.iter().find(|(_, count)| **count >= majority).map(|(digest, _)| *digest);
             if let Some(right) = right.filter(|right| right != own) {
                 let why = format!(
-                    "this replica's state differs from that of a majority at instance {instance} ({own:016x}, theirs is \
-                     {right:016x}): it stops so that it gives no wrong answers; start it with an empty data directory to \
-                     get the state from the others, and keep this one to find out why"
+                    "this replica's state differs from that of a majority at instance {instance} (local {own:016x}, \
+                     majority {right:016x}); stopping to avoid wrong answers. Restart it with an empty data directory \
+                     to fetch the state from its peers, and keep this directory for diagnosis"
                 );
                 return Err(mark_diverged(&self.engine, why));
             }
@@ -138,16 +141,16 @@ impl Node {
                 }
                 match right {
                     Some(_) => {
-                        tracing::error!(%peer, %instance, "S3: the replica's state differs from that of a majority")
+                        tracing::error!(%peer, %instance, "S3: the peer's state differs from that of a majority")
                     }
                     None => tracing::error!(
                         %peer,
                         %instance,
                         own = format!("{own:016x}"),
                         theirs = format!("{digest:016x}"),
-                        "S3: the state here differs from the replica's, and as yet none is that of a majority; if that stays \
-                         so, stop the replicas, run `skink verify` on each data directory, and restore a backup, or start \
-                         the one that is wrong with an empty directory"
+                        "S3: the local state differs from the peer's, and no state has a majority yet; if this \
+                         persists, stop the replicas, run `skink verify` on each data directory, then restore a backup \
+                         or restart the faulty replica with an empty directory"
                     ),
                 }
             }

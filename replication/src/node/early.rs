@@ -1,17 +1,19 @@
-//! Execution ahead of order: what somebody waits for is executed before old commands that it does not depend on.
+//! Out-of-order execution, the core of speedy recovery (paper, section V.A): a command that a client waits for runs
+//! before the old commands that it does not depend on.
 //!
 //! ```text
-//! a key that is needed --> the old batches that touch it, oldest first --> of each: its commands on that key
-//!                                                                             '--> and what those need on other keys
+//! needed key --> the old batches that access it, oldest first --> in each: the commands on that key
+//!                                                                   '--> and their dependencies on other keys
 //! ```
 //!
-//! A replica that comes back has many old commands to execute. A read, or a new command of its own clients, needs those
-//! on its own keys alone; they are looked up in the plan, and executed at once (R1). All others follow in order. So no
-//! command waits for the replay of a log; what it waits for is the payloads that it needs, if they are not here.
+//! A recovering replica has many old commands to execute. A read, or a new command from its own clients, depends only
+//! on those that access its keys. They are looked up in the dependency log (`Plan`) and executed at once (R1); the rest
+//! follow in order. No command therefore waits for the whole replay, only for any missing payloads that it needs.
 //!
-//! The outcome is that of executing everything in order (E1): a command is executed only after all commands before it that
-//! conflict with it. Overwrites don't with each other, and a read needs the last one alone. What touches everything is executed in order, and nothing behind it before it. While
-//! something is executed ahead there is no cut (R3), and reads of several keys see at least the last command that was.
+//! The result equals that of executing everything in order (E1), because a command runs only after all earlier commands
+//! that conflict with it. Overwrites do not conflict with each other, and a read needs only the last one. A command
+//! that accesses all keys is executed in order, and no later command overtakes it. While any command has run out of
+//! order, no cut is taken (R3), and multi-key reads see the log at least up to the last such command.
 
 mod backwards;
 mod loading;
@@ -30,72 +32,74 @@ use skink_engine::position::Instance;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
-/// Headers that are entered into the plan in one cycle: some milliseconds. Nobody is answered before all are.
+/// Headers entered into the dependency log per cycle (a few milliseconds). No request is answered until all are
+/// entered.
 const MAX_ENTERED: usize = 32 << 10;
-/// Keys that the plan's table gets in one cycle: some 2 ms.
+/// Keys indexed in the dependency log per cycle (about 2 ms).
 const MAX_INDEXED: usize = 40 << 10;
-/// Batches whose payloads are read in one cycle to execute commands ahead: the rest waits for the next.
+/// Payloads loaded per cycle for out-of-order execution. The rest wait for the next cycle.
 const MAX_LOADS: usize = 64;
-/// Of the loads, at least so many are for reads, however many writes wait.
+/// Loads per cycle that are guaranteed to reads, however many writes are waiting.
 const LOADS_FOR_READS: usize = 32;
-/// Old batches on a key from which on they are remembered: to look for them in each cycle would take longer than to execute them.
+/// Minimum length of a key's chain of old batches for it to be cached. Rebuilding such a chain in every cycle would
+/// take longer than executing it.
 const LONG_CHAIN: usize = 4 * MAX_LOADS;
-/// Keys of which that is remembered.
+/// Maximum number of cached chains.
 const MAX_LONG_CHAINS: usize = 64;
-/// Batches that one command may depend on by way of others' keys; more are left to execution in order.
+/// Maximum size of a command's transitive dependency closure. Larger ones are left to in-order execution.
 const MAX_CLOSURE: usize = 256;
-/// Keys that one such command may have.
+/// Maximum number of keys of a command in such a closure.
 const MAX_WIDTH: usize = 4096;
-/// Ticks for which what depends on too many, or on more than memory keeps, is not tried again; and one more for each MiB that it has read.
+/// Ticks before retrying a command whose closure is too large or exceeds the memory budget, plus one per MiB loaded.
 const PAUSE_TICKS: u64 = 2;
-/// Own batches that wait for old commands, of which each cycle looks at so many.
+/// Maximum number of waiting local batches that are tried per cycle.
 const MAX_TRIES: usize = 64;
 
-/// What is under way ahead of order.
+/// The state of out-of-order execution.
 #[derive(Default)]
 pub(super) struct Early {
-    /// Own batches that are delivered and not executed, first those that wait longest.
+    /// Local batches that are delivered but not executed, longest waiting first.
     own: VecDeque<Instance>,
-    /// Batches whose commands are in memory, and their bytes.
+    /// Batches whose commands are in memory, with their sizes in bytes.
     loaded: VecDeque<(Instance, usize)>,
     loaded_bytes: usize,
-    /// Payloads that somebody waits for, when they were last asked for, and how often.
+    /// Payloads that clients wait for, with the tick of the last request and the number of requests.
     asked: FxHashMap<BatchId, (u64, u64)>,
     loads_left: usize,
-    /// The first new batch that was not looked at, beside a replay.
+    /// During a replay, the first new batch that has not been examined yet.
     pub(super) next_new: Instance,
-    /// Somebody here has waited for something since the plan began.
+    /// Whether a local client has waited for anything since the dependency log was started.
     pub(super) has_clients: bool,
     backwards: Backwards,
-    /// Of keys that many old batches touch: those that are left, latest first, up to where they were last looked for.
+    /// Cached chains of keys with many old batches: the unexecuted batches as of the last lookup, latest first.
     long_chains: FxHashMap<u32, Vec<Instance>>,
-    /// What needs too much, by its first goal, and the tick at which it is tried again.
+    /// Postponed closures that were too large, keyed by their first goal, with the tick at which to retry.
     put_off: FxHashMap<Goal, u64>,
-    /// Goals that were looked at in vain, since the start.
+    /// Goals visited without result since startup.
     walked: u64,
-    /// The disk had no room.
+    /// Whether the disk was found full in this cycle.
     is_full: bool,
-    /// Held by those who read several keys from a state in which nothing was executed ahead.
+    /// Guard held by multi-key readers, which need a state without out-of-order execution.
     pub(super) views: Arc<()>,
-    /// Reads that were answered since the start while there was something older that they did not wait for.
+    /// Reads answered since startup without waiting for older, unexecuted commands.
     pub(super) reads: u64,
-    /// Commands that were executed ahead since the start.
+    /// Commands executed out of order since startup.
     pub(super) commands: u64,
-    /// Batches that were executed from the end of what was missed, since the start.
+    /// Batches executed by newest-first replay since startup.
     pub(super) backward_batches: u64,
-    /// The latest time of a batch that was planned.
+    /// The latest time of any batch entered into the dependency log.
     pub(super) time_ms: u64,
-    /// Ticks that a request waited at most, since the start, while there were old commands.
+    /// The longest wait of a request since startup, in ticks, while old commands were outstanding.
     pub(super) longest_wait: u64,
 }
 
 impl Early {
-    /// Whether somebody reads several keys at this moment, and must find a state of commands executed in order.
+    /// Returns whether a multi-key read is in progress, which pauses out-of-order execution.
     pub(super) fn is_seen(&self) -> bool {
         Arc::strong_count(&self.views) > 1
     }
 
-    /// Everything that was planned is executed, or void.
+    /// Resets the state once all batches in the dependency log are executed or obsolete.
     pub(super) fn clear(&mut self) {
         self.own.clear();
         self.has_clients = false;
@@ -106,53 +110,54 @@ impl Early {
         self.forget_chains();
     }
 
-    /// What waits for execution on a key is another thing from now on.
+    /// Discards everything derived from the dependency chains, after they have changed.
     pub(super) fn forget_chains(&mut self) {
         self.backwards = Backwards::default();
         self.long_chains.clear();
         self.put_off.clear();
     }
 
-    /// Reads may need payloads, too.
+    /// Replenishes the load budget for reads.
     pub(super) fn load_for_reads(&mut self) {
         self.loads_left = self.loads_left.max(LOADS_FOR_READS);
     }
 
-    /// Whether more payloads would have been read than one cycle may.
+    /// Returns whether this cycle's load budget is exhausted.
     pub(super) fn wants_loads(&self) -> bool {
         self.loads_left == 0
     }
 
-    /// What is left on a key that many old batches touch is looked at in the next cycles, too.
+    /// Caches the rest of a key's chain for later cycles, if it is long.
     fn remember(&mut self, digest: u32, chain: Vec<Instance>) {
         if chain.len() >= LONG_CHAIN && self.long_chains.len() < MAX_LONG_CHAINS {
             self.long_chains.insert(digest, chain);
         }
     }
 
-    /// The commands of a batch are not needed any more, if it is the last one that was loaded.
+    /// Stops accounting for a batch's commands, if it is the most recently loaded one.
     pub(super) fn unload(&mut self, instance: Instance) {
         if let Some((_, bytes)) = self.loaded.pop_back_if(|(last, _)| *last == instance) {
             self.loaded_bytes -= bytes;
         }
     }
 
-    /// Whether a payload is on its way that somebody waits for.
+    /// Returns whether a payload that a client waits for is in flight.
     pub(super) fn expects_payload(&self) -> bool {
         !self.asked.is_empty()
     }
 
-    /// Own batches that wait.
+    /// Returns the number of local batches that are waiting.
     pub(super) fn waiting(&self) -> usize {
         self.own.len()
     }
 }
 
-/// Something that must be executed: what of a batch touches a key.
+/// A unit of work: the commands of one batch that access one key digest.
 type Goal = (Instance, u32);
 
 impl Node {
-    /// Enters what was delivered into the plan, if somebody here waits for what is behind other batches.
+    /// Maintains the dependency log, and enters delivered batches into it if a local request waits behind other
+    /// batches.
     pub(super) fn plan_ahead(&mut self) {
         let executed = self.execution.progress.instance;
         self.execution.plan.release(executed);
@@ -170,17 +175,17 @@ impl Node {
         }
     }
 
-    /// Enters what was delivered into the plan, as far as one turn goes.
+    /// Enters delivered batches into the dependency log, up to the per-cycle limit.
     pub(super) fn enter_delivered(&mut self) {
-        // A donor's cut is behind most of it; and nobody can be answered before there is a session.
+        // A donor's cut would cover most of them, and no request can be answered before there is a session.
         if self.may_still_jump() {
             return;
         }
-        // Who asks first is answered by a search, which takes less than the table.
+        // Answer the first requests by searching, which is faster than indexing.
         let is_table_next = self.is_behind() && self.execution.plan.entered().is_none();
-        // Nor is anybody answered before the sync is here, which a step of the table would keep waiting.
+        // No request is answered before the leader's log sync arrives either, and indexing would delay that.
         let waits = self.log.defers() || self.is_just_started() && !self.protocol.accepts();
-        // The replay goes on as soon as it is done.
+        // Replay resumes as soon as indexing is done.
         self.is_stirred |= !waits && self.waits_for_table();
         let execution = &mut self.execution;
         if !execution.goes_on() {
@@ -208,12 +213,13 @@ impl Node {
         }
     }
 
-    /// Whether the replay leaves this thread to the plan's table. A few clients are served by searches; all others wait until it has the keys.
+    /// Returns whether replay should yield this thread to indexing. Searches can serve a few clients; the others wait
+    /// until the keys are indexed.
     pub(super) fn waits_for_table(&self) -> bool {
         self.execution.early.has_clients && self.execution.plan.unindexed() > self.options.early_lag && self.is_behind()
     }
 
-    /// Whether it is worth it, and nobody minds.
+    /// Returns whether out-of-order execution is both worthwhile and currently safe.
     pub(super) fn may_execute_early(&self) -> bool {
         self.is_behind()
             && !self.execution.early.is_seen()
@@ -221,20 +227,20 @@ impl Node {
             && !self.handoffs.is_asking()
     }
 
-    /// Takes note of how long requests have waited, where old commands may be the reason.
+    /// Updates the longest request wait, if old commands may be its cause.
     pub(super) fn note_waits(&mut self) {
         if self.is_behind() {
             self.execution.early.longest_wait = self.execution.early.longest_wait.max(self.longest_wait());
         }
     }
 
-    /// Ticks for which the oldest request has waited.
+    /// Returns how many ticks the oldest request has waited.
     pub(super) fn longest_wait(&self) -> u64 {
         let oldest = self.reads.oldest_parked().into_iter().chain(self.batches.oldest()).min();
         oldest.map_or(0, |since| self.now.saturating_sub(since))
     }
 
-    /// Executes own batches that are delivered, where many old ones are before them.
+    /// Executes delivered local batches out of order, if many old batches precede them.
     pub(super) fn execute_early(&mut self) -> Result<(), Fault> {
         self.execution.early.loads_left = MAX_LOADS;
         self.execution.early.is_full = false;
@@ -257,7 +263,7 @@ impl Node {
         Ok(())
     }
 
-    /// Executes a batch of this replica's clients ahead, if that can be; whether nothing is left of it.
+    /// Tries to execute a local batch out of order. Returns whether it is now fully executed.
     fn execute_own(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         if self.execution.plan.barrier(instance).is_some() || self.execution.is_handed_over(instance) {
             return Ok(false);
@@ -281,7 +287,7 @@ impl Node {
         Ok(is_ready && self.settle(&goals, reader)? && self.execute_keyless(instance, reader)?)
     }
 
-    /// No key leads to a command that has none, and its batch is not answered without it.
+    /// Executes a batch's keyless commands. No dependency chain reaches them, but the batch's reply needs them.
     fn execute_keyless(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         if self.execution.plan.is_executed(instance) {
             return Ok(true);
@@ -298,8 +304,8 @@ impl Node {
         Ok(true)
     }
 
-    /// Executes what old commands there are, up to an instance, on the keys that something touches, if that can be done
-    /// now. The plan says what is left.
+    /// Executes the old commands up to `upto` that a read depends on, as far as possible now. The caller consults the
+    /// dependency log for what remains.
     pub(super) fn demand(
         &mut self,
         touches: &Touches,
@@ -310,7 +316,7 @@ impl Node {
         if self.execution.plan.barrier(upto).is_some() || !self.may_execute_early() {
             return Ok(());
         }
-        // What the first ones lack is asked for at once.
+        // Continue past unsettled keys, so that the missing payloads of several keys are requested at once.
         let (mut unsettled, walked) = (0, self.execution.early.walked);
         for key in keys {
             unsettled += usize::from(!self.settle_for_read(key, upto, reader)?);
@@ -321,12 +327,12 @@ impl Node {
         Ok(())
     }
 
-    /// The instance of a key's version, as far as that is known.
+    /// Returns the instance of a key's current version, or zero if unknown.
     pub(super) fn last_written(&self, key: &ReadKey) -> Instance {
         self.engine.revision_of(&key.key).map_or(Instance::ZERO, |revision| revision.instance())
     }
 
-    /// Executes what a read of a key must see; whether nothing of that is left.
+    /// Executes the commands that a read of `key` must see. Returns whether none remain.
     fn settle_for_read(&mut self, key: &ReadKey, upto: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         let awaited = |node: &Node| node.execution.plan.awaited(key, upto, |key| node.last_written(key));
         let digest = key.hash.digest();
@@ -340,17 +346,17 @@ impl Node {
         if !self.settle(&[(last, digest)], reader)? {
             return Ok(false);
         }
-        // It has overwritten another key with that digest, or failed.
+        // Go further back if that batch overwrote another key with the same digest, or if its command failed.
         awaited(self).map_or(Ok(true), |rest| self.settle_chain(digest, rest, reader))
     }
 
-    /// Executes all old commands on a key up to an instance, oldest first; whether none is left.
+    /// Executes all old commands on a key up to `upto`, oldest first. Returns whether none remain.
     fn settle_chain(&mut self, digest: u32, upto: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         while self.execution.early.loads_left > 0 && !self.execution.early.is_full {
             let known = self.execution.early.long_chains.remove(&digest);
             let is_new = known.is_none();
             let mut chain = known.unwrap_or_else(|| self.execution.plan.chain(digest, upto).collect());
-            // All that is missing is asked for at once.
+            // Request the missing payloads all at once.
             for instance in chain.iter().rev().take(MAX_LOADS) {
                 self.ask_for_payload(*instance);
             }
@@ -361,7 +367,7 @@ impl Node {
                     chain.pop();
                 }
             }
-            // What came after those that were known is looked for, too.
+            // If a cached chain is used up, loop to look for batches that were added after it.
             if is_new || !chain.is_empty() {
                 self.execution.early.remember(digest, chain);
                 return Ok(is_settled);
@@ -370,8 +376,8 @@ impl Node {
         Ok(false)
     }
 
-    /// Executes what of some batches touches some keys, and before it all that it needs on other keys; whether that could
-    /// be done. Else nothing is executed.
+    /// Executes `goals`, preceded by their transitive dependencies on other keys. Returns whether it succeeded.
+    /// Executes nothing unless all dependencies are available.
     fn settle(&mut self, goals: &[Goal], reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         if goals.first().is_some_and(|goal| self.execution.early.put_off.get(goal).is_some_and(|end| self.now < *end)) {
             return Ok(false);
@@ -396,14 +402,14 @@ impl Node {
                 bytes += loaded.bytes();
             }
             for number in loaded.touching(digest).filter(|number| !part.is_done(*number)) {
-                // A command is met once for each of its keys.
+                // A command is visited once for each of its keys.
                 if !commands.insert((instance, number)) {
                     continue;
                 }
                 let Some(touches) = loaded.touches(number).filter(|keys| keys.len() <= most.max(MAX_WIDTH)) else {
                     return Ok(false);
                 };
-                // Without the table, each of its keys is searched in all old batches.
+                // Without the index, each of its keys would need a search over all old batches.
                 if touches.len() > MAX_CLOSURE && !plan.can_tell(touches.len(), instance) {
                     return Ok(false);
                 }
@@ -429,7 +435,7 @@ impl Node {
         if !is_complete && self.execution.early.wants_loads() && bytes > self.options.early_bytes {
             return Ok(self.put_off(goals, seen.len(), bytes));
         }
-        // All of them are asked for at once.
+        // `count` does not short-circuit, so all missing keys are requested at once.
         let missing = keys.into_iter().filter(|key| !self.is_handed_over(*key)).count();
         if !is_complete || missing > 0 {
             self.execution.early.walked += seen.len() as u64;
@@ -448,8 +454,8 @@ impl Node {
         Ok(true)
     }
 
-    /// These need too much, of which so many goals were looked at and so many bytes read: to try in each cycle would leave nothing to others, nor to execution in order. They are
-    /// not settled.
+    /// Postpones goals whose closure is too large, after `walked` goals were visited and `bytes` bytes loaded. Retrying
+    /// in every cycle would starve other requests and in-order execution. Always returns `false` (not settled).
     fn put_off(&mut self, goals: &[Goal], walked: usize, bytes: usize) -> bool {
         self.execution.early.walked += walked as u64;
         let (now, put_off) = (self.now, &mut self.execution.early.put_off);
@@ -460,7 +466,7 @@ impl Node {
         false
     }
 
-    /// Executes a command ahead; whether the disk had room.
+    /// Executes one command out of order. Returns `false` if the disk is full.
     pub(super) fn execute_one(&mut self, instance: Instance, number: usize) -> Result<bool, Fault> {
         let Some(planned) = self.execution.plan.get_mut(instance) else { return Ok(false) };
         let id = planned.header().map(|header| header.id);
@@ -469,7 +475,7 @@ impl Node {
         self.engine.note_ahead(instance);
         match part.execute(number, &work, &OnEngine::new(&self.engine)) {
             Err(fault) if fault.is_transient() => {
-                // Execution in order meets the same, and says so.
+                // In-order execution will hit the same error and report it.
                 self.execution.early.is_full = true;
                 return Ok(false);
             }

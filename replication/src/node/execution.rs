@@ -1,7 +1,7 @@
-//! Execution: what is decided, one batch after the other, and the answers to this replica's own ones.
+//! In-order execution of decided batches, and replies to this replica's clients.
 //!
-//! A batch whose payload is missing, or for which the disk has no room, holds up what is behind it. What is left of a
-//! batch that met a full disk goes on where it stopped: a command is executed wholly or not at all.
+//! A batch whose payload is missing, or that hits a full disk, blocks all later batches. After a full disk the batch
+//! resumes at the command that failed: each command is executed completely or not at all.
 
 mod ahead;
 mod passing;
@@ -29,13 +29,13 @@ use skink_engine::position::{Instance, LogPosition};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Ticks after a start in which a replica gets in touch with the others, and answers, before it executes what it has.
+/// Ticks after startup during which a replica first contacts its peers and answers clients, before it starts replay.
 const CONTACT_TICKS: u64 = 20;
-/// Batches that are passed in one turn, of which those cost next to nothing that were executed ahead.
+/// Maximum batches advanced over in one time slice. Those already executed out of order cost almost nothing.
 const MAX_PASSED: usize = 4096;
-/// Decided batches that wait for execution before this node takes part in no more.
+/// Backlog of decided batches above which a node with a full disk stalls.
 const MAX_DELIVERED: usize = 1 << 16;
-/// Bytes of payloads that a replica which keeps up does not have to execute: twice what may be undecided.
+/// Backlog of payload bytes that a replica which keeps up never reaches: twice the limit on undecided bytes.
 const HEAVY_BYTES: u64 = 128 << 20;
 
 /// A batch that is being executed.
@@ -45,37 +45,38 @@ struct Current {
     asker: Option<Asker>,
 }
 
-/// Where execution stands.
+/// The state of execution.
 pub(super) struct Execution {
     pub(super) progress: Progress,
     pub(super) delivered: VecDeque<Delivered>,
-    /// Bytes of their payloads.
+    /// Total payload bytes of `delivered`.
     delivered_bytes: u64,
-    /// The first delivered one, if it was begun.
+    /// The first batch of `delivered`, if its execution has begun.
     current: Option<Current>,
-    /// The disk had no room for it.
+    /// The disk-full error that blocks execution.
     blocked_by: Option<String>,
-    /// A client got an answer.
+    /// Whether any client has been answered since startup.
     pub(super) has_answered: bool,
-    /// All segments are installed, or it does not matter any more.
+    /// Whether all segments are installed, or execution has stopped waiting for them.
     pub(super) are_installed: bool,
-    /// Where they are of another replica's checkpoint, and have no images: ticks that it may take to read one.
+    /// Ticks allowed for indexing one segment. Set if the segments come from another replica's checkpoint and have no
+    /// index images.
     pub(super) reading_ticks: Option<u64>,
-    /// Until then: how many are, and since which tick.
+    /// While segments are being installed: how many are, and the tick at which that count last changed.
     pub(super) installed: (usize, u64),
-    /// The state up to here is being handed over: nothing is executed in order meanwhile.
+    /// During a hand-off, the instance of the donor's cut. In-order execution is paused while this is set.
     floor: Option<Instance>,
     pub(super) plan: Plan,
     pub(super) early: Early,
     pub(super) rest: Rest,
-    /// Reads payloads of what is executed next.
+    /// Prefetches the payloads of the next batches.
     pub(super) ahead: Option<ReadAhead>,
     pub(super) parallel: Parallel,
     pub(super) commands: u64,
     pub(super) batches: u64,
-    /// The split point: what was decided when this replica came back, once it knows.
+    /// The split point between old and new commands: the last instance decided when this replica rejoined, once known.
     pub(super) split: Option<Instance>,
-    /// Commands behind it that are executed.
+    /// Number of executed commands after the split point.
     pub(super) new_commands: u64,
 }
 
@@ -109,125 +110,125 @@ impl Execution {
         if delivered.len() <= self.delivered.capacity() {
             return self.delivered.extend(delivered);
         }
-        // All that was missed comes at once: what the own log had is moved, as that is less.
+        // The whole missed range arrives at once. Move the entries from the local WAL instead, as there are fewer.
         let before = std::mem::replace(&mut self.delivered, delivered.into());
         before.into_iter().rev().for_each(|earlier| self.delivered.push_front(earlier));
     }
 
-    /// So many commands of a batch were executed just now.
+    /// Records that `commands` commands of a batch were just executed.
     pub(super) fn count(&mut self, instance: Instance, commands: usize) {
         if self.split.is_some_and(|split| instance > split) {
             self.new_commands += commands as u64;
         }
     }
 
-    /// The last instance whose header is here.
+    /// Returns the last instance whose header has been delivered.
     pub(super) fn delivered(&self) -> Instance {
         self.delivered.back().map_or(self.progress.instance, |last| last.instance)
     }
 
-    /// Whether what was delivered goes on from what was executed.
+    /// Returns whether the next delivered entry directly follows the last executed one.
     pub(super) fn goes_on(&self) -> bool {
         self.delivered.front().is_some_and(|next| next.instance == self.progress.instance.next())
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        // Without sessions nothing more would be handed over.
+        // Never stall during a hand-off: closing the sessions would stop it.
         self.floor.is_none() && self.is_full() && self.delivered.len() > MAX_DELIVERED
     }
 
-    /// Whether it waits for room on the disk.
+    /// Returns whether execution is waiting for disk space.
     pub(super) fn is_full(&self) -> bool {
         self.blocked_by.is_some()
     }
 
-    /// The fault that it is waiting on.
+    /// Returns the error that blocks execution.
     pub(super) fn blocked_by(&self) -> Option<&str> {
         self.blocked_by.as_deref()
     }
 
-    /// Takes note of whether the disk has room.
+    /// Records a disk-full error, or clears it with `None`.
     pub(super) fn note_room(&mut self, fault: Option<&str>) {
         self.blocked_by = fault.map(str::to_string);
     }
 
-    /// Takes out those who have waited so long for what is begun, and waits for room.
+    /// Removes and returns the replies of batches that are blocked on a full disk and have waited for `ticks` ticks.
     pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> Vec<PendingReply> {
         let current = self.current.as_mut().and_then(|current| Asker::take_late(&mut current.asker, now, ticks));
         current.into_iter().chain(self.parallel.take_late(now, ticks)).collect()
     }
 
-    /// Whether a batch was executed, or never will be.
+    /// Returns whether a batch has been executed or never will be.
     pub(super) fn is_over(&self, id: &BatchId) -> bool {
         self.progress.ids.is_over(id)
     }
 
-    /// A checkpoint takes the place of what was executed, or a state that is handed over.
+    /// Replaces the execution progress with that of an installed checkpoint or a hand-off.
     pub(super) fn install(&mut self, progress: Progress) {
-        assert!(!self.is_within_a_batch(), "E3: no batch is executed half");
+        assert!(!self.is_within_a_batch(), "E3: state replaced in the middle of a batch");
         self.delivered.retain(|delivered| delivered.instance > progress.instance);
         self.delivered_bytes = self.delivered.iter().map(Delivered::payload_len).sum();
-        // What was executed ahead is not in that state, unless the state is as new.
+        // The new state lacks the effects of out-of-order execution beyond its own instance.
         self.plan.clear();
         self.early.clear();
         self.note_room(None);
         self.progress = progress;
     }
 
-    /// Whether a batch is begun and not done.
+    /// Returns whether a batch has been started but not finished.
     pub(super) fn is_within_a_batch(&self) -> bool {
         self.current.is_some() || self.parallel.is_busy()
     }
 
-    /// The instance up to which headers are here, one after the other, from what was executed.
+    /// Returns the last instance up to which headers follow the executed prefix without a gap.
     pub(super) fn covered(&self) -> Instance {
         if self.goes_on() { self.delivered() } else { self.progress.instance }
     }
 
-    /// Whether the state is that of what is executed in order: nothing was executed ahead, or in part.
+    /// Returns whether the state reflects exactly a log prefix, with nothing executed out of order or in part.
     pub(super) fn is_in_order(&self) -> bool {
         self.floor.is_none() && !self.is_within_a_batch() && self.last_early() <= self.progress.instance
     }
 
-    /// The last instance of which a command was executed out of order.
+    /// Returns the last instance with a command that was executed out of order.
     pub(super) fn last_early(&self) -> Instance {
         self.plan.last_early()
     }
 
-    /// The state up to an instance is being handed over; or no longer.
+    /// Sets the instance up to which the state is being handed off, or clears it with `None`.
     pub(super) fn set_floor(&mut self, floor: Option<Instance>) {
         self.floor = floor;
         self.plan.set_floor(floor.unwrap_or_default());
         self.early.forget_chains();
     }
 
-    /// Whether an instance is never executed, as what it wrote is handed over.
+    /// Returns whether an instance is skipped because the hand-off delivers its effects.
     pub(super) fn is_handed_over(&self, instance: Instance) -> bool {
         self.floor.is_some_and(|floor| instance <= floor)
     }
 
-    /// The instance up to which it is known what there is to wait for: it is entered into the plan, or handed over, which
-    /// needs no headers, or executed.
+    /// Returns the instance up to which dependencies are known: every instance up to it is in the dependency log,
+    /// executed, or covered by the hand-off, which needs no headers.
     fn known(&self) -> Instance {
         let entered = self.plan.entered().filter(|_| self.goes_on());
         entered.max(self.floor).unwrap_or(self.progress.instance)
     }
 
-    /// The next delivered one up to an instance.
+    /// Removes and returns the next delivered entry, if its instance is at most `floor`.
     pub(super) fn take_up_to(&mut self, floor: Instance) -> Option<Delivered> {
         let next = self.delivered.pop_front_if(|next| next.instance <= floor)?;
         self.delivered_bytes -= next.payload_len();
         Some(next)
     }
 
-    /// Whether what is delivered takes long to fetch and to execute, however few batches it is.
+    /// Returns whether the backlog has so many bytes that it is slow to fetch and execute, however few batches it has.
     pub(super) fn is_heavy(&self) -> bool {
         self.delivered_bytes > HEAVY_BYTES
     }
 }
 
 impl Node {
-    /// Executes what is decided and here, as far as one turn goes.
+    /// Executes decided batches whose payloads are available, for at most one time slice.
     pub(super) fn execute_ready(&mut self) -> Result<(), Fault> {
         let arrived = self.payloads.take_arrived();
         let must_wait = self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking();
@@ -237,16 +238,17 @@ impl Node {
         }
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
-        // Long before that would count as being behind.
+        // Use longer time slices well before the backlog counts as heavy.
         let has_many =
             self.execution.delivered.len() > self.early_lag() || self.execution.delivered_bytes > HEAVY_BYTES / 8;
-        // A request takes several round trips, and each of them would wait for a long turn.
+        // A request takes several round trips, and a long time slice would delay each of them.
         let is_asked = self.batches.is_any_awaited() || self.reads.parked() > 0;
         let is_unhurried = !is_asked || !self.options.recovery.executes_ahead();
         let mut burst = if has_many && is_unhurried { Burst::behind(arrived) } else { Burst::default() };
         let (mut left, durable) = (self.burst(), self.protocol.deliverable());
         let turn = Turn::begin(&engine);
-        // Of what is new there is no end: who rested for that might never catch up.
+        // Back off only while replaying old commands. New ones keep arriving, so throttling them could prevent
+        // catch-up.
         let are_old = self.is_replaying();
         if are_old && self.execution.rest.forbids(&turn) {
             return Ok(());
@@ -268,14 +270,14 @@ impl Node {
                     continue;
                 }
             }
-            // What a replica that was added gets may come before the state that it goes on from.
+            // A newly added replica may receive entries before the state that they follow.
             let Some(next) = self.execution.delivered.front().filter(|_| self.execution.goes_on()) else { break };
             let instance = next.instance;
-            // A cut has what is executed in order, and names its place in the log.
+            // Execute in order only what is durable here: a cut includes it and refers to its WAL position.
             if instance > durable {
                 return Ok(());
             }
-            // It costs nothing more then.
+            // A batch that was already executed out of order does not count against the budget.
             let (is_executed, mut bytes) = (self.execution.plan.is_executed(instance), 0);
             let goes_on = match next.content.clone() {
                 DeliveredContent::Header { header, payload } => {
@@ -360,7 +362,7 @@ impl Node {
         Ok(true)
     }
 
-    /// Executes what is left of a batch that was executed ahead in part.
+    /// Executes the remaining commands of a batch that was partially executed out of order.
     fn execute_rest(
         &mut self,
         instance: Instance,
@@ -413,7 +415,7 @@ impl Node {
         self.has_room(result)
     }
 
-    /// Whether the disk had room for something that was executed.
+    /// Records whether an execution result was a disk-full error, and returns `false` if so. Propagates other faults.
     fn has_room(&mut self, result: Result<(), Fault>) -> Result<bool, Fault> {
         match result {
             Err(fault) if fault.is_transient() => self.execution.note_room(Some(&fault.to_string())),
@@ -425,7 +427,7 @@ impl Node {
         Ok(!self.execution.is_full())
     }
 
-    /// All of a batch is executed, and all before it.
+    /// Records that a batch and all earlier batches are fully executed, and sends the batch's replies.
     pub(super) fn batch_executed(
         &mut self,
         instance: Instance,
@@ -443,7 +445,7 @@ impl Node {
         }
     }
 
-    /// Where a replica comes back without its disk, everything before is without it.
+    /// Handles an executed barrier, which marks where a replica that lost its disk rejoins the cluster.
     pub(super) fn barrier_passed(&mut self, barrier: Barrier) -> Result<(), Fault> {
         if self.is_own_barrier(barrier) { self.count_start() } else { Ok(()) }
     }
@@ -452,35 +454,36 @@ impl Node {
         barrier.replica == self.own && Some(barrier.incarnation) == self.protocol.incarnation(self.own)
     }
 
-    /// Whether it has just started and has much to execute: what its clients wait for is that it gets in touch with the
-    /// others, and then what they ask for, both of which the first batches would delay, as they need all segments.
+    /// Returns whether this replica has just started with a large backlog and has not answered a client yet. Contacting
+    /// peers and serving the first requests then take priority over replay, whose first batches need all segments.
     pub(super) fn is_just_started(&self) -> bool {
         self.now < CONTACT_TICKS && self.is_behind() && !self.execution.has_answered
     }
 
-    /// Whether a donor's cut may come, or its answer is on its way, so that what is delivered need not be looked at.
+    /// Returns whether a donor may still offer a cut, which would make it pointless to examine the delivered entries.
     pub(super) fn may_still_jump(&self) -> bool {
         self.handoffs.is_asking() || self.is_just_started() && self.looks_for_first_donor()
     }
 
-    /// Whether so much is to be executed that it is worth to execute ahead what somebody waits for.
+    /// Returns whether the backlog is large enough to execute the commands that clients wait for out of order.
     pub(super) fn is_behind(&self) -> bool {
         let execution = &self.execution;
         let is_far = execution.delivered.len() > self.early_lag() || execution.is_heavy() || execution.floor.is_some();
         self.options.recovery.executes_ahead() && is_far && !self.is_over_the_old()
     }
 
-    /// Whether it is, and what is next in order is old.
+    /// Returns whether this replica is behind and the next batch in log order is an old one.
     pub(super) fn is_replaying(&self) -> bool {
         self.is_behind() && self.execution.split.is_some_and(|split| self.executed() < split)
     }
 
-    /// Whether the state is that of what is executed: nothing was executed ahead of order, or in part.
+    /// Returns whether the state reflects exactly a log prefix, with nothing executed out of order or in part.
     pub fn is_in_order(&self) -> bool {
         self.execution.is_in_order()
     }
 
-    /// The last instance of which something was executed ahead of order; what is below what is executed is over.
+    /// Returns the last instance with a command executed out of order. Irrelevant once in-order execution has reached
+    /// it.
     pub fn last_early(&self) -> Instance {
         self.execution.last_early()
     }

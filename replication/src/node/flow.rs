@@ -1,9 +1,10 @@
-//! Flow control: a leader orders no faster than the members execute (`docs/decisions/0051-flow-control.md`).
+//! Flow control: the leader orders batches no faster than the members execute them.
 //!
-//! A majority decides, and proxies wait for their own replica alone. Without this, an overload leaves the slowest replica further and further
-//! behind, be it the leader; it takes no checkpoint then, and its log and its memory grow for as long as that lasts.
+//! A quorum suffices to decide, and proxies wait only for their own replica. Without flow control, overload makes the
+//! slowest replica, possibly the leader, fall ever further behind. It then takes no checkpoints, and its WAL and memory
+//! grow for as long as the overload lasts.
 //!
-//! Nothing here decides what is right, only when. For whom proposals wait, and for how long, is in [`window`].
+//! This module affects only timing, not correctness. [`window`] decides which members to wait for, and for how long.
 
 mod window;
 
@@ -13,50 +14,51 @@ use crate::status::Condition;
 use std::time::Duration;
 use window::{Stage, Standing, Window};
 
-/// What a key counts as, and a batch at least, in bytes of payload: those may be short, or compressed.
+/// Work charged per key, and minimum work per batch, in payload bytes. The payload itself may be short or compressed.
 const KEY_WORK: u64 = 512;
 const BATCH_WORK: u64 = 8 << 10;
-/// A follower tells how it stands so many times in a window.
+/// Number of progress reports that a follower sends per window.
 const REPORTS: u64 = 8;
-/// A leader is idle where so many times as many proposals wait as it has under way.
+/// The leader counts as idle if more than this many proposals are queued per batch in flight.
 const IDLE_RATIO: u64 = 8;
-/// Time in which a member that has come back may execute at its own pace. Not in ticks: under overload half of them are left out.
+/// Time for which a recovering member may execute at its own pace. Not in ticks, because half of those are skipped
+/// under overload.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// What it takes to execute a batch, in bytes of payload.
+/// Returns the cost of executing a batch, in payload bytes.
 fn work(header: &Header) -> u64 {
     header.payload_len().max(header.key_count() as u64 * KEY_WORK).max(BATCH_WORK)
 }
 
-/// A node's part in flow control.
+/// A node's flow control state.
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     window: Window,
-    /// The last proposal that was looked at since the last tick waits for it.
+    /// Whether the last proposal examined since the previous tick was held back.
     is_holding: bool,
-    /// Ticks in which one did, since the start.
+    /// Ticks since startup in which a proposal was held back.
     held_ticks: u64,
-    /// Work that was executed here since the leader was last told, and the tick of that.
+    /// Work executed here since the last report to the leader, and the tick of that report.
     unreported: u64,
     reported: u64,
-    /// It was told of a backlog then, and may wait to hear that it is gone.
+    /// Whether that report showed a backlog. The leader may be waiting to hear that it has cleared.
     had_backlog: bool,
 }
 
 impl Flow {
-    /// This replica leads no more, or in another ballot, in which instances may come up again.
+    /// Resets the window on loss of leadership or a new ballot, in which instances may be reused.
     pub(super) fn clear(&mut self) {
         (self.window, self.is_holding) = (Window::default(), false);
     }
 
-    /// A batch was executed here.
+    /// Records a locally executed batch.
     pub(super) fn executed(&mut self, header: &Header) {
         self.unreported += work(header);
     }
 }
 
 impl Node {
-    /// Whether a proposal has to wait for a member.
+    /// Returns whether proposals must wait for a lagging member.
     pub(super) fn must_hold_proposal(&mut self) -> bool {
         if self.flow.window.is_shut() {
             self.note_members();
@@ -65,9 +67,9 @@ impl Node {
         self.flow.is_holding
     }
 
-    /// A batch has just got its place.
+    /// Records a batch that has just been ordered.
     pub(super) fn note_ordered(&mut self, header: &Header) {
-        // Alone, its proxies bound what it has to execute.
+        // On a standalone replica, its own proxies already bound the backlog.
         if !self.protocol.is_alone() {
             self.flow.window.push(self.protocol.accepted(), work(header), self.options.flow_window);
         }
@@ -84,14 +86,14 @@ impl Node {
         let is_idle = is_holding && under_way.saturating_mul(IDLE_RATIO) < self.inbox.waiting() as u64;
         for replica in self.flow.window.tick(is_idle, self.now) {
             tracing::warn!(
-                "replica {replica} is far slower than this one: writes go on without regard to it, and it falls behind. Look at its disk \
-                 and its processors"
+                "replica {replica} is far slower than the leader: writes no longer wait for it, and it will fall \
+                 behind; check its disk and CPU"
             );
         }
     }
 
     fn note_members(&mut self) {
-        // New commands come before a replay here, and after a crash of all the others have the same one.
+        // New commands have priority over a local replay, and after a cluster-wide crash the peers are replaying too.
         let (is_replaying, time) = (self.is_replaying(), self.engine.environment().clock.elapsed());
         for replica in self.configuration().members().to_vec() {
             let is_own = replica == self.own;
@@ -100,7 +102,8 @@ impl Node {
             let is_there = matches!(condition, Some(Condition::Serving | Condition::CatchingUp));
             let has_grace = condition == Some(Condition::CatchingUp)
                 && self.sessions.get(&replica).is_some_and(|session| time < session.opened + GRACE);
-            // Who comes back knows at once what is decided, and from then on as fast as it takes batches in.
+            // A recovering replica learns the decided index at once, and then advances it as fast as it receives
+            // batches.
             let intake = Standing { done: status.decided.get(), overdue: 0, may_hold: is_there && !is_own };
             let execution = Standing {
                 done: status.executed.get(),
@@ -113,12 +116,13 @@ impl Node {
         }
     }
 
-    /// Decided batches that may wait at a member, however short they are. With twice as many it would execute ahead, and pass markers by.
+    /// Returns the backlog allowed at a member, in batches of any size. At twice that it would execute out of order and
+    /// skip checkpoint markers.
     fn allowed_backlog(&self) -> u64 {
         self.options.early_lag.div_ceil(2) as u64
     }
 
-    /// Tells the leader how far it has got, where the next word that is said in any case might come too late for it.
+    /// Reports progress to the leader if the next periodic status might come too late for flow control.
     pub(super) fn report_progress(&mut self) {
         let Flow { unreported, reported, had_backlog, .. } = self.flow;
         let has_backlog = 2 * self.execution.delivered.len() as u64 > self.allowed_backlog();
@@ -130,7 +134,8 @@ impl Node {
         }
     }
 
-    /// Ticks since the start in which this replica led, and held proposals back for a member, be it itself.
+    /// Returns the number of ticks since startup in which this replica, as leader, held back proposals for a member,
+    /// including itself.
     pub fn flow_control_ticks(&self) -> u64 {
         self.flow.held_ticks
     }

@@ -1,21 +1,25 @@
-//! Hand-off: a replica that comes back gets what has changed from another one, and executes none of what it missed.
+//! Hand-off: a recovering replica fetches the changed keys from a donor instead of executing the commands it missed.
+//! Hand-off is Skink's own technique and is not in the paper. It extends the paper's on-demand state recovery (section
+//! V.B) from segments to single keys.
 //!
 //! ```text
-//! comes back, has executed up to C: asks --> donor pins a cut at F, which it has executed
-//!   somebody waits for a key ------ PullKeys --> its version at F   --> what is after F on that key is executed, answered
-//!   all segments, some at a time -- PullRange -> what changed in C..F
-//!   all of them are here: the state is that at F, and execution goes on behind it
+//! recovering replica, executed up to C: Ask --> the donor pins a cut at F, an instance that it has executed
+//!   a client waits for a key ------ PullKeys --> version at F --> commands after F on that key run, client is answered
+//!   all segments, a few at a time - PullRange -> changes in C..F
+//!   all segments received: the state is that at F, and in-order execution continues after F
 //! ```
 //!
-//! The instance of the cut is the split point (`floor`): what is up to it comes with versions, what is behind it is
-//! executed. A key that is here as of the cut, or newer, is handed over. Versions come with their revisions, and one never
-//! takes the place of a newer one: what was executed ahead on a key stays. Until all is handed over the state is that of no
-//! instance: nothing is executed in order, there is no cut, and nothing is given to others (R3).
+//! The instance of the cut is the split point (`floor`): effects up to it arrive as versions, and commands after it are
+//! executed. A key is *handed over* once its version at the cut, or a newer one, is present locally. Versions carry
+//! their revisions and never replace a newer version, so the results of out-of-order execution are preserved. Until the
+//! hand-off completes, the state corresponds to no single instance: the replica executes nothing in order, takes no cut
+//! and does not act as a donor (R3).
 //!
-//! Others that are whole help the donor with segments ([`helpers`]).
+//! Other up-to-date replicas serve segments as secondary donors ([`helpers`]).
 //!
-//! Where the donor goes, another one is asked for a later cut: of segments that are here as a whole, only what was written since then
-//! comes. Nothing of this is durable: a replica that stops meanwhile goes on from its checkpoint.
+//! If the donor fails, the replica asks another one for a later cut. For segments that were already complete, only the
+//! writes since the earlier cut are transferred. None of this progress is durable: a replica that stops during a
+//! hand-off restarts from its checkpoint.
 
 mod asking;
 mod behind;
@@ -48,103 +52,105 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Ticks in which a donor must answer before it goes on without one.
+/// Ticks to wait for a donor's answer before giving up on it.
 const ANSWER_TICKS: u64 = 20;
-/// Ticks between two times that a replica that is behind asks for a donor.
+/// Ticks between two donor requests of a lagging replica.
 const ASK_AGAIN_TICKS: u64 = 20;
-/// Ticks after which something that did not come is asked for again.
+/// Ticks after which an unanswered request is repeated.
 const RETRY_TICKS: u64 = 50;
-/// Ticks without a donor after which one that refuses is asked for its whole checkpoint.
+/// Ticks without a donor after which a peer that refuses is asked for a full checkpoint instead.
 const LOST_TICKS: u64 = 200;
-/// Ticks without a donor after which one that refuses is believed to be in need of one itself.
+/// Ticks without a donor after which a peer that refuses is assumed to need a donor itself.
 const STRANDED_TICKS: u64 = 400;
-/// Ticks without anything from a donor after which another one is asked.
+/// Donor timeout: ticks of silence after which another replica is asked.
 const PATIENCE: u64 = 200;
-/// How often a donor is asked for in place of a whole checkpoint before that one comes.
+/// Number of hand-off attempts across a log gap before falling back to a full checkpoint.
 const MAX_GAPS: u32 = 2;
-/// Keys whose memory is asked for at once, before they are written.
+/// Number of keys whose memory is prefetched together before they are written.
 const FORESEEN: usize = 16;
-/// Bytes of versions at which the answers to one question for keys end: who has got as many asks for the rest.
+/// Bytes of versions at which the donor stops answering a key request. The receiver then requests the remaining keys.
 const MAX_ANSWERS: usize = 1 << 20;
-/// Past the last digest.
+/// One past the highest key digest.
 const END: u64 = 1 << 32;
 
-/// What is handed over, at both ends.
+/// The hand-off state of a replica, as receiver and as donor.
 #[derive(Default)]
 pub(super) struct Handoffs {
     receiving: Receiving,
     pub(super) donor: Donor,
-    /// Tick of the last question for a donor.
+    /// The tick of the last donor request.
     asked: Option<u64>,
-    /// Tick of the first question of those that go on.
+    /// The tick at which the current search for a donor began.
     began: u64,
-    /// Who was asked since then.
+    /// The peers asked in the current search.
     tried: BTreeSet<ReplicaId>,
-    /// Why nobody hands over a state.
+    /// Why the replica fell back to replay.
     fallback: Option<Fallback>,
-    /// Who was asked last.
+    /// The peer that was asked last.
     last_asked: Option<ReplicaId>,
-    /// Of each peer, the shortest own log that it was told of in its session: an answer does not say to which question it belongs.
+    /// For each peer, the lowest local log end reported to it in this session, because an answer does not identify its
+    /// request.
     told_log_ends: BTreeMap<ReplicaId, Instance>,
-    /// How far the donor of the jump that is about to be made has looked at the own log, at least.
+    /// A lower bound on the local log end that the donor of the pending jump has checked.
     checked_log_end: Instance,
-    /// How often one was asked for in place of a checkpoint, since the last jump.
+    /// Donor requests made instead of a checkpoint request since the last jump.
     gaps: u32,
-    /// Batches that wait for execution from which on another one is worth it: what is left after one is soon executed.
+    /// Backlog, in batches, that justifies another hand-off. What remains after a hand-off is normally executed
+    /// quickly.
     worth: usize,
-    /// A cut that a donor holds, and to which this replica is about to jump.
+    /// The pending jump: a donor and the cut that it has pinned.
     jump: Option<(ReplicaId, Jump)>,
     held: HeldSessions,
     pub(super) batches: HeldBatches,
-    /// The last jump that was made: unless a checkpoint has it, its state may be in memory alone.
+    /// The instance of the last jump. Until a checkpoint covers it, its state may exist only in memory.
     jumped: Instance,
-    /// The last cut that was handed over, or is being.
+    /// The instance of the current or last hand-off's cut.
     handed_over: Instance,
-    /// Everything that this replica proposed on a disk that it lost is before something that is delivered here.
+    /// Whether this replica's barrier has been delivered. Everything that it proposed from a lost disk precedes that.
     has_own_barrier: bool,
-    /// Tick at which what was handed over is to be made durable.
+    /// The tick at which the received state is due to be made durable.
     cut_due: Option<u64>,
-    /// The last one that was taken part in.
+    /// Progress of the current or last hand-off to this replica.
     report: Option<HandoffReport>,
 }
 
-/// What this replica gets.
+/// The state of the receiving side.
 #[derive(Default)]
 enum Receiving {
-    /// Nothing.
+    /// No hand-off is in progress.
     #[default]
     Nothing,
-    /// A donor is asked for: this one, or whoever comes next, as those who are there have refused.
+    /// Waiting for `peer` to answer a donor request or, if all connected peers have refused, for the next to connect.
     Asking { peer: Option<ReplicaId>, since: u64, why: Why },
-    /// A donor has a cut.
+    /// A hand-off is active.
     Open(Box<Open>),
 }
 
-/// How far a hand-off is.
+/// The progress of a hand-off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandoffReport {
-    /// The last donor.
+    /// The most recent donor.
     pub donor: ReplicaId,
     /// The last instance of its cut.
     pub instance: Instance,
-    /// Segments that are here, and all of them.
+    /// The number of segments received, and the total.
     pub segments: (u64, u64),
-    /// Keys in the parts of segments that are here, changed or not.
+    /// Keys covered by the received chunks, whether changed or not.
     pub keys: u64,
-    /// Keys that came since somebody waited for them.
+    /// Keys fetched individually because a client was waiting for them.
     pub pulled_keys: u64,
-    /// Versions that came.
+    /// Versions received.
     pub versions: u64,
-    /// Their bytes.
+    /// Bytes of versions received.
     pub bytes: u64,
-    /// Bytes of those that came from others than the donor.
+    /// The part of `bytes` that came from secondary donors.
     pub helped_bytes: u64,
-    /// It is over.
+    /// Whether the hand-off is complete.
     pub is_done: bool,
 }
 
 impl Handoffs {
-    /// The cut that is being handed over to this replica.
+    /// Returns the active hand-off to this replica.
     fn open(&mut self) -> Option<&mut Open> {
         match &mut self.receiving {
             Receiving::Open(open) => Some(open),
@@ -152,48 +158,49 @@ impl Handoffs {
         }
     }
 
-    /// Whether nothing may be proposed or executed before a donor has answered: it must come behind the cut.
+    /// Returns whether a donor request is outstanding. Nothing may be proposed or executed meanwhile, because it must
+    /// come after the cut.
     pub(super) fn is_asking(&self) -> bool {
         matches!(self.receiving, Receiving::Asking { .. })
     }
 
-    /// The same, and the order knows no session yet.
+    /// Returns whether the initial donor request is outstanding, during which sessions are hidden from Paxos.
     pub(super) fn is_asking_first(&self) -> bool {
         matches!(self.receiving, Receiving::Asking { why: Why::Start, .. })
     }
 
-    /// Whether a donor has a cut behind which the order is to go on.
+    /// Returns whether a donor has pinned a cut to which the Paxos log is about to jump.
     pub(super) fn is_about_to_jump(&self) -> bool {
         self.jump.is_some()
     }
 
-    /// What was executed here when the hand-off began that is open.
+    /// Returns the last instance that was executed locally when the active hand-off began.
     pub(super) fn base(&self) -> Option<Instance> {
         if let Receiving::Open(open) = &self.receiving { Some(open.base) } else { None }
     }
 
-    /// What a checkpoint must have before all that is decided is durable here: what was handed over is in neither the log nor
-    /// the checkpoint before.
+    /// Returns the instance that a checkpoint must reach before everything decided is durable here. The received state
+    /// is in neither the WAL nor the previous checkpoint.
     pub(super) fn handed_over(&self) -> Instance {
         self.handed_over
     }
 
-    /// Whether it is time to make durable what was handed over, if the last cut doesn't have it; once.
+    /// Returns `true`, once, when the received state is due to be made durable and the cut at `last` does not cover it.
     pub(super) fn is_cut_due(&mut self, now: u64, last: Instance) -> bool {
         self.cut_due.take_if(|due| now >= *due).is_some() && last < self.report.map_or(Instance::ZERO, |it| it.instance)
     }
 
-    /// What was handed over could not be made durable: it is tried again.
+    /// Schedules another attempt to make the received state durable.
     pub(super) fn save_later(&mut self, due: u64) {
         self.cut_due.get_or_insert(due);
     }
 
-    /// Another state took the place of this one, all of which is durable.
+    /// Records that a fully durable state has replaced this one.
     fn saved_all(&mut self) {
         (self.handed_over, self.cut_due) = (self.jumped, None);
     }
 
-    /// Somebody needs a checkpoint of what was handed over.
+    /// Makes the pending cut due now, because a peer needs a checkpoint that includes the received state.
     pub(super) fn save_now(&mut self, now: u64) {
         self.cut_due = self.cut_due.map(|due| due.min(now));
     }
@@ -203,7 +210,7 @@ impl Handoffs {
         self.held.len()
     }
 
-    /// Whether a replica is the donor, or was asked to be it and may be about to answer.
+    /// Returns whether a peer is the donor, or has been asked and may be about to answer.
     fn may_be_donor(&self, peer: ReplicaId) -> bool {
         match &self.receiving {
             Receiving::Nothing => false,
@@ -216,7 +223,7 @@ impl Handoffs {
         matches!(self.receiving, Receiving::Open(_))
     }
 
-    /// Whether one is open, and goes on.
+    /// Returns whether a hand-off is active and currently has a donor.
     pub(super) fn has_donor(&self) -> bool {
         matches!(&self.receiving, Receiving::Open(open) if open.donor.is_some())
     }
@@ -252,14 +259,15 @@ impl Node {
                     open.heard = now;
                 }
                 if let Some(donor) = open.donor.filter(|_| now.saturating_sub(open.heard) >= PATIENCE) {
-                    tracing::warn!(%donor, "the replica that hands over its state says nothing more: another one is asked");
+                    tracing::warn!(%donor, "hand-off donor timed out; trying another replica");
                     open.donor = None;
                 }
-                // Something long is on its way, or there is no room for anything: nobody must think that nothing is needed any more.
+                // Send keep-alives during a long transfer or while the disk is full, so that donors keep their cuts
+                // pinned.
                 let waits = now.is_multiple_of(RETRY_TICKS) && (takes_none || !open.on_the_way.is_empty());
                 let givers = if waits { open.givers() } else { Vec::new() };
                 let is_due = self.handoffs.asked.is_none_or(|asked| now.saturating_sub(asked) >= RETRY_TICKS);
-                // A donor that has let go of its cut for room is not to keep a new one of which nothing is taken.
+                // A donor that released its cut for disk space should not pin a new one while nothing can be fetched.
                 if open.donor.is_none()
                     && is_due
                     && !takes_none
@@ -274,14 +282,16 @@ impl Node {
         }
     }
 
-    /// Whether parts of segments are asked for: there is room for them, and it is not that of a checkpoint which has to come anyway.
+    /// Returns whether to request segment chunks: the disk has space, and no checkpoint that is needed anyway will
+    /// replace them.
     fn takes_parts(&self) -> bool {
         let Receiving::Open(open) = &self.handoffs.receiving else { return false };
         let is_in_vain = self.transfers.bring(open.floor) && !self.has_headers_up_to(open.floor);
         !self.execution.is_full() && !is_in_vain
     }
 
-    /// Something long is on its way from a peer. If it gives a state, that may be a part of it, or in front of one: nothing is asked for again.
+    /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to
+    /// that peer are not repeated yet.
     pub fn hears(&mut self, peer: ReplicaId) {
         let now = self.now;
         self.transfers.hears(peer, now);
@@ -290,7 +300,7 @@ impl Node {
         }
     }
 
-    /// A peer is gone.
+    /// Handles the end of a session with a peer.
     pub(super) fn handoff_session_ended(&mut self, peer: ReplicaId) {
         self.handoffs.donor.let_go(peer);
         self.handoffs.told_log_ends.remove(&peer);
@@ -300,7 +310,7 @@ impl Node {
                 self.go_on_without_donor(Fallback::Silence);
             }
             Receiving::Open(open) if open.donor == Some(peer) => {
-                tracing::warn!(donor = %peer, "the replica that hands over its state is gone: another one is asked");
+                tracing::warn!(donor = %peer, "hand-off donor disconnected; trying another replica");
                 open.donor = None;
                 self.handoffs.asked = None;
             }
@@ -333,19 +343,19 @@ impl Node {
             Handoff::Refused => match self.handoffs.receiving {
                 Receiving::Asking { peer, .. } if peer == Some(from) => self.ask_next_donor(Fallback::Refused),
                 Receiving::Open(ref mut open) if open.donor == Some(from) => {
-                    tracing::warn!(donor = %from, "the replica that hands over its state can't go on: another one is asked");
+                    tracing::warn!(donor = %from, "hand-off donor cannot continue; trying another replica");
                     open.donor = None;
                     self.handoffs.asked = None;
                 }
                 Receiving::Open(ref open) if open.is_stranded(self.now) && self.can_begin_again() => {
                     return Err(Fault::StartAgain(format!(
-                        "no replica hands over the rest of the state at instance {}: what is missing is executed, from this \
-                         replica's own checkpoint on",
+                        "no replica can complete the hand-off at instance {}: recovering from the local checkpoint \
+                         by replay instead",
                         open.floor
                     )));
                 }
                 Receiving::Open(ref mut open) if open.helpers.contains_key(&from) => open.lose_helper(from),
-                // On the other side of a change of members nobody hands over the rest. A checkpoint has all.
+                // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
                 Receiving::Open(ref open) if open.donor.is_none() && self.now >= open.heard + LOST_TICKS => {
                     let at_least = open.floor.next();
                     self.send(from, Channel::Control, &PeerMessage::Ask(Request::Checkpoint { at_least }));
@@ -365,28 +375,29 @@ impl Node {
         Ok(())
     }
 
-    /// Whether it came with an empty disk, and has not had the state yet.
+    /// Returns whether this replica started with an empty disk and has not received the state yet.
     fn is_new(&self) -> bool {
         self.batches.incarnation().is_none()
     }
 
-    /// Whether a start would find all that is needed to go on without a donor: after a jump, what is up to the cut is in
-    /// neither the checkpoint nor the log.
+    /// Returns whether a restart could recover without a donor. After a jump it cannot: the entries up to the cut are
+    /// in neither the checkpoint nor the WAL.
     fn can_begin_again(&self) -> bool {
         self.handoffs.jumped <= self.engine.last_checkpoint() && !self.transfers.is_receiving()
     }
 
-    /// Whether the state may cease to be that of an instance: no batch is half executed, and no read of several keys counts on it.
+    /// Returns whether the state may stop reflecting a log prefix: no batch is half executed and no multi-key read is
+    /// in progress.
     fn may_leave_order(&self) -> bool {
         !self.execution.is_within_a_batch() && !self.execution.early.is_seen()
     }
 
-    /// A peer has a cut for this replica.
+    /// Handles a peer's offer of a pinned cut.
     fn pinned(&mut self, from: ReplicaId, instance: Instance, time_ms: u64, jump: Option<Box<Jump>>) {
         let base = self.executed();
         let is_of_use = match &self.handoffs.receiving {
             Receiving::Asking { peer, .. } => {
-                // A key that was removed ahead of order may have left no trace, and an earlier cut would bring it back.
+                // A key deleted out of order may have left no tombstone, so an earlier cut would resurrect it.
                 let is_late = instance > base && instance >= self.execution.last_early();
                 *peer == Some(from) && is_late && !self.execution.is_within_a_batch()
             }
@@ -408,31 +419,31 @@ impl Node {
             return;
         }
         if why == Why::Gap {
-            // The headers up to the cut would never come.
-            return self.decline(from, instance, "its headers are gone, and too few others have all that is decided");
+            // Without a jump, the headers up to the cut would never arrive.
+            return self.decline(from, instance, "its headers are trimmed, and no quorum of peers is up to date");
         }
         if self.lacks_start() {
             return self.decline(
                 from,
                 instance,
-                "the members have changed, and too few others have all that is decided",
+                "the membership has changed, and no quorum of other replicas is up to date",
             );
         }
         if self.handoffs.is_asking() && !self.may_leave_order() {
-            return self.decline(from, instance, "a read of several keys is under way");
+            return self.decline(from, instance, "a multi-key read is in progress");
         }
         let open = self.next_open(from, base, instance);
-        tracing::info!(donor = %from, %instance, base = %open.base, "another replica hands over its state");
+        tracing::info!(donor = %from, %instance, base = %open.base, "hand-off started");
         self.open_handoff(open);
-        // Reads don't wait for the headers up to the cut, which would say so.
+        // Take the time from the cut: reads do not wait for the headers that would supply it.
         self.execution.early.time_ms = self.execution.early.time_ms.max(time_ms);
-        // What they are for comes with versions.
+        // The effects of those payloads arrive as versions.
         self.protocol.skip_payloads(instance);
         self.meet_held();
         self.propose_all();
     }
 
-    /// A cut of a donor, which goes on from an earlier one if that is not all here.
+    /// Creates the hand-off for a donor's cut, continuing from an incomplete earlier one if there is one.
     fn next_open(&mut self, donor: ReplicaId, executed: Instance, instance: Instance) -> Open {
         let (now, segments) = (self.now, self.engine.segment_count());
         let Some(before) = self.handoffs.open() else {
@@ -443,7 +454,7 @@ impl Node {
         open
     }
 
-    /// From now on the state is handed over.
+    /// Activates a hand-off.
     fn open_handoff(&mut self, open: Open) {
         if let Some(donor) = open.donor {
             let before = self.handoffs.report.filter(|report| !report.is_done);
@@ -468,7 +479,7 @@ impl Node {
         self.is_stirred = true;
     }
 
-    /// How far the last hand-off to this replica is.
+    /// Returns the progress of the current or last hand-off to this replica.
     pub fn handoff(&self) -> Option<HandoffReport> {
         self.handoffs.report
     }

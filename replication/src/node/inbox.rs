@@ -1,10 +1,9 @@
-//! Proposals at the leader: in the sequence of their proxies, each once, when their payloads are here and there is
-//! room.
+//! The leader's proposal queue: releases each proposal once, in its proxy's sequence order.
 //!
-//! A batch that overtook an earlier one of its proxy would get a place and never be executed (O3), so a gap holds up
-//! what is behind it. Whoever proposed repeats what got no answer, from the first on, so that a gap closes. What comes next
-//! is what the log says, to its end, when a leadership begins: the first that comes need not be it, as what was said to
-//! somebody who did not lead yet is lost.
+//! A batch that overtook an earlier one from its proxy would be ordered but never executed (O3), so a gap blocks all
+//! later batches. The proposer resends all unanswered batches from the first one, which closes the gap. A new leader
+//! takes the next expected sequence numbers from its whole log, not from the first proposal to arrive, because
+//! proposals sent before it became leader are lost.
 
 use crate::header::{BatchId, Header};
 use crate::identity::{IdWindow, Verdict};
@@ -12,9 +11,9 @@ use crate::paxos::Ballot;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Proposals that wait for each proxy, at most; what is beyond is repeated by the proxy.
+/// Maximum queued proposals per proxy. Further ones are dropped, and the proxy resends them.
 const MAX_WAITING: usize = 1024;
-/// Proxies that are known, at most: more than any cluster has.
+/// Maximum number of tracked proxies; more than any cluster has.
 const MAX_PROXIES: usize = 4096;
 
 #[derive(Default)]
@@ -23,37 +22,37 @@ struct ProxyInbox {
     waiting: BTreeMap<u64, Arc<Header>>,
 }
 
-/// Proposals that wait at a leader.
+/// The proposals queued at the leader.
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// In which ballot this replica leads.
+    /// The ballot in which this replica leads.
     ballot: Option<Ballot>,
-    /// What has a place.
+    /// The batch ids that are already in the log.
     placed: IdWindow,
     proxies: HashMap<u32, ProxyInbox>,
-    /// The proxy that got a place last.
+    /// The proxy whose batch was ordered last.
     last: u32,
 }
 
 impl Inbox {
-    /// Another one leads: what waits here is proposed there.
+    /// Drops the queue when leadership is lost. The proposals are resent to the new leader.
     pub(super) fn clear(&mut self) {
         *self = Inbox::default();
     }
 
-    /// Whether what has a place is known in this ballot.
+    /// Returns whether the queue has been initialized for this ballot.
     pub(super) fn has_begun(&self, ballot: Ballot) -> bool {
         self.ballot == Some(ballot)
     }
 
-    /// This replica leads in a ballot, and these have a place in its log.
+    /// Initializes the queue for a ballot, with the batch ids that are already in the log.
     pub(super) fn begin(&mut self, ballot: Ballot, placed: IdWindow) {
         (self.ballot, self.placed) = (Some(ballot), placed);
         let placed = &self.placed;
         self.proxies.values_mut().for_each(|inbox| inbox.waiting.retain(|_, header| !placed.is_over(&header.id)));
     }
 
-    /// Takes a proposal.
+    /// Queues a proposal.
     pub(super) fn push(&mut self, header: Arc<Header>) {
         let BatchId { proxy, incarnation, sequence } = header.id;
         if self.proxies.len() >= MAX_PROXIES && !self.proxies.contains_key(&proxy) {
@@ -65,15 +64,15 @@ impl Inbox {
         }
         if incarnation == inbox.incarnation && !self.placed.is_over(&header.id) {
             inbox.waiting.insert(sequence, header);
-            // The last one goes, so that one that closes a gap always has room.
+            // Evict the highest sequence number, so that a proposal that closes a gap always fits.
             if inbox.waiting.len() > MAX_WAITING {
                 inbox.waiting.pop_last();
             }
         }
     }
 
-    /// Proxies that may have something to propose, first those behind the one that got a place last: where the order has
-    /// little room, each gets its turn.
+    /// Returns the proxies with queued proposals in round-robin order, so that each gets a turn when capacity is
+    /// scarce.
     pub(super) fn proxies(&self) -> VecDeque<u32> {
         let mut proxies: Vec<u32> =
             self.proxies.iter().filter(|(_, inbox)| !inbox.waiting.is_empty()).map(|(proxy, _)| *proxy).collect();
@@ -81,18 +80,18 @@ impl Inbox {
         proxies.into()
     }
 
-    /// How many proposals wait.
+    /// Returns the number of queued proposals.
     pub(super) fn waiting(&self) -> usize {
         self.proxies.values().map(|inbox| inbox.waiting.len()).sum()
     }
 
-    /// What a proxy has next, if it has come.
+    /// Returns a proxy's next proposal in sequence, if it has arrived.
     pub(super) fn next(&self, proxy: u32) -> Option<&Arc<Header>> {
         let (_, header) = self.proxies.get(&proxy)?.waiting.first_key_value()?;
         (self.placed.verdict(&header.id) == Verdict::Execute).then_some(header)
     }
 
-    /// What the proxy had next has its place.
+    /// Records that a proxy's next proposal has been ordered.
     pub(super) fn proposed(&mut self, proxy: u32) {
         if let Some(inbox) = self.proxies.get_mut(&proxy)
             && let Some((_, header)) = inbox.waiting.pop_first()
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxys_batches_keep_their_sequence_and_come_once() {
+    fn batches_are_released_once_and_in_sequence() {
         let mut inbox = Inbox::default();
         inbox.push(header(1, 1));
         assert_eq!(drain(&mut inbox), [(1, 1)]);
@@ -139,15 +138,15 @@ mod tests {
         assert_eq!(drain(&mut inbox), [(1, 2), (1, 3)]);
         inbox.push(header(2, 2));
         inbox.push(header(1, 4));
-        assert!(drain(&mut inbox).is_empty(), "a new process begins with 1, and the one before is over");
+        assert!(drain(&mut inbox).is_empty(), "a new incarnation starts at 1 and supersedes the old one");
         inbox.push(header(2, 1));
         assert_eq!(drain(&mut inbox), [(2, 1), (2, 2)]);
     }
 
     #[test]
-    fn what_comes_next_is_what_the_log_says_and_not_what_comes_first() {
+    fn next_sequence_number_comes_from_log() {
         let mut inbox = Inbox::default();
-        // The first ones were said to somebody who did not lead yet.
+        // The earlier proposals were sent before this replica became leader.
         inbox.push(header(1, 6));
         let mut placed = IdWindow::default();
         for sequence in 1..=4 {
@@ -156,7 +155,7 @@ mod tests {
         inbox.begin(Ballot::NONE, placed);
         assert!(inbox.has_begun(Ballot::NONE));
         assert!(drain(&mut inbox).is_empty(), "5 is missing");
-        // All that got no answer is repeated, also what has a place already.
+        // All unanswered batches are resent, including those that are already ordered.
         (3..=6).for_each(|sequence| inbox.push(header(1, sequence)));
         assert_eq!(drain(&mut inbox), [(1, 5), (1, 6)]);
         inbox.clear();
@@ -164,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn queue_is_bounded() {
         let mut inbox = Inbox::default();
         inbox.push(header(1, 1));
         inbox.proposed(7);
         (3..10_000).for_each(|sequence| inbox.push(header(1, sequence)));
         assert_eq!(inbox.proxies[&7].waiting.len(), super::MAX_WAITING);
         inbox.push(header(1, 2));
-        assert_eq!(drain(&mut inbox).len(), super::MAX_WAITING, "what closes a gap has room");
+        assert_eq!(drain(&mut inbox).len(), super::MAX_WAITING, "a proposal that closes a gap always fits");
     }
 }

@@ -1,26 +1,27 @@
-//! How long clients wait, as far as a replica can tell: what it gives to others goes by that (R4).
+//! Estimates client latency, the input of the recovery throttle (R4).
 //!
-//! Clients of other replicas wait for its disk and its thread, too. Of those it sees how long an entry takes from being accepted here to being decided.
+//! Clients of other replicas also wait for this replica's disk and thread. Their latency is estimated as the time from
+//! accepting an entry here until it is decided.
 
 use skink_engine::env::Clock;
 use skink_engine::position::Instance;
 use std::time::Duration;
 
-/// An average over the last ticks.
+/// A moving average over the last few ticks.
 #[derive(Debug, Default)]
 pub(super) struct Latency {
-    /// The waits that ended since the last tick together, and how many they are.
+    /// The sum and count of the samples since the last tick.
     ended: (Duration, u32),
     average: Option<Duration>,
 }
 
 impl Latency {
-    /// Somebody has waited so long.
+    /// Records one sample.
     pub(super) fn note(&mut self, wait: Duration) {
         self.ended = (self.ended.0 + wait, self.ended.1 + 1);
     }
 
-    /// A tick is over; `None` where nobody waited in it.
+    /// Ends a tick and returns the average, or `None` if no request was waiting during the tick.
     pub(super) fn tick(&mut self, is_any_waiting: bool) -> Option<Duration> {
         let (sum, count) = std::mem::take(&mut self.ended);
         if count > 0 {
@@ -33,27 +34,27 @@ impl Latency {
     }
 }
 
-/// That of the order's entries, whosever they are. One at a time is watched.
+/// The commit latency of Paxos log entries from any replica, sampled one entry at a time.
 #[derive(Debug, Default)]
 pub(super) struct OrderLatency {
-    /// With the time when it was accepted, by [`Clock::elapsed`].
+    /// The sampled entry and when it was accepted, according to [`Clock::elapsed`].
     watched: Option<(Instance, Duration)>,
-    /// The last one that was accepted when that was looked at.
+    /// The last accepted instance at the previous call.
     accepted: Instance,
     latency: Latency,
 }
 
 impl OrderLatency {
-    /// Before a cycle's log write: the order has entries up to here.
+    /// Records the last accepted instance, before a cycle's WAL write.
     pub(super) fn accepted(&mut self, accepted: Instance, clock: &dyn Clock) {
-        // Another leader may have cut it off.
+        // A new leader may have truncated the sampled entry.
         self.watched.take_if(|(watched, _)| *watched > accepted);
         if std::mem::replace(&mut self.accepted, accepted) < accepted && self.watched.is_none() {
             self.watched = Some((accepted, clock.elapsed()));
         }
     }
 
-    /// After it: they are decided up to here.
+    /// Records the last decided instance, after the write.
     pub(super) fn decided(&mut self, decided: Instance, clock: &dyn Clock) {
         if let Some((_, since)) = self.watched.take_if(|(watched, _)| *watched <= decided) {
             self.latency.note(clock.elapsed().saturating_sub(since));
@@ -72,7 +73,7 @@ mod tests {
     use skink_engine::env::sim::environment;
 
     #[test]
-    fn an_entry_is_waited_for_until_it_is_decided_or_cut_off() {
+    fn samples_entry_until_decided_or_truncated() {
         let (mut order, clock) = (OrderLatency::default(), environment(1, 1 << 20).2);
         let mut cycle = |accepted, decided| {
             order.accepted(Instance::new(accepted).unwrap(), &clock);

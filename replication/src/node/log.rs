@@ -1,7 +1,7 @@
-//! A node's log: payloads and ordering frames, and where the frames of cycles are.
+//! The node's WAL: appends payloads and ordering frames, and tracks the position of each cycle's frame.
 //!
-//! A frame that does not fit a full disk waits, and everything after it: the order has counted on it. Until it is
-//! written the node takes part in nothing.
+//! A frame that does not fit on a full disk is queued, along with all later ones, because Paxos already relies on it.
+//! Until it is written, the node is stalled.
 
 use crate::header::BatchId;
 use crate::paxos::{CycleNumber, Needed, OrderingFrame};
@@ -11,43 +11,43 @@ use skink_engine::log::{FrameKind, LogScan, LogWriter};
 use skink_engine::position::LogPosition;
 use std::collections::VecDeque;
 
-/// The log of a node.
+/// The WAL of a node.
 pub(super) struct NodeLog {
     writer: LogWriter,
-    /// Starts of the writes that hold the frames of cycles, since the start of the process.
+    /// For each cycle since startup, the start of the write that holds its frame.
     cycles: VecDeque<(CycleNumber, LogPosition)>,
-    /// Starts of writes, ascending.
+    /// Start positions of writes, ascending.
     writes: VecDeque<LogPosition>,
-    /// What was written before this process started is not before this.
+    /// A lower bound on the position of anything written by earlier runs.
     floor: LogPosition,
-    /// The last cycle of the process before, or the last one whose frame was appended.
+    /// The last cycle whose frame was appended, in this run or the previous one.
     appended: CycleNumber,
     durable: CycleNumber,
-    /// The disk had no room for a payload.
+    /// Whether the last payload was rejected because the disk was full.
     refused_payload: bool,
-    /// Frames that wait for room on the disk.
+    /// Frames that wait for disk space.
     blocked: VecDeque<(CycleNumber, Vec<u8>)>,
-    /// Frames behind those, which are encoded when they are written.
+    /// Frames after those, which are encoded only when they are written.
     deferred: Vec<(CycleNumber, OrderingFrame)>,
     /// Bytes of ordering frames since the last marker.
     frame_bytes: u64,
     writes_done: u64,
-    /// Ticks that found something that is not written yet.
+    /// Ticks for which unwritten data has been pending.
     waited: u64,
-    /// Ticks since the last write; `None` if a seal stands behind it.
+    /// Ticks since the last write; `None` if a seal follows it.
     unsealed: Option<u64>,
 }
 
 /// Ticks without a write after which the log is sealed.
 const IDLE: u64 = 5;
 
-/// Bytes of the ordering frames that a scan found.
+/// Returns the total bytes of the ordering frames that a scan found.
 fn frame_bytes(scan: &LogScan) -> u64 {
     scan.frames.iter().map(|frame| frame.body.len() as u64).sum()
 }
 
 impl NodeLog {
-    /// Goes on where a start found the end: what is before lies at `floor` or behind it.
+    /// Continues the WAL at the end found at startup. Earlier data that is still needed lies at or after `floor`.
     pub(super) fn new(writer: LogWriter, floor: LogPosition, scan: &LogScan, last: CycleNumber) -> NodeLog {
         NodeLog {
             writer,
@@ -67,14 +67,14 @@ impl NodeLog {
         }
     }
 
-    /// This is what the log has from processes before, and the number of its last cycle.
+    /// Takes over the result of a completed scan of earlier runs, whose last cycle is `last`.
     pub(super) fn go_on_after(&mut self, scan: &LogScan, last: CycleNumber) {
-        assert!(self.writes.is_empty() && !self.is_blocked(), "nothing is appended before the log is read");
+        assert!(self.writes.is_empty() && !self.is_blocked(), "nothing may be appended before the WAL is read");
         (self.appended, self.durable) = (last, last);
         self.frame_bytes = frame_bytes(scan);
     }
 
-    /// Makes the write with which every process begins, so that its first frame need not wait for that.
+    /// Performs the initial write of this run early, so that the first frame need not wait for it.
     pub(super) fn begin(&mut self) -> Result<(), Fault> {
         match self.writer.reserve(0) {
             Err(fault) if fault.is_transient() => Ok(()),
@@ -82,7 +82,7 @@ impl NodeLog {
         }
     }
 
-    /// Appends a payload; `None` if the disk is full.
+    /// Appends a payload and returns its position, or `None` if the disk is full.
     pub(super) fn append_payload(&mut self, _: BatchId, bytes: &[u8]) -> Result<Option<LogPosition>, Fault> {
         if self.is_blocked() {
             return Ok(None);
@@ -101,7 +101,8 @@ impl NodeLog {
         }
     }
 
-    /// Appends a cycle's frame, now or when there is room; one that is deferred, and all behind it, with the next write.
+    /// Appends a cycle's frame, now or once there is disk space. A deferred frame, and all after it, are appended with
+    /// the next write.
     pub(super) fn append_frame(
         &mut self,
         cycle: CycleNumber,
@@ -118,12 +119,12 @@ impl NodeLog {
         self.append_blocked()
     }
 
-    /// Whether frames are not even encoded yet.
+    /// Returns whether there are deferred frames, which are not yet encoded.
     pub(super) fn defers(&self) -> bool {
         !self.deferred.is_empty()
     }
 
-    /// Tries again what waits for room.
+    /// Retries the frames that wait for disk space.
     pub(super) fn append_blocked(&mut self) -> Result<(), Fault> {
         while let Some((cycle, bytes)) = self.blocked.front() {
             match self.writer.append(FrameKind::Ordering, &[bytes]) {
@@ -147,52 +148,52 @@ impl NodeLog {
         }
     }
 
-    /// Whether the disk had no room for the last payload.
+    /// Returns whether the last payload was rejected because the disk was full.
     pub(super) fn has_refused_payload(&self) -> bool {
         self.refused_payload
     }
 
-    /// There is room again, as far as anybody knows.
+    /// Clears that state, when disk space appears to be available again.
     pub(super) fn forget_refusal(&mut self) {
         self.refused_payload = false;
     }
 
-    /// Whether frames wait for room on the disk.
+    /// Returns whether frames are waiting for disk space.
     pub(super) fn is_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }
 
-    /// Whether what lies at this position can be read: what has only gathered is not in the file yet.
+    /// Returns whether the record at `position` can be read. Buffered records are not in the file yet.
     pub(super) fn is_written(&self, position: LogPosition) -> bool {
         position < self.writer.durable()
     }
 
-    /// Whether something is to be written.
+    /// Returns whether there are frames to write.
     pub(super) fn has_work(&self) -> bool {
         self.appended > self.durable || self.defers()
     }
 
-    /// For how many ticks it has waited.
+    /// Returns for how many ticks the unwritten frames have waited.
     pub(super) fn waited(&self) -> u64 {
         self.waited
     }
 
-    /// Its bytes.
+    /// Returns the number of buffered bytes.
     pub(super) fn gathered(&self) -> usize {
         self.writer.pending()
     }
 
-    /// Lets writes that are begun go on in a thread of their own.
+    /// Allows started writes to continue on a separate thread.
     pub(super) fn allow_thread(&mut self) {
         self.writer.allow_thread();
     }
 
-    /// Begins the write that [`NodeLog::write`] waits for.
+    /// Starts the write that [`NodeLog::write`] waits for.
     pub(super) fn begin_write(&mut self) -> Result<(), Fault> {
         if self.defers() { Ok(()) } else { self.writer.begin_flush() }
     }
 
-    /// Writes what has gathered. Answers with the cycle that is durable now, if that is another one.
+    /// Writes the buffered records durably. Returns the newly durable cycle, or `None` if there was nothing to write.
     pub(super) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
         if self.defers() {
             self.append_deferred()?;
@@ -208,19 +209,19 @@ impl NodeLog {
         Ok(Some(self.durable))
     }
 
-    /// Where a scan must start to meet all of this.
+    /// Returns the position at which a scan must start to cover everything in `needed`.
     pub(super) fn start_of(&self, needed: Needed) -> LogPosition {
-        // A frame that waits for room is behind the last one that has a place.
+        // A frame that waits for disk space will follow the last appended one.
         let frame = match self.cycles.binary_search_by_key(&needed.cycle.min(self.appended), |(cycle, _)| *cycle) {
             Ok(at) => self.cycles[at].1,
-            // Of the process before.
+            // The frame is from an earlier run.
             Err(_) => self.floor,
         };
         let payload = needed.payload.map(|position| self.write_of(position));
         payload.map_or(frame, |payload| payload.min(frame))
     }
 
-    /// Whether this process has appended a frame: before that, no cut lets go of anything.
+    /// Returns whether this run has appended a frame. Until then, no cut can trim the WAL.
     pub(super) fn has_own_frame(&self) -> bool {
         !self.cycles.is_empty()
     }
@@ -230,7 +231,7 @@ impl NodeLog {
         after.checked_sub(1).map_or(self.floor, |at| self.writes[at])
     }
 
-    /// What is before this position is gone.
+    /// Records that the WAL before `start` has been trimmed.
     pub(super) fn dropped(&mut self, start: LogPosition) {
         self.floor = self.floor.max(start);
         while self.writes.len() > 1 && self.writes.front().is_some_and(|write| *write < start) {
@@ -249,7 +250,7 @@ impl NodeLog {
         self.writer.next_file()
     }
 
-    /// Bytes of ordering frames since this was last asked to forget them.
+    /// Returns the bytes of ordering frames since the last call of `forget_frame_bytes`.
     pub(super) fn frame_bytes(&self) -> u64 {
         self.frame_bytes
     }
@@ -258,17 +259,17 @@ impl NodeLog {
         self.frame_bytes = 0;
     }
 
-    /// Log writes since the start.
+    /// Returns the number of WAL writes since startup.
     pub(super) fn writes_done(&self) -> u64 {
         self.writes_done
     }
 
-    /// Whether nothing was written for some ticks, or is to be.
+    /// Returns whether nothing has been written for a few ticks and nothing is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.unsealed.is_none_or(|ticks| ticks + 1 >= IDLE) && !self.is_blocked() && !self.has_work()
     }
 
-    /// Whether a frame without entries fits: one that has to wait for room takes the replica out of everything.
+    /// Returns whether a frame without entries fits on the disk. A frame that does not fit would stall the replica.
     pub(super) fn has_room_for_a_frame(&mut self) -> Result<bool, Fault> {
         match self.writer.reserve(BLOCK as u64) {
             Err(fault) if fault.is_transient() => Ok(false),
@@ -276,7 +277,7 @@ impl NodeLog {
         }
     }
 
-    /// Time passes. A log that has nothing to write is sealed, so that damage of what is before can't be taken for a torn
+    /// Advances time by one tick. Seals an idle WAL, so that corruption of its last write cannot be mistaken for a torn
     /// write.
     pub(super) fn tick(&mut self) -> Result<(), Fault> {
         self.append_blocked()?;
@@ -285,7 +286,7 @@ impl NodeLog {
         if self.unsealed < Some(IDLE) || self.has_work() { Ok(()) } else { self.seal() }
     }
 
-    /// Seals what is durable, if it is not sealed, and there is room.
+    /// Seals the durable part of the WAL, unless it is already sealed or the disk is full.
     pub(super) fn seal(&mut self) -> Result<(), Fault> {
         if self.unsealed.is_none() || self.is_blocked() {
             return Ok(());

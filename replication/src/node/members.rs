@@ -1,13 +1,14 @@
-//! Members: one replica more or one less, on both sides of a stop sign (rule 15).
+//! Membership changes: adds or removes one replica at a time, by means of a stop sign (rule 15).
 //!
 //! ```text
-//! change -> leader: stop sign -> ... executed -> a machine of the next configuration, in the same log
-//!                                            '-> a cut: whoever missed the stop sign gets that checkpoint
+//! change -> leader: stop sign -> ... executed -> a Paxos instance for the next configuration, in the same WAL
+//!                                            '-> a cut: replicas that missed the stop sign receive that checkpoint
 //! ```
 //!
-//! A replica goes over when it has executed the stop sign, or with a checkpoint from behind it. From then on it takes no
-//! part in what was before, so that it need not remember it. One that was cut off meanwhile hears from others that they
-//! are further, and asks for a checkpoint; so does one that was added, which has nothing of before, unless it can jump to a donor's cut.
+//! A replica switches configuration when it has executed the stop sign or installed a checkpoint from after it. From
+//! then on it takes no part in the old configuration, so it need not remember it. A replica that was partitioned
+//! meanwhile learns that its peers are in a later configuration and requests a checkpoint. So does a newly added
+//! replica, which has no earlier state, unless it can jump to a donor's cut.
 
 use super::message::PeerMessage;
 use super::{Channel, Node, Output};
@@ -22,22 +23,22 @@ use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Is told what became of a change: it is in force here, or why not.
+/// Callback for the outcome of a membership change: success once it is in effect on this replica, or an error.
 pub type ChangeReply = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
-/// Ticks after which a change that is not in force is handed in again.
+/// Ticks after which a change that is not yet in effect is submitted again.
 const REPEAT: u64 = 50;
-/// Ticks in which a replica that heard of a later configuration executes nothing, before it asks for a checkpoint: most
-/// get there by themselves.
+/// Ticks without execution progress, after hearing of a later configuration, before a checkpoint is requested. Most
+/// replicas get there from the log alone.
 const PATIENCE: u64 = 100;
-/// Ticks between two questions for a checkpoint.
+/// Ticks between two checkpoint requests.
 const ASK: u64 = 50;
 
-/// Ticks for which a change is put off, and not refused, while too few are known to have the whole state. What peers say is a moment
-/// old, and what was handed over to one of them is on its disk a moment after it serves.
+/// Ticks for which a change is postponed rather than rejected while too few replicas are known to have the full state.
+/// Status reports lag a little, and a hand-off becomes durable shortly after its receiver starts serving.
 const SETTLING: u64 = 3 * REPEAT;
 
-/// A change that somebody here waits for.
+/// A change that a local client waits for.
 struct Pending {
     change: MembershipChange,
     reply: ChangeReply,
@@ -46,40 +47,41 @@ struct Pending {
     proposed_in: Option<Ballot>,
 }
 
-/// What is under way with the members.
+/// The state of membership changes.
 #[derive(Default)]
 pub(super) struct Members {
     pending: Option<Pending>,
-    /// The first and the last tick at which this leader has put off a change.
+    /// The first and the last tick at which this leader postponed a change.
     put_off: Option<(u64, u64)>,
-    /// Peers that take part in a later configuration, and which.
+    /// Peers that are in a later configuration, with its id.
     ahead: BTreeMap<ReplicaId, u32>,
-    /// Peers that have told of members after this replica's removal.
+    /// Peers that have reported a configuration from after this replica's removal.
     know_of_removal: BTreeSet<ReplicaId>,
-    /// What was executed when it was looked at last, and when that was.
+    /// The last executed instance, and the tick at which it was last seen to change.
     progress: (Instance, u64),
     asked: u64,
     tries: usize,
-    /// It was said that this replica waits to be added.
+    /// Whether the warning that this replica must be added again has been logged.
     is_waiting: bool,
-    /// Payloads in the log of configurations that are over: others may still ask for them.
+    /// WAL positions of payloads from earlier configurations, which peers may still request.
     earlier_payloads: FxHashMap<BatchId, LogPosition>,
 }
 
 impl Members {
-    /// Whether a change that can't be made now is left to be handed in again.
+    /// Returns whether a change that cannot be made now should be postponed until it is resubmitted.
     fn puts_off(&mut self, now: u64) -> bool {
         let first = self.put_off.filter(|(_, last)| now <= last + 2 * REPEAT).map_or(now, |(first, _)| first);
         self.put_off = (now < first + SETTLING).then_some((first, now));
         self.put_off.is_some()
     }
 
-    /// Whether a peer takes part in a later configuration. It may have been added since, and be the only one that has the state.
+    /// Returns whether a peer is in a later configuration. It may have been added since, and be the only one with the
+    /// state.
     pub(super) fn is_ahead(&self, peer: ReplicaId) -> bool {
         self.ahead.contains_key(&peer)
     }
 
-    /// Whether any peer does: nothing is ordered for this replica before it has gone over, too.
+    /// Returns whether any peer is in a later configuration. This replica cannot commit until it has switched too.
     pub(super) fn have_changed(&self) -> bool {
         !self.ahead.is_empty()
     }
@@ -98,18 +100,18 @@ impl Members {
 }
 
 impl Node {
-    /// The members in force here.
+    /// Returns the configuration in effect on this replica.
     pub fn configuration(&self) -> &Configuration {
         self.protocol.configuration()
     }
 
-    /// Whether this replica was removed: it takes part no more.
+    /// Returns whether this replica has been removed from the cluster.
     pub fn is_removed(&self) -> bool {
         !self.protocol.is_member()
     }
 
-    /// Whether it should ask around which members there are: it reaches no majority, or nobody who leads, or it was removed and
-    /// does not know who else knows that.
+    /// Returns whether this replica should query its peers for the membership: it reaches no quorum or no leader, or it
+    /// was removed and does not know which members are aware of that.
     pub fn is_looking(&self) -> bool {
         if self.is_removed() {
             return !self.awaited().is_empty();
@@ -117,7 +119,8 @@ impl Node {
         !self.reaches_majority() || !self.reaches_leader()
     }
 
-    /// The members whom it should ask which members there are, and so tell: one without a session may know none of those who are left.
+    /// Returns the members to query for the membership, which also informs them of it. A member without a session may
+    /// know none of the remaining ones.
     pub fn whom_to_ask(&self) -> Vec<ReplicaId> {
         let asks_all = self.is_looking();
         let has_news = self.configuration().id() > 1 && !self.is_removed();
@@ -134,14 +137,14 @@ impl Node {
         self.leader().is_some_and(|leader| self.reaches(leader))
     }
 
-    /// One that was removed, or has lost its disk, talks too, and does not count.
+    /// Returns whether a member is reachable and can vote. One that was removed or lost its disk does not count.
     fn reaches(&self, member: ReplicaId) -> bool {
         member == self.own || self.sessions.contains_key(&member) && self.statuses.has_vote(member)
     }
 
     // ---- changes ----
 
-    /// Changes the members; the answer comes when that is in force here.
+    /// Requests a membership change. `reply` is called once the change is in effect on this replica, or has failed.
     pub fn change_members(&mut self, change: MembershipChange, reply: ChangeReply) {
         if let Some(objection) = self.objection_to(&change) {
             return reply(Err(objection));
@@ -150,7 +153,7 @@ impl Node {
         self.hand_in_change();
     }
 
-    /// Why this replica would refuse the change now, if it would.
+    /// Returns why this replica would reject the change now, if it would.
     pub fn objection_to(&self, change: &MembershipChange) -> Option<WriteError> {
         if let Some(refusal) = self.refusal() {
             return Some(refusal.into());
@@ -158,30 +161,30 @@ impl Node {
         if self.members.pending.is_some() {
             return Some(WriteError::rejected(ChangeError::UnderWay));
         }
-        // It would not see the change come into force.
+        // During a hand-off this replica would not see the change take effect.
         if self.handoffs.is_open() {
             return Some(WriteError::rejected(
-                "this replica is being handed the state: use another one, or wait until it serves",
+                "this replica is recovering by hand-off: use another replica, or wait until it is serving",
             ));
         }
         let error = change.stop_sign(self.configuration()).err()?;
-        let is_behind = "the members have changed, and this replica has not got there yet: use another one";
+        let is_behind = "the membership has changed and this replica has not caught up: use another replica";
         Some(WriteError::rejected(if self.members.have_changed() { is_behind.into() } else { error.to_string() }))
     }
 
-    /// Whether somebody here waits for a change: it is handed in again and again.
+    /// Returns whether a local client waits for a change, which is resubmitted periodically.
     pub fn awaits_change(&self) -> bool {
         self.members.pending.is_some()
     }
 
-    /// Hands the change to whoever leads.
+    /// Submits the pending change to the leader.
     pub(super) fn hand_in_change(&mut self) {
         let leader = self.leader();
         let Some(pending) = &mut self.members.pending else { return };
         pending.proposed_in = pending.proposed_in.or(leader.map(|_| self.protocol.promise()));
         let change = pending.change.clone();
         match leader {
-            // A removal that waits for the others to know of it.
+            // A removal that is only waiting for the other members to apply it.
             _ if change.is_in_force(self.configuration()) => {}
             Some(leader) if leader == self.own => {
                 if let Err(error) = self.propose_change(&change) {
@@ -189,7 +192,7 @@ impl Node {
                 }
             }
             Some(leader) => self.send(leader, Channel::Control, &PeerMessage::Change(change)),
-            // With the next leader.
+            // Submitted once there is a leader.
             None => {}
         }
     }
@@ -214,7 +217,7 @@ impl Node {
         }
         let next = change.stop_sign(self.configuration())?;
         match self.protocol.stop_sign() {
-            // Handed in again.
+            // A resubmission.
             Some(stop_sign) if stop_sign == next => return Ok(()),
             Some(_) => return Err(ChangeError::UnderWay),
             None => {}
@@ -223,23 +226,23 @@ impl Node {
         change.check_reach(&next, has_vote)?;
         let is_whole = |member| match member == self.own {
             true => self.is_up_to_date() && self.has_saved_all(),
-            // One that hangs, or has lost its power, has its session for seconds more.
+            // A replica that hangs or has lost power keeps its session for a few more seconds.
             false => self.statuses.serves_now(member) && self.statuses.has_all(member, self.configuration().start()),
         };
         if let Err(error) = change.check_state(&next, is_whole) {
             return if self.members.puts_off(self.now) { Ok(()) } else { Err(error) };
         }
         self.members.put_off = None;
-        tracing::info!(?change, configuration = next.configuration, "the members change");
+        tracing::info!(?change, configuration = next.configuration, "proposing a membership change");
         self.is_stirred = true;
         self.protocol.try_reconfigure(&next).map_err(|_| ChangeError::UnderWay)
     }
 
-    /// A peer's client changes the members.
+    /// Handles a membership change forwarded by a peer.
     pub(super) fn change_asked(&mut self, peer: ReplicaId, change: &MembershipChange) {
         let configuration = self.configuration().id();
         match self.propose_change(change) {
-            // It is handed in again, to another one.
+            // The peer resubmits the change to the new leader.
             Ok(()) | Err(ChangeError::NotLeader) => {}
             Err(error) => {
                 let why = error.to_string();
@@ -248,7 +251,7 @@ impl Node {
         }
     }
 
-    /// The leader does not make the change. That it is in force already, there or here, is no answer.
+    /// Handles the leader's rejection of a change. Ignores it if the change is already in effect, there or here.
     pub(super) fn change_refused(&mut self, configuration: u32, why: String) {
         let is_in_force = |pending: &Pending| pending.change.is_in_force(self.configuration());
         if configuration == self.configuration().id() && !self.members.pending.as_ref().is_some_and(is_in_force) {
@@ -256,35 +259,35 @@ impl Node {
         }
     }
 
-    // ---- going over ----
+    // ---- switching configuration ----
 
-    /// The last entry of a configuration was executed.
+    /// Handles an executed stop sign, the last entry of a configuration.
     pub(super) fn stop_sign_passed(&mut self, at: Instance, stop_sign: &StopSign) -> Result<(), Fault> {
         if stop_sign.configuration > self.configuration().id() {
             let start = if self.options.order.rules.hold(Rule::ContinueInstances) { at } else { Instance::ZERO };
             let Some(next) = Configuration::after(stop_sign, start) else {
-                return Err(Fault::Refused(format!("the members after instance {at} can't be")));
+                return Err(Fault::Refused(format!("invalid membership in the stop sign at instance {at}")));
             };
             self.digests.note_end(self.protocol.configuration().clone(), at);
             self.go_over(next, None);
         }
-        // A start may find several configurations in the log: only the last one can have a checkpoint.
+        // At startup the WAL may span several configurations. Only the last one can have a checkpoint.
         if self.configuration().start() == at {
             self.cut(at, Vec::new(), 0);
         }
         Ok(())
     }
 
-    /// Takes part in a later configuration from now on: everything before it was executed, or a checkpoint of it
-    /// installed, or this replica has no vote in any.
+    /// Switches to a later configuration. Either everything before it has been executed, or a checkpoint of it has been
+    /// installed, or this replica is not a voter.
     pub(super) fn go_over(&mut self, next: Configuration, checkpoint: Option<CheckpointFacts>) {
         let incarnation = self.incarnation;
         let start = if self.protocol.is_silent() { Start::Lost { incarnation } } else { Start::Known { incarnation } };
         let leader = self.leader();
         let members: Vec<String> = next.members().iter().map(ToString::to_string).collect();
-        tracing::info!(configuration = next.id(), members = members.join(", "), "the members have changed");
+        tracing::info!(configuration = next.id(), members = members.join(", "), "membership changed");
         for gone in self.protocol.configuration().members().iter().filter(|member| !next.has_member(**member)) {
-            // Nothing that it says is heard from now on, and it may be added again.
+            // Its messages are ignored from now on, and it may be added again later.
             self.statuses.lost(*gone);
         }
         self.members.earlier_payloads.extend(self.protocol.take_payloads());
@@ -294,7 +297,7 @@ impl Node {
         let own = self.configuration().id();
         self.members.ahead.retain(|_, configuration| *configuration > own);
         self.inbox.clear();
-        // Ballots of different members can't be compared.
+        // Ballots of different configurations cannot be compared.
         self.proposed_in = Ballot::NONE;
         for (peer, session) in self.sessions.clone() {
             let (session, incarnation) = (session.number, session.incarnation);
@@ -314,8 +317,9 @@ impl Node {
         self.is_stirred = true;
     }
 
-    /// Answers a change that is in force. A removal waits until those who stay can go on without the one that goes: whoever asked is
-    /// going to stop it, and of those that still take part in what was before it may be needed for a majority.
+    /// Answers the pending change if it is in effect. A removal waits until the remaining members can continue without
+    /// the removed one: the operator will stop it next, and members still in the old configuration may need it for a
+    /// quorum.
     fn end_change_in_force(&mut self) {
         let Some(Pending { change, .. }) = &self.members.pending else { return };
         if !change.is_in_force(self.configuration()) {
@@ -325,7 +329,7 @@ impl Node {
             MembershipChange::Add { replica, address } => match self.configuration().address(*replica) {
                 Some(other) if other != address => {
                     self.end_change(Err(WriteError::rejected(format!(
-                        "replica {replica} was added meanwhile, with the address {other}"
+                        "replica {replica} has already been added with address {other}"
                     ))));
                 }
                 _ => self.end_change(Ok(())),
@@ -339,7 +343,7 @@ impl Node {
         self.behind().count() + self.configuration().majority() <= self.configuration().members().len()
     }
 
-    /// Members that are not known to have gone over to this configuration.
+    /// Returns the members that are not known to have switched to this configuration.
     fn behind(&self) -> impl Iterator<Item = ReplicaId> {
         let configuration = self.configuration();
         let is_behind =
@@ -348,15 +352,16 @@ impl Node {
         others.filter(|member| !self.members.know_of_removal.contains(member))
     }
 
-    /// Whom this replica must hear of, though it is no member any more: somebody here waits until they have gone over, or
-    /// they may need its checkpoint for that.
+    /// Returns the members that this removed replica must still hear from, because a local client waits for them to
+    /// switch configuration or they may need its checkpoint to do so.
     pub fn awaited(&self) -> Vec<ReplicaId> {
         let may_help = self.members.pending.is_some() || self.executed() >= self.configuration().start();
         let is_needed = self.is_removed() && may_help && !self.has_majority_gone_over();
         if is_needed { self.behind().collect() } else { Vec::new() }
     }
 
-    /// Who led goes on leading, or else the first member: an election would take some timeouts.
+    /// Lets the previous leader, or else the first member, campaign at once. A normal election would take several
+    /// timeouts.
     fn campaign_first(&mut self, leader: Option<ReplicaId>) {
         let members = self.configuration().members();
         let first = leader.filter(|leader| members.contains(leader)).or(members.first().copied());
@@ -365,7 +370,7 @@ impl Node {
         }
     }
 
-    /// A peer takes part in this configuration.
+    /// Records that a peer is in the given configuration.
     pub(super) fn heard_of(&mut self, peer: ReplicaId, configuration: u32) {
         if configuration > self.configuration().id() && !self.is_removed() {
             if self.members.ahead.is_empty() {
@@ -375,29 +380,29 @@ impl Node {
         }
     }
 
-    /// Another replica tells which members there are. Answers with whether to go over to them at once: this replica has no
-    /// vote yet, so that it may. It must be durable that it is a member of them before it does.
+    /// Handles a configuration reported by a peer. Returns whether to switch to it at once, which is allowed only while
+    /// this replica is not a voter. The caller must first record the new membership durably.
     pub fn discovered(&mut self, peer: ReplicaId, configuration: &Configuration) -> bool {
         if self.is_removed() && configuration.id() >= self.configuration().id() {
             self.members.know_of_removal.insert(peer);
         }
-        // Who finds no majority asks again.
+        // If the report is ignored for now, a replica without a quorum asks again.
         if configuration.id() <= self.configuration().id() || self.is_removed() || self.has_unread_log() {
             return false;
         }
         if !configuration.has_member(self.own) {
             if self.protocol.is_silent() {
-                // With a new disk, and let in by one that does not know of its removal yet.
+                // This replica has a new disk, and was admitted by a peer that did not know of its removal yet.
                 if !std::mem::replace(&mut self.members.is_waiting, true) {
                     tracing::warn!(%peer, "this replica was removed: to add it again, restart it with an empty data directory and run skink replica add");
                 }
                 return false;
             }
-            // Until a majority of them have gone over, the others may need its vote for that.
+            // Until a quorum of the new configuration has switched, the members may need this replica's vote to do so.
             self.members.know_of_removal.insert(peer);
             let is_next = configuration.id() == self.configuration().id() + 1;
             if !is_next || self.members.know_of_removal.len() >= configuration.majority() {
-                tracing::error!(%peer, "this replica was removed from the cluster while it was away");
+                tracing::error!(%peer, "this replica was removed from the cluster while it was offline");
                 self.go_over(configuration.clone(), None);
             }
             return false;
@@ -406,7 +411,7 @@ impl Node {
         self.protocol.is_silent()
     }
 
-    /// Goes over to members, without having a vote in anything.
+    /// Switches to a later configuration, if this replica is not a voter yet.
     pub fn join(&mut self, configuration: Configuration) {
         if self.protocol.is_silent() && configuration.id() > self.configuration().id() {
             self.go_over(configuration, None);
@@ -425,13 +430,14 @@ impl Node {
                 let behind: Vec<String> = self.behind().map(|member| member.to_string()).collect();
                 self.end_change(Err(WriteError::Uncertain(match is_in_force {
                     true => format!(
-                        "replica {} is no member any more, but within {ms} ms too few of the others have said that they know; \
-                         before you stop it, see SHOW REPLICAS at replica {}",
+                        "replica {} has been removed, but too few of the other replicas confirmed that within {ms} ms; \
+                         before you stop it, check SHOW REPLICAS on replica {}",
                         change.replica(),
                         behind.join(", ")
                     ),
                     false if self.members.have_changed() => format!(
-                        "the members have changed, and this replica has not got there within {ms} ms: see SHOW REPLICAS at another one"
+                        "the membership has changed and this replica has not caught up within {ms} ms: check SHOW \
+                         REPLICAS on another replica"
                     ),
                     false => format!("the change did not take effect here within {ms} ms (see SHOW REPLICAS)"),
                 })));
@@ -442,11 +448,11 @@ impl Node {
         self.ask_for_state();
     }
 
-    /// Asks for a checkpoint where the log alone leads nowhere.
+    /// Requests a checkpoint if the log alone cannot bring this replica into the current configuration.
     fn ask_for_state(&mut self) {
         let is_all_decided = || self.protocol.decided() == self.protocol.accepted();
         if self.handoffs.has_donor() && self.protocol.stop_sign().is_some() && is_all_decided() {
-            // Nothing is executed before that is over, and then all up to the change.
+            // Nothing is executed until the hand-off completes; execution then reaches the stop sign by itself.
             self.members.progress.1 = self.now;
             return;
         }
@@ -476,7 +482,7 @@ impl Node {
         }
     }
 
-    /// Whether the state up to the start of the configuration is missing: this replica was added.
+    /// Returns whether the state up to the start of the configuration is missing, as on a newly added replica.
     pub(super) fn lacks_start(&self) -> bool {
         self.executed() < self.configuration().start() && !self.execution.goes_on()
     }

@@ -1,16 +1,16 @@
-//! What replicas say to each other, and its encoding.
+//! The messages between replicas, and their encoding.
 //!
 //! | offset | bytes | field |
 //! | --- | --- | --- |
-//! | 0 | 1 | version of the session |
+//! | 0 | 1 | wire version of the session |
 //! | 1 | 1 | kind |
-//! | 2 | | by kind: postcard of the fields; of a payload and of a part of a file, then the bytes as they are |
+//! | 2 | | postcard encoding of the kind's fields; for a payload or a file chunk, followed by the raw bytes |
 //!
-//! A field that changes, or a kind that is new, is a new version of all of it ([`WireVersion`]): where a session has an older one,
-//! the message is encoded as that has it, or not sent.
+//! Changing a field or adding a kind requires a new [`WireVersion`]. In a session with an older version, a message is
+//! encoded in that version's format or not sent.
 //!
-//! Peers are authenticated, and still may send anything: what can't be decoded is an error, and nothing is allocated
-//! on the word of a length.
+//! Peers are authenticated, but their input is not trusted: undecodable input is an error, and no allocation is sized
+//! by a length field.
 
 use super::divergence::LogSummary;
 use super::handoff::message::Handoff;
@@ -27,50 +27,50 @@ use skink_engine::position::Instance;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Bytes of a message of the order from which on its headers keep their digests in it: all that a replica has missed may come in one, and new
-/// memory for it would take longer than to fetch it.
+/// Size in bytes from which the headers of a Paxos message borrow their digests from it instead of copying them. One
+/// message can hold everything that a replica missed, and allocating for that would take longer than receiving it.
 const SHARED_LEN: usize = 64 << 10;
 
 /// A message between replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Of the order.
+    /// A Paxos message.
     Order(Envelope),
-    /// Batches of the sender's clients, for the leader to give places to. Their payloads come by themselves.
+    /// Headers of the sender's batches, for the leader to order. Their payloads are sent separately.
     Propose(Vec<Arc<Header>>),
     /// A payload.
     Payload {
-        /// Whose.
+        /// The batch that it belongs to.
         id: BatchId,
         /// Its bytes.
         bytes: Bytes,
     },
-    /// Asks for something that is missing.
+    /// Requests a missing payload or a checkpoint.
     Ask(Request),
-    /// Asks for the payload of an old batch, which no client waits for.
+    /// Requests the payload of an old batch, which no client waits for.
     AskOld {
-        /// Whose.
+        /// The batch.
         id: BatchId,
-        /// Its place in the order.
+        /// Its position in the replicated log.
         instance: Instance,
     },
-    /// How the sender stands, and what its clock says, in milliseconds since 1970.
+    /// The sender's status, and its clock in milliseconds since the Unix epoch.
     Status(ReplicaStatus, u64),
     /// The sender's active alarms, whenever they change.
     Alarms(AlarmSet),
-    /// What the sender's state adds up to at an instance (S3).
+    /// The digest of the sender's state at an instance (S3).
     Digest(StateDigest),
-    /// A part of a checkpoint, for a replica that is too far behind.
+    /// A message of a checkpoint transfer to a replica that is too far behind.
     Transfer(Transfer),
-    /// A step of a hand-off.
+    /// A hand-off message.
     Handoff(Handoff),
-    /// A client of the sender changes the members.
+    /// A membership change requested by a client of the sender.
     Change(MembershipChange),
-    /// The leader does not make the change.
+    /// The leader rejects a membership change.
     ChangeRefused {
         /// The configuration that it would have changed.
         configuration: u32,
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// What the sender has decided; the first message of a session.
@@ -82,46 +82,46 @@ pub enum PeerMessage {
 /// The sum of the segments' digests at an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDigest {
-    /// Where the cut is.
+    /// The instance of the cut.
     pub instance: Instance,
     /// The sum.
     pub digest: u64,
 }
 
-/// A step of the transfer of a checkpoint. The donor's come in order, on one connection.
+/// A message of a checkpoint transfer. The donor's messages arrive in order, on one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Transfer {
-    /// It begins: the donor's manifest, as its file.
+    /// Starts the transfer with the donor's manifest, in its file format.
     Begin {
         /// The manifest's bytes.
         manifest: Bytes,
     },
     /// Bytes of a segment's file.
     Part {
-        /// The last instance of the checkpoint that it is of.
+        /// The last instance of the checkpoint.
         instance: Instance,
         /// The segment.
         segment: u16,
-        /// Where in the file.
+        /// The byte offset in the file.
         offset: u64,
         /// The bytes.
         bytes: Bytes,
     },
-    /// No more is sent: everything was, unless it is damaged or declined.
+    /// Ends the transfer. Everything has been sent, unless the checkpoint is corrupt or was declined.
     End {
         /// The last instance of the checkpoint.
         instance: Instance,
     },
-    /// From the receiver: the rest is of no use to it.
+    /// The receiver declines the rest of the checkpoint.
     Declined {
         /// The last instance of the checkpoint.
         instance: Instance,
     },
 }
 
-/// Why a message can't be decoded.
+/// Why a message cannot be decoded.
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
-#[error("a message can't be decoded: {0}")]
+#[error("cannot decode message: {0}")]
 pub struct PeerMessageError(String);
 
 mod kind {
@@ -152,7 +152,7 @@ struct PartHead {
 }
 
 impl PeerMessage {
-    /// Its bytes in a session of this version, in two parts: long ones are not copied.
+    /// Encodes the message for a session of this version, as a head and a body so that a large body is not copied.
     pub fn encode(&self, version: WireVersion) -> (Vec<u8>, Bytes) {
         let head = |kind| vec![version.get(), kind];
         let none = Bytes::new();
@@ -196,14 +196,14 @@ impl PeerMessage {
         }
     }
 
-    /// Reads one that came in a session of this version.
+    /// Decodes a message received in a session of this version.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the message is malformed or has another version.
     pub fn decode(body: &Bytes, version: WireVersion) -> Result<PeerMessage, PeerMessageError> {
-        let [found, kind, ..] = body[..] else { return Err(PeerMessageError("it is cut off".into())) };
+        let [found, kind, ..] = body[..] else { return Err(PeerMessageError("truncated".into())) };
         if found != version.get() {
-            return Err(PeerMessageError(format!("it is of version {found}, and version {version} is spoken")));
+            return Err(PeerMessageError(format!("got version {found}, but the session uses version {version}")));
         }
         let rest = body.slice(2..);
         Ok(match kind {
@@ -225,7 +225,7 @@ impl PeerMessage {
             kind::STATUS => {
                 let (status, time_ms): (ReplicaStatus, u64) = whole(&rest)?;
                 if status.decided >= Instance::MAX {
-                    return Err(PeerMessageError(format!("no order goes on behind instance {}", status.decided)));
+                    return Err(PeerMessageError(format!("decided instance {} is out of range", status.decided)));
                 }
                 PeerMessage::Status(status, time_ms)
             }
@@ -259,7 +259,7 @@ fn split<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<(T, Bytes), PeerMes
 fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError> {
     match split(bytes)? {
         (value, rest) if rest.is_empty() => Ok(value),
-        (_, rest) => Err(PeerMessageError(format!("{} bytes too many", rest.len()))),
+        (_, rest) => Err(PeerMessageError(format!("{} trailing bytes", rest.len()))),
     }
 }
 
@@ -280,7 +280,7 @@ fn headers(bytes: &Bytes) -> Result<Vec<Arc<Header>>, PeerMessageError> {
         headers.push(Arc::new(header));
         rest = after;
     }
-    if rest.is_empty() { Ok(headers) } else { Err(PeerMessageError(format!("{} bytes too many", rest.len()))) }
+    if rest.is_empty() { Ok(headers) } else { Err(PeerMessageError(format!("{} trailing bytes", rest.len()))) }
 }
 
 #[cfg(test)]

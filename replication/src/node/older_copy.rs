@@ -1,9 +1,9 @@
-//! A data directory that was put back to an older copy of itself, as by a machine's snapshot. It knows neither which ids its batches
-//! had since, nor what it had voted for.
+//! Rollback detection: recognizes a data directory that was reverted to an older copy, for example by a VM snapshot.
+//! Such a directory has forgotten both the batch ids used since and its votes.
 //!
-//! A batch that gets an id again is taken for the one that had it: it is never executed, though its client may hear that it was. So as soon as
-//! the order, or a state that comes from another replica, has a batch of this one that it did not make, the replica stops, and does not start on that
-//! directory again.
+//! A batch that reuses an id is treated as a duplicate: it is never executed, although its client may be told that it
+//! was. So as soon as the Paxos log, or a state from another replica, contains a batch attributed to this replica that
+//! it did not create, the replica stops and refuses to start on that directory again.
 
 use super::Node;
 use crate::header::BatchId;
@@ -11,18 +11,20 @@ use crate::paxos::{Delivered, DeliveredContent, ReplicaId};
 use skink_engine::catalog::Catalog;
 use skink_engine::error::Fault;
 
-/// The catalog's fact.
+/// The catalog key that marks a rolled-back directory.
 const FACT: &str = "older-copy";
 
 fn refusal(own: ReplicaId) -> Fault {
     Fault::Refused(format!(
-        "this data directory is an older copy of what replica {own} had: others have batches of it that it does not know, and it may have forgotten \
-         what a majority counted on; start the replica with an empty directory"
+        "this data directory is an older copy of replica {own}'s: the cluster has batches from this replica that the \
+         directory has no record of, and it may have lost acknowledged votes; start the replica with an empty directory"
     ))
 }
 
+/// Checks that the data directory is not marked as rolled back.
+///
 /// # Errors
-/// It was found out before.
+/// Fails if an earlier run detected a rollback.
 pub(super) fn check(catalog: &Catalog, own: ReplicaId) -> Result<(), Fault> {
     if catalog.get(FACT).is_some() { Err(refusal(own)) } else { Ok(()) }
 }
@@ -32,10 +34,10 @@ impl Node {
         id.proxy >> 16 == u32::from(self.own.get())
     }
 
-    /// Looks at what is delivered before it is executed.
+    /// Checks delivered entries for signs of a rollback before they are executed.
     ///
     /// # Errors
-    /// A batch of this replica is none that it made.
+    /// Fails if a batch is attributed to this replica but was not created by it.
     pub(super) fn check_delivered(&self, delivered: &[Delivered]) -> Result<(), Fault> {
         let is_known = |it: &Delivered| match &it.content {
             DeliveredContent::Header { header, .. } => {
@@ -46,10 +48,10 @@ impl Node {
         if delivered.iter().all(is_known) { Ok(()) } else { Err(self.stop_for_good()) }
     }
 
-    /// The same, of a state that came from another replica.
+    /// Checks a state received from another replica for signs of a rollback.
     ///
     /// # Errors
-    /// It has a batch of this replica that it did not make.
+    /// Fails if the state includes a batch that is attributed to this replica but was not created by it.
     pub(super) fn check_ids(&self) -> Result<(), Fault> {
         let last = self.execution.progress.ids.last_batches();
         let is_known = |id: BatchId| !self.is_of_own_proxy(&id) || self.batches.can_have_used(&id);
@@ -59,7 +61,7 @@ impl Node {
     fn stop_for_good(&self) -> Fault {
         let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog());
         if let Err(fault) = catalog.and_then(|catalog| catalog.put(FACT, &[])) {
-            tracing::error!(%fault, "it can't be noted that this data directory must not be used again");
+            tracing::error!(%fault, "cannot mark this data directory as rolled back; do not use it again");
         }
         refusal(self.own)
     }

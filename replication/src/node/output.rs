@@ -1,4 +1,4 @@
-//! What a node wants done by its runtime, in this order.
+//! The outputs of a node, which its runtime must perform in order.
 
 use super::ChangeReply;
 use crate::batch::{BatchOutcome, Refusal, WriteError};
@@ -12,60 +12,61 @@ use skink_engine::position::Instance;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// A connection of a session.
+/// One of the connections of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channel {
-    /// The order's messages, and what is small.
+    /// Carries Paxos messages and other small messages.
     Control,
-    /// What is large: it must not delay the others.
+    /// Carries large messages, so that they do not delay control traffic.
     Payload,
 }
 
-/// Which reads of a question something is told of.
+/// The reads of a read batch ([`Question`]) that a notification applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Passes {
-    /// All that it was not told of before.
+    /// All reads not covered by an earlier notification.
     Rest,
-    /// Those with these numbers, from 0; possibly none: then the question is known, and its reads are told of one by one.
+    /// The reads with these zero-based indexes. An empty list announces that the reads of this batch will be released
+    /// individually.
     Some(Vec<usize>),
 }
 
-/// From which states reads may be answered. Something may be executed ahead of order in all but the present one.
+/// The states from which released reads may be answered. Any later state may include out-of-order execution.
 #[derive(Debug, Clone)]
 pub enum View {
-    /// From the present one, or any later one.
+    /// The current state or any later one.
     Later,
-    /// The same, as long as this is there: of several keys, a later state could show a new version of one, and not yet what
-    /// came before it of another. Nothing is executed ahead of order meanwhile.
+    /// The current state or a later one, while this guard is held. The guard pauses out-of-order execution, which could
+    /// otherwise show a multi-key read a new version of one key without an earlier write to another.
     Held(Arc<()>),
-    /// From the present one, while the teller runs: it is ahead of what is executed in order, so that there may be an older
-    /// one next.
+    /// Only the current state, during the callback. The state is ahead of in-order execution, so an older one may
+    /// replace it.
     Now,
 }
 
-/// Is told which reads may be answered, and from which states; or that they never may.
+/// Read callback: receives which reads may be answered and from which states, or the reason why they are refused.
 pub type TellReads = Arc<dyn Fn(Passes, Result<View, Refusal>) + Send + Sync>;
 
 /// A key that is read.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadKey {
-    /// Its hash, as the engine has it.
+    /// The engine's hash of the key.
     pub hash: KeyHash,
     /// The key.
     pub key: Bytes,
 }
 
-/// What a read touches.
+/// The read set of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touches {
-    /// These keys, each once.
+    /// These keys, without duplicates.
     Keys(SmallVec<[ReadKey; 1]>),
-    /// Any.
+    /// Potentially any key.
     Everything,
 }
 
 impl Touches {
-    /// What a command touches.
+    /// Returns the keys that a command accesses.
     pub fn of(command: &Command, hash: impl Fn(&[u8]) -> KeyHash) -> Touches {
         let mut keys: SmallVec<[&Bytes; 1]> = SmallVec::new();
         match command.footprint(&mut |key, _| keys.push(key)) {
@@ -74,7 +75,7 @@ impl Touches {
         }
     }
 
-    /// These keys.
+    /// Builds a read set from keys, removing duplicates.
     pub fn keys(keys: impl IntoIterator<Item = Bytes>, hash: impl Fn(&[u8]) -> KeyHash) -> Touches {
         let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey { hash: hash(&key), key }).collect();
         keys.sort_unstable();
@@ -82,58 +83,58 @@ impl Touches {
         Touches::Keys(keys)
     }
 
-    /// Whether it is more than one key.
+    /// Returns whether the read may access more than one key.
     pub fn is_wide(&self) -> bool {
         !matches!(self, Touches::Keys(keys) if keys.len() <= 1)
     }
 }
 
-/// Reads that are asked for together.
+/// A read batch: reads that are submitted together.
 pub struct Question {
-    /// What each of them touches.
+    /// The read set of each read.
     pub touches: Vec<Touches>,
-    /// Whether the state as it is here will do, be it old: then they wait only until nothing is executed in parallel.
+    /// Whether the local, possibly stale, state suffices. The reads then wait only for parallel execution to pause.
     pub is_present: bool,
-    /// Is told of each of them once.
+    /// The callback, which is notified exactly once for each read.
     pub tell: TellReads,
 }
 
-/// Something to do.
+/// An action for the runtime to perform.
 pub enum Output {
-    /// Send a message in a session, if that is still open.
+    /// Send a message in a session, if the session is still open.
     Send {
-        /// To whom.
+        /// The recipient.
         peer: ReplicaId,
-        /// In which session.
+        /// The session.
         session: SessionNumber,
-        /// On which of its connections.
+        /// The connection of the session to use.
         channel: Channel,
         /// The message's first bytes.
         head: Vec<u8>,
-        /// Its other bytes.
+        /// The remaining bytes.
         body: Bytes,
     },
-    /// Send a heartbeat in the session that is open, if any is: it is encoded as its version has it.
+    /// Send a heartbeat in the open session, if there is one, encoded for that session's wire version.
     Heartbeat {
-        /// To whom.
+        /// The recipient.
         peer: ReplicaId,
         /// The message.
         heartbeat: Heartbeat,
     },
     /// End a session, and open a new one.
     RestartSession {
-        /// With whom.
+        /// The peer.
         peer: ReplicaId,
         /// The session.
         session: SessionNumber,
-        /// Why.
+        /// The reason, for the log.
         reason: &'static str,
     },
-    /// Talk to a peer no more until it comes with another disk.
+    /// Reject a peer until it reconnects with a different data directory.
     RefusePeer {
         /// The peer.
         peer: ReplicaId,
-        /// The incarnation that its disk should have, or more.
+        /// The lowest incarnation that the peer may have.
         known: u64,
     },
     /// A peer's decided log contradicts this replica's; the session with it is suspended.
@@ -143,32 +144,34 @@ pub enum Output {
         /// The first instance that is known to differ.
         instance: Instance,
     },
-    /// Say that a peer's disk has forgotten something.
+    /// Report that a peer has lost data that it had acknowledged as durable.
     Forgot {
         /// The peer.
         peer: ReplicaId,
     },
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
-    /// Answer those who wait to read.
+    /// Invoke a read callback.
     Pass(TellReads, Passes, Result<View, Refusal>),
-    /// Make a cut durable, then say so with [`Node::checkpoint_done`](super::Node::checkpoint_done).
+    /// Make a cut durable, then call [`Node::checkpoint_done`](super::Node::checkpoint_done).
     Checkpoint {
         /// The cut.
         cut: Cut,
-        /// Who waits for it.
+        /// The callers that wait for the checkpoint.
         replies: Vec<CheckpointReply>,
-        /// How many others go first, where all replicas do so: one is slower meanwhile, and a majority need not be.
+        /// The number of replicas that write this checkpoint first. Writing slows a replica down, so replicas take
+        /// turns to keep a quorum at full speed.
         turn: u32,
     },
-    /// Check a checkpoint that has arrived, then say so with [`Node::incoming_checked`](super::Node::incoming_checked).
+    /// Verify a received checkpoint, then call [`Node::incoming_checked`](super::Node::incoming_checked).
     CheckIncoming(Box<Incoming>),
-    /// [Discard](CheckedIncoming::discard) one that is not needed any more, which can take many seconds, then say so in the same way.
+    /// [Discard](CheckedIncoming::discard) a received checkpoint that is no longer needed, which can take many seconds,
+    /// then report completion as for `CheckIncoming`.
     RemoveIncoming(Box<CheckedIncoming>),
-    /// Who leads has changed.
+    /// The leader has changed.
     LeadershipChanged(Leadership),
-    /// The members have changed: talk to these from now on.
+    /// The membership has changed: communicate with these members from now on.
     MembersChanged(Configuration),
-    /// Answer who asked for that, after it.
+    /// Answer a membership change request. Follows the corresponding `MembersChanged`, if any.
     AnswerChange(ChangeReply, Result<(), WriteError>),
 }

@@ -1,7 +1,9 @@
-//! Execution by a crew: decided batches go to it, some at a time, and come back executed.
+//! Parallel execution: feeds decided batches, several at a time, to the worker pool (`Crew`), whose scheduler is the
+//! paper's parallelizer (section IV). Also paces execution during on-demand state recovery (section V.B), while
+//! commands still have to install the segments they access.
 //!
-//! What is no batch of commands, or was executed ahead in part, is executed by the node itself, when the crew has nothing; so is
-//! everything while a read of several keys goes on.
+//! The node itself executes entries that are not command batches, and batches that were partially executed out of
+//! order, when the pool is idle. It also executes everything while a multi-key read is in progress.
 
 use super::Node;
 use super::batches::{Asker, PendingReply};
@@ -19,16 +21,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Ticks without another segment installed after which it does not matter any more which ones are: the rest is damaged, or in a backup.
+/// Ticks without a newly installed segment after which execution stops waiting: the rest are corrupt or in a backup.
 const INSTALL_TICKS: u64 = 100;
-/// Bytes of a segment without an image that are indexed in a tick, at least.
+/// Lowest assumed indexing rate, in bytes per tick, for a segment without an index image.
 const SLOWEST_READING: u64 = 128 << 10;
-/// An installation that takes longer reads from the disk.
+/// A segment installation that takes longer than this is reading from the disk.
 const SLOW_INSTALLATION: Duration = Duration::from_millis(2);
-/// A request that has waited for so many ticks is taken to be one that only execution in order can serve, as `DBSIZE` is.
+/// Ticks of waiting after which a request is assumed to need in-order execution, as `DBSIZE` does.
 const NEEDED_TICKS: u64 = 30;
 
-/// A batch that the crew has.
+/// A batch submitted to the worker pool.
 struct InFlight {
     instance: Instance,
     header: Arc<Header>,
@@ -36,10 +38,10 @@ struct InFlight {
     asker: Option<Asker>,
 }
 
-/// The commands of a batch, and who gets their replies.
+/// The commands of a batch, and the waiter for their replies.
 type Taken = (Vec<LocalCommand>, Option<Asker>);
 
-/// A crew, and what it is at.
+/// The worker pool and its batches in flight.
 #[derive(Default)]
 pub(super) struct Parallel {
     crew: Option<Box<dyn Crew>>,
@@ -52,46 +54,46 @@ impl Parallel {
         self.crew.is_some()
     }
 
-    /// Whether the crew has something that waits for room.
+    /// Returns whether the pool has unfinished batches. Between time slices, that means it is waiting for disk space.
     pub(super) fn is_busy(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// Takes out those who have waited so long for what waits for room.
+    /// Removes and returns the replies of batches that are blocked on a full disk and have waited for `ticks` ticks.
     pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> impl Iterator<Item = PendingReply> {
         self.in_flight.iter_mut().filter_map(move |it| Asker::take_late(&mut it.asker, now, ticks))
     }
 
-    /// The last instance that the crew has. Of what it has, some may be executed while something before it is not.
+    /// Returns the last instance in flight. Batches in flight may be executed out of order.
     pub(super) fn last(&self) -> Option<Instance> {
         self.in_flight.back().map(|last| last.instance)
     }
 }
 
 impl Node {
-    /// From now on this crew executes.
+    /// Sets the worker pool that executes batches from now on.
     pub fn set_crew(&mut self, crew: Box<dyn Crew>) {
         self.execution.parallel.crew = Some(crew);
     }
 
-    /// When its crew's threads execute, if it has any.
+    /// Returns the handle that tells when the pool's threads are executing, if the pool has threads.
     pub fn turns(&self) -> Option<Arc<Turns>> {
         self.execution.parallel.crew.as_ref().and_then(|crew| crew.turns())
     }
 
-    /// Batches, since the start, of which several workers could execute commands at the same time.
+    /// Returns the number of batches since startup whose commands several workers could execute concurrently.
     pub fn parallel_batches(&self) -> u64 {
         self.execution.parallel.crew.as_ref().map_or(0, |crew| crew.parallel())
     }
 
-    /// Looks whether a batch is as quick as it will be: each of the first ones installs many segments, and takes as long as a
-    /// whole turn does later.
+    /// Checks whether segment installation has finished. Until then each batch installs many segments, and takes as
+    /// long as a whole time slice does later.
     pub(super) fn look_at_segments(&mut self) {
         if self.execution.are_installed {
             return;
         }
         let count = self.engine.installed_count();
-        // Nobody installs in the background what a backup lends.
+        // Segments that are still in a backup are not installed in the background.
         if count != self.execution.installed.0 && !self.needs_backup() {
             self.execution.installed = (count, self.now);
         }
@@ -100,8 +102,8 @@ impl Node {
         self.execution.are_installed = is_stuck || count == self.engine.segment_count();
     }
 
-    /// A checkpoint of so many bytes has come, without images: to install a segment reads all of it. One batch needs most of them, and this thread
-    /// would say nothing to anybody meanwhile.
+    /// Makes execution wait for background indexing of a received checkpoint of `bytes` bytes. Without index images,
+    /// installing a segment reads all of it; one batch needs most segments and would leave this thread unresponsive.
     pub(super) fn await_indexes(&mut self, bytes: u64) {
         if bytes > self.options.early_bytes as u64 {
             self.execution.reading_ticks = Some(bytes / self.engine.segment_count() as u64 / SLOWEST_READING);
@@ -109,8 +111,8 @@ impl Node {
         }
     }
 
-    /// Whether execution in order waits for the segments to be installed in the background. One batch installs dozens of them: a payload that
-    /// somebody waits for would wait for that, and everybody where they come from the disk.
+    /// Returns whether in-order execution should wait for background installation. One batch installs dozens of
+    /// segments, which would delay a payload that a client waits for, and every request if they are read from disk.
     pub(super) fn waits_for_segments(&self) -> bool {
         let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.needs_backup();
         let are_slow = || self.is_behind() && self.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
@@ -118,17 +120,17 @@ impl Node {
             && (self.execution.reading_ticks.is_some() || self.execution.early.expects_payload() || are_slow())
     }
 
-    /// Batches that one turn executes at most.
+    /// Returns the maximum number of batches per time slice.
     pub(super) fn burst(&self) -> usize {
         if self.execution.are_installed { self.options.burst } else { 1 }
     }
 
-    /// Delivered batches from which on it is worth to execute ahead what somebody waits for.
+    /// Returns the backlog, in batches, above which the commands that clients wait for are executed out of order.
     pub(super) fn early_lag(&self) -> usize {
         if self.execution.are_installed { self.options.early_lag } else { self.options.early_lag / 32 }
     }
 
-    /// About how many commands so many batches have, by their keys.
+    /// Estimates the number of commands in the next `batches` batches from their key counts.
     pub(super) fn expected_commands(&self, batches: usize) -> usize {
         let keys = |delivered: &Delivered| match &delivered.content {
             DeliveredContent::Header { header, .. } => match &header.content {
@@ -140,9 +142,9 @@ impl Node {
         self.execution.delivered.iter().take(batches).map(keys).sum()
     }
 
-    /// Hands the next batches to the crew and waits for it, as far as one turn goes; how many commands and bytes that were.
-    /// Nothing if there is no crew, or the next is nothing for it, or somebody reads several keys: that must find what is
-    /// executed in order, which in the midst of a turn it isn't.
+    /// Submits one time slice of batches to the worker pool and waits for them. Returns the numbers of commands and
+    /// payload bytes executed. Does nothing if there is no pool, if the next entry is not for the pool, or during a
+    /// multi-key read, which must not see the intermediate states of parallel execution.
     pub(super) fn execute_by_crew(&mut self, reader: &mut BodyReader<'_>) -> Result<(u64, usize), Fault> {
         if self.execution.early.is_seen() && !self.execution.parallel.is_busy() {
             return Ok((0, 0));
@@ -196,7 +198,7 @@ impl Node {
         let executed = self.execution.commands;
         for Done { instance, replies } in done.drain(..) {
             let Some(in_flight) = self.execution.parallel.in_flight.pop_front() else { break };
-            assert_eq!(in_flight.instance, instance, "E1: batches are done in their order");
+            assert_eq!(in_flight.instance, instance, "E1: batches must complete in log order");
             let answer = in_flight.asker.map(|asker| (asker.reply, replies));
             self.execution.count(instance, in_flight.commands);
             self.batch_executed(instance, &in_flight.header, in_flight.commands, answer);
@@ -208,7 +210,7 @@ impl Node {
         Ok((self.execution.commands - executed, bytes))
     }
 
-    /// The commands of a batch, and who gets their replies; `None` if its payload isn't here yet.
+    /// Takes a batch's commands and the waiter for their replies. Returns `None` if the payload has not arrived yet.
     pub(super) fn take_commands(
         &mut self,
         instance: Instance,

@@ -1,4 +1,4 @@
-//! A batch of which some commands are executed before all that is before it.
+//! Partially executed batches: some of their commands have run out of order.
 
 use crate::batch::LocalCommand;
 use crate::executor::{Executor, ReplyRoom, Work};
@@ -8,13 +8,13 @@ use skink_engine::key::KeyHash;
 use smallvec::SmallVec;
 use std::collections::HashSet;
 
-/// What the local reads of a batch touch, of which its header knows nothing.
+/// The keys accessed by a batch's local reads, which its header does not list.
 pub(super) enum LocalReads {
-    /// There are none.
+    /// The batch has no local reads.
     None,
-    /// These are all keys that the batch touches, ascending.
+    /// The digests of all keys that the batch accesses, ascending.
     Keys(Box<[u32]>),
-    /// One of them is of everything: what is behind the batch must wait for it.
+    /// A local read accesses all keys, so later batches must wait for this one.
     Everything,
 }
 
@@ -34,16 +34,16 @@ impl LocalReads {
     }
 }
 
-/// A batch's commands, and what each of them touches.
+/// A batch's commands and the keys that each of them accesses.
 pub(super) struct Loaded {
     commands: Vec<LocalCommand>,
-    /// For each, how many before it are in the payload, which its revision is made of.
+    /// For each command, the number of ordered commands before it, which determines its revision.
     indexes: Vec<u16>,
-    /// Keys, each once; `None` for everything.
+    /// For each command, its distinct keys; `None` if it accesses all keys.
     touches: Vec<Option<SmallVec<[KeyHash; 1]>>>,
-    /// The digests of those keys, each with the number of its command, ascending.
+    /// Pairs of key digest and command index, ascending.
     touchers: Vec<(u32, u32)>,
-    /// Bytes that it counts for.
+    /// Size in bytes, as charged to the memory budget.
     bytes: usize,
 }
 
@@ -78,23 +78,23 @@ impl Loaded {
         self.commands.get(number).map(|local| &local.command)
     }
 
-    /// The commands that touch a key.
+    /// Returns the indexes of the commands that access a key.
     pub(super) fn touching(&self, digest: u32) -> impl Iterator<Item = usize> {
         let first = self.touchers.partition_point(|(other, _)| *other < digest);
         self.touchers[first..].iter().take_while(move |(other, _)| *other == digest).map(|(_, number)| *number as usize)
     }
 
-    /// What a command touches; `None` for everything.
+    /// Returns the keys of a command, or `None` if it accesses all keys.
     pub(super) fn touches(&self, number: usize) -> Option<&[KeyHash]> {
         self.touches.get(number)?.as_deref()
     }
 
-    /// Whether a command needs nothing of what there is of its keys.
+    /// Returns whether a command is a blind write, which does not depend on the current values of its keys.
     pub(super) fn is_blind(&self, number: usize) -> bool {
         self.commands.get(number).is_some_and(|local| local.command.is_blind())
     }
 
-    /// All that its commands touch, each once; `None` if one of them touches everything.
+    /// Returns the distinct key digests of all commands, or `None` if one of them accesses all keys.
     pub(super) fn all_touches(&self) -> Option<Vec<u32>> {
         let mut digests: Vec<u32> = self.touchers.iter().map(|(digest, _)| *digest).collect();
         digests.dedup();
@@ -102,38 +102,38 @@ impl Loaded {
     }
 }
 
-/// The keys of a command; `None` for everything.
+/// Returns the keys of a command, or `None` if it accesses all keys.
 pub(super) fn touches_of(command: &Command, hash: &impl Fn(&[u8]) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
     let mut keys = SmallVec::new();
     let footprint = command.footprint(&mut |key, _| keys.push(hash(key)));
     (footprint == Footprint::Keys).then_some(keys)
 }
 
-/// What is executed of a batch.
+/// Tracks which commands of a batch have been executed.
 #[derive(Default)]
 pub(super) struct Part {
-    /// The keys of which nothing is left.
+    /// Digests of the keys whose commands have all been executed.
     settled: HashSet<u32>,
-    /// By command; empty while nothing is executed.
+    /// One flag per command; empty until the commands are first loaded.
     done: Vec<bool>,
     left: usize,
-    /// The commands, as long as there is room for them.
+    /// The commands, unless they have been evicted from memory.
     pub(super) loaded: Option<Loaded>,
-    /// The replies that somebody here waits for.
+    /// The replies, if a local client waits for them.
     replies: Option<Vec<Option<Reply>>>,
     room: ReplyRoom,
 }
 
 impl Part {
-    /// Takes the commands in; whether somebody waits for their replies.
+    /// Stores the loaded commands. `is_own` says whether a local client waits for their replies.
     pub(super) fn load(&mut self, loaded: Loaded, is_own: bool) {
         let count = loaded.commands.len();
         if self.done.is_empty() {
             (self.done, self.left) = (vec![false; count], count);
             self.replies = is_own.then(|| vec![None; count]);
         }
-        // What is done is known by position: without the reads that its clients have put in, others would be at their places.
-        assert_eq!(self.done.len(), count, "E3: a batch that is begun is read again as it was");
+        // `done` is positional. Reloading the batch without its local reads would shift the commands.
+        assert_eq!(self.done.len(), count, "E3: a partially executed batch must reload with the same commands");
         self.loaded = Some(loaded);
     }
 
@@ -141,7 +141,7 @@ impl Part {
         self.is_whole() || self.settled.contains(&digest)
     }
 
-    /// All commands that touch this key are executed.
+    /// Records that all commands on a key have been executed.
     pub(super) fn settle(&mut self, digest: u32) {
         match self.is_whole() {
             true => self.settled = HashSet::new(),
@@ -153,32 +153,32 @@ impl Part {
         self.done.get(number).copied().unwrap_or(false)
     }
 
-    /// Those of the commands that are here, touch no key, and are not executed.
+    /// Returns the indexes of the loaded, unexecuted commands that access no key.
     pub(super) fn keyless(&self) -> Vec<usize> {
         let is_keyless = |number| self.loaded.as_ref().and_then(|it| it.touches(number)).is_some_and(<[_]>::is_empty);
         (0..self.done.len()).filter(|number| !self.done[*number] && is_keyless(*number)).collect()
     }
 
-    /// Whether all of it is executed.
+    /// Returns whether all commands have been executed.
     pub(super) fn is_whole(&self) -> bool {
         self.left == 0 && !self.done.is_empty()
     }
 
-    /// Whether anything of it is executed.
+    /// Returns whether any command has been executed.
     pub(super) fn is_begun(&self) -> bool {
         self.left < self.done.len()
     }
 
-    /// Executes one of the commands, unless it is.
+    /// Executes one command, unless it has already been executed.
     ///
     /// # Errors
-    /// Those of the executor; it is not executed then.
+    /// Returns the executor's errors. The command then remains unexecuted.
     pub(super) fn execute(&mut self, number: usize, work: &Work<'_>, executor: &dyn Executor) -> Result<(), Fault> {
         if self.is_done(number) {
             return Ok(());
         }
-        // Passed over, it would be executed after others that must come later.
-        let Some(loaded) = &self.loaded else { panic!("E1: a command is executed that is not here") };
+        // Skipping the command would make it run after commands that must follow it.
+        let Some(loaded) = &self.loaded else { panic!("E1: executing a command that is not loaded") };
         let local = &loaded.commands[number];
         let reply = executor.execute(&local.command, work.instance.revision(loaded.indexes[number]), work.time_ms)?;
         if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
@@ -189,15 +189,15 @@ impl Part {
         Ok(())
     }
 
-    /// Executes what is left, in order.
+    /// Executes the remaining commands in order.
     ///
     /// # Errors
-    /// Those of the executor; what was executed before stays so.
+    /// Returns the executor's errors. Commands executed before the error stay executed.
     pub(super) fn execute_rest(&mut self, work: &Work<'_>, executor: &dyn Executor) -> Result<(), Fault> {
         (0..self.done.len()).try_for_each(|number| self.execute(number, work, executor))
     }
 
-    /// The replies, in the order of the commands; `None` before all are executed, or if nobody waited for them.
+    /// Takes the replies in command order. Returns `None` until all commands are executed, or if no client waits.
     pub(super) fn take_replies(&mut self) -> Option<Vec<Reply>> {
         if !self.is_whole() {
             return None;
@@ -205,12 +205,12 @@ impl Part {
         self.replies.take()?.into_iter().collect()
     }
 
-    /// Commands that are not executed.
+    /// Returns the number of unexecuted commands.
     pub(super) fn left(&self) -> usize {
         self.left
     }
 
-    /// Number of commands; 0 if they were never here.
+    /// Returns the number of commands, or 0 if they were never loaded.
     pub(super) fn len(&self) -> usize {
         self.done.len()
     }

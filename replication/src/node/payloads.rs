@@ -1,8 +1,8 @@
-//! Payloads that have arrived and were not executed yet, in memory; and those that somebody waits for.
+//! The payload cache: payloads that have arrived but are not yet executed, and the set of awaited payloads.
 //!
-//! A payload goes into the log when its header is there, so that one write holds both. It stays in memory until it
-//! was executed, so that it need not be read again. What is beyond the bound is forgotten: it is in the log, or is
-//! asked for again.
+//! A payload is appended to the WAL once its header is there, so that one write holds both. It stays cached until it is
+//! executed, so that it need not be read back. Beyond the size limit the oldest payloads are evicted; they are then
+//! read from the WAL or requested again.
 
 use super::Node;
 use crate::header::BatchId;
@@ -15,56 +15,58 @@ use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::VecDeque;
 
-/// Bytes that are kept, at most.
+/// Maximum size of the cache in bytes.
 const MAX_BYTES: usize = 64 << 20;
-/// Payloads that are waited for, at most.
+/// Maximum number of awaited payloads.
 const MAX_WANTED: usize = 4096;
 
-/// Ticks in which batches may be ordered that are older than a session.
+/// Ticks after a session opens during which batches that predate it may still be ordered.
 const NEW_SESSION: u64 = 5;
 
-/// Ticks for a payload to come by itself before it is asked for, and before it is asked for again.
+/// Ticks to wait for a payload before requesting it, and between requests.
 const GRACE: u64 = 3;
-/// The same while a line is busy with payloads: it is likely among them, and a second copy would hold up the next ones.
+/// The same delay while a link is saturated with payloads. The payload is probably queued, and a duplicate would delay
+/// later ones.
 const BUSY_GRACE: u64 = 200;
 
-/// What a peer needs a payload for.
+/// Why a peer needs a payload.
 #[derive(Clone, Copy)]
 pub(super) enum Need {
-    /// A vote or a client waits for it.
+    /// A vote or a client is waiting for it.
     Urgent,
-    /// A replay is going to: these are read one after the other, as they lie in the log.
+    /// A replay will need it. These payloads are read sequentially, in WAL order.
     Old,
 }
 
-/// A payload that somebody waits for.
+/// An awaited payload.
 struct Want {
-    /// The tick at which that began, or at which it was last asked for.
+    /// The tick at which the wait began, or of the last request.
     since: u64,
-    /// Who was asked last.
+    /// The peer that was asked last.
     asked: Option<ReplicaId>,
 }
 
-/// Payloads in memory.
+/// The payload cache.
 #[derive(Default)]
 pub(super) struct Payloads {
     kept: FxHashMap<BatchId, Bytes>,
-    /// In which order they came; some are gone already.
+    /// Ids in arrival order, including some that have already been removed.
     order: VecDeque<BatchId>,
     bytes: usize,
-    /// How many have come since somebody asked.
+    /// Arrivals since the last call of `take_arrived`.
     arrived: usize,
     wanted: FxHashMap<BatchId, Want>,
-    /// The tick up to which a line counts as busy.
+    /// The tick until which a link counts as saturated.
     busy_until: u64,
-    /// Those that the log does not hold any more, as it was damaged.
+    /// Payloads whose copy in the WAL is corrupt.
     damaged: FxHashSet<BatchId>,
-    /// Read those that others ask for, one for each [`Need`]: neither kind waits behind the other. Without them, the node does.
+    /// Background readers for the payloads that peers request, one per [`Need`] so that neither kind waits behind the
+    /// other. Without them the node reads synchronously.
     readers: Option<[PayloadReader; 2]>,
 }
 
 impl Payloads {
-    /// Keeps one; whether somebody waits for it.
+    /// Caches a payload. Returns whether it was awaited.
     pub(super) fn insert(&mut self, id: BatchId, bytes: Bytes) -> bool {
         self.bytes += bytes.len();
         self.arrived += 1;
@@ -76,14 +78,14 @@ impl Payloads {
             let Some(oldest) = self.order.pop_front() else { break };
             self.forget(&oldest);
         }
-        // What was executed leaves its place in the order behind.
+        // Executed payloads leave stale ids in the queue.
         if self.order.len() > 2 * self.kept.len() + 1024 {
             self.order.retain(|id| self.kept.contains_key(id));
         }
         self.wanted.remove(&id).is_some()
     }
 
-    /// How many have come since this was last asked.
+    /// Returns the number of arrivals since the last call.
     pub(super) fn take_arrived(&mut self) -> usize {
         std::mem::take(&mut self.arrived)
     }
@@ -92,7 +94,7 @@ impl Payloads {
         self.kept.get(id)
     }
 
-    /// It was executed, or never will be.
+    /// Drops a payload that has been executed or never will be.
     pub(super) fn forget(&mut self, id: &BatchId) {
         if let Some(bytes) = self.kept.remove(id) {
             self.bytes -= bytes.len();
@@ -101,17 +103,17 @@ impl Payloads {
         self.damaged.remove(id);
     }
 
-    /// Whether the log's copy is known to be damaged.
+    /// Returns whether the copy in the WAL is known to be corrupt.
     pub(super) fn is_damaged(&self, id: &BatchId) -> bool {
         !self.damaged.is_empty() && self.damaged.contains(id)
     }
 
-    /// Whether somebody waits for it.
+    /// Returns whether a payload is awaited.
     pub(super) fn is_wanted(&self, id: &BatchId) -> bool {
         self.wanted.contains_key(id)
     }
 
-    /// Somebody waits for it.
+    /// Marks a payload as awaited.
     pub(super) fn want(&mut self, id: BatchId, now: u64) {
         if self.wanted.len() >= MAX_WANTED {
             self.wanted.clear();
@@ -119,14 +121,15 @@ impl Payloads {
         self.wanted.entry(id).or_insert(Want { since: now, asked: None });
     }
 
-    /// The same; whether it is to be asked for now. `is_sent` if its proxy has sent it here, as far as one can tell.
+    /// Marks a payload as awaited, and returns whether to request it now. `is_sent` says whether its proxy has probably
+    /// sent it already.
     pub(super) fn is_question_due(&mut self, id: BatchId, now: u64, is_sent: bool) -> bool {
         self.want(id, now);
         let grace = if self.is_line_busy(now) { BUSY_GRACE } else { GRACE };
         self.wanted.get(&id).is_none_or(|want| !is_sent && want.asked.is_none() || now >= want.since + grace)
     }
 
-    /// It is asked for.
+    /// Records that a payload is being requested from `peer`.
     pub(super) fn asks(&mut self, peer: ReplicaId, id: BatchId, now: u64) {
         self.wanted.insert(id, Want { since: now, asked: Some(peer) });
     }
@@ -143,7 +146,7 @@ impl Payloads {
         Some(&mut self.readers.as_mut()?[need as usize])
     }
 
-    /// How many old ones are being read for others.
+    /// Returns the number of old payloads being read for peers.
     pub(super) fn reading(&mut self) -> usize {
         self.reader(Need::Old).map_or(0, |reader| reader.under_way())
     }
@@ -154,19 +157,20 @@ impl Node {
         self.payloads.get(id).cloned().or_else(|| self.batches.get(id).map(|own| own.payload.clone()))
     }
 
-    /// Whether a new batch's payload was sent here, as far as one can tell: it is sent once, in the sessions that there are then.
+    /// Returns whether a new batch's payload was probably sent here. It is broadcast once, in the sessions open at that
+    /// time.
     pub(super) fn may_be_on_its_way(&self, id: &BatchId) -> bool {
         let session = super::replica_of(id.proxy).and_then(|from| self.sessions.get(&from));
         session.is_some_and(|session| self.now >= session.since + NEW_SESSION)
     }
 
-    /// A tick finds more of a message on a connection for payloads, and not all of it: that line has all that it can carry.
+    /// Records that a payload link is saturated: a tick found a message on it still only partly received.
     pub fn line_is_busy(&mut self) {
         self.payloads.busy_until = self.now + GRACE;
     }
 
     pub(super) fn payload_arrived(&mut self, id: BatchId, bytes: Bytes) -> Result<(), Fault> {
-        // A batch may have a second place in the log, which needs its payload, too.
+        // A batch can appear twice in the Paxos log, and the second entry needs the payload too.
         if self.execution.is_over(&id) && !self.payloads.is_wanted(&id) {
             return Ok(());
         }
@@ -177,12 +181,12 @@ impl Node {
         Ok(())
     }
 
-    /// From now on, payloads that others ask for are read by such readers.
+    /// Makes readers created by `new` read the payloads that peers request from now on.
     pub(crate) fn set_payload_readers(&mut self, new: impl Fn() -> PayloadReader) {
         self.payloads.readers = Some([new(), new()]);
     }
 
-    /// Sends a peer a payload that the log has. One that is not written yet is asked for again.
+    /// Sends a payload from the WAL to a peer. If it is not written yet, nothing is sent and the peer asks again.
     pub(super) fn send_payload_at(
         &mut self,
         peer: ReplicaId,
@@ -200,7 +204,7 @@ impl Node {
         Ok(())
     }
 
-    /// Sends what was read for others meanwhile.
+    /// Sends the payloads that the background readers have finished.
     pub(super) fn send_read_payloads(&mut self) -> Result<(), Fault> {
         for need in [Need::Urgent, Need::Old] {
             for _ in 0..MAX_READ {
@@ -223,9 +227,9 @@ impl Node {
         let files = self.engine.log_files();
         match BodyReader::new(files).read(position) {
             Ok(bytes) => self.send_old_payload(peer, id, bytes.into()),
-            // A checkpoint has just let go of it, in the background. The peer asks again, and gets that one.
+            // A background checkpoint has just trimmed the payload. The peer asks again and receives that checkpoint.
             Err(_) if position < files.start()? => {}
-            // Another copy has taken its place since it was asked for.
+            // Another copy has replaced this one since the request.
             Err(Fault::Corrupt { .. }) if self.protocol.payload(&id).is_some_and(|present| present != position) => {}
             Err(fault @ Fault::Corrupt { .. }) => self.payload_damaged(id, None, &fault),
             Err(fault) => return Err(fault),
@@ -233,10 +237,10 @@ impl Node {
         Ok(())
     }
 
-    /// The log's copy of a payload is damaged. Others have it: here it is as if it had never come. `needed` is its instance, if it is
-    /// yet to be executed.
+    /// Handles a corrupt payload in the WAL by treating it as never received; the peers still have it. `needed` is its
+    /// instance, if it has yet to be executed.
     pub(super) fn payload_damaged(&mut self, id: BatchId, needed: Option<Instance>, fault: &Fault) {
-        tracing::error!(%fault, "a batch in the log is damaged: the others have it");
+        tracing::error!(%fault, "corrupt batch in the WAL; relying on the other replicas' copies");
         self.members.forget_payload(&id);
         self.protocol.handle(Event::PayloadLost { id, needed });
         match needed {
@@ -244,12 +248,12 @@ impl Node {
                 self.payloads.forget(&id);
                 self.payloads.damaged.insert(id);
             }
-            // Who needs it gets a checkpoint that has what it did.
+            // A peer that needs the payload receives a checkpoint that covers it instead.
             None => self.make_room(),
         }
     }
 
-    /// Puts a payload into the log that is in memory; whether it is there now. The first copy counts.
+    /// Appends a cached payload to the WAL, unless a copy is already there. Returns whether the WAL now has it.
     pub(super) fn store_payload(&mut self, id: BatchId) -> Result<bool, Fault> {
         if self.protocol.has_payload(&id) {
             return Ok(true);
@@ -270,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_the_oldest_goes_first() {
+    fn cache_is_bounded_and_evicts_oldest() {
         let mut payloads = Payloads::default();
         let quarter = Bytes::from(vec![0; MAX_BYTES / 4]);
         for sequence in 1..=6 {
@@ -279,7 +283,7 @@ mod tests {
         let kept: Vec<u64> = (1..=6).filter(|sequence| payloads.get(&id(*sequence)).is_some()).collect();
         assert_eq!((kept, payloads.bytes), (vec![3, 4, 5, 6], MAX_BYTES));
         payloads.insert(id(7), Bytes::from(vec![0; 2 * MAX_BYTES]));
-        assert!(payloads.get(&id(7)).is_some(), "one that is larger than all room is kept alone");
+        assert!(payloads.get(&id(7)).is_some(), "a payload larger than the cache is kept on its own");
         assert_eq!(payloads.kept.len(), 1);
         payloads.forget(&id(7));
         assert_eq!((payloads.bytes, payloads.kept.len()), (0, 0));
@@ -296,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_told_once() {
+    fn awaited_payload_is_reported_once() {
         let mut payloads = Payloads::default();
         payloads.want(id(1), 5);
         assert!(payloads.insert(id(1), Bytes::new()));

@@ -1,26 +1,26 @@
-//! A Decide that no client of a follower waits for travels with the next message to it, or in the next tick
-//! (`docs/decisions/0050-votes-first-decisions-later.md`).
+//! Piggybacks decisions: a Decide that none of a follower's clients wait for is sent with the next message to that
+//! follower, or at the next tick. This saves a separate send per decision.
 //!
-//! Nothing is left out and nothing overtakes: to the order this is a connection that is slow at times (rule 12).
+//! No message is dropped or reordered, so to Paxos this looks like a connection that is occasionally slow (rule 12).
 
 use super::message::PeerMessage;
 use super::{Channel, Node, replica_of};
 use crate::paxos::{Entry, Envelope, Message, ReplicaId};
 use skink_engine::position::Instance;
 
-/// What a peer waits to hear in a session, and what it has not been told yet.
+/// The decisions that a peer waits for in a session, and those held back.
 #[derive(Debug, Default)]
 pub(super) struct Piggyback {
-    /// Somebody there may wait until it knows this to be decided.
+    /// A client of the peer may be waiting for this instance to be decided.
     awaited: Instance,
-    /// It was told that this is, or will be by what is held.
+    /// The decided index that the peer has been sent, including held messages.
     told: Instance,
-    /// Decides: no more than entries were undecided when the last message left.
+    /// Held Decide messages; at most as many as there were undecided entries when the last message was sent.
     held: Vec<Envelope>,
 }
 
 impl Piggyback {
-    /// Takes note of a message to the peer, from a log that ends at `accepted`; whether it can wait.
+    /// Records a message to the peer, from a log that ends at `accepted`. Returns whether it can be held.
     fn note(&mut self, peer: ReplicaId, message: &Message, accepted: Instance) -> bool {
         let is_of_others = |entry: &Entry| entry.payload().is_some_and(|id| replica_of(id.proxy) != Some(peer));
         match message {
@@ -40,10 +40,11 @@ impl Piggyback {
 }
 
 impl Node {
-    /// Keeps a message of the order if it can wait; else gives it back, to be sent now.
+    /// Holds a Paxos message if it can wait. Otherwise returns it, to be sent now.
     pub(super) fn hold_decision(&mut self, peer: ReplicaId, envelope: Envelope) -> Option<Envelope> {
         let can_wait = self.piggybacks.entry(peer).or_default().note(peer, &envelope.message, self.protocol.accepted());
-        // Who comes back waits for more than its messages show, also at its donor; and everybody waits for a stop sign.
+        // A recovering replica, or its donor, waits for more than the messages show, and every replica waits for a stop
+        // sign.
         if !can_wait || !self.all_peers_serve() || self.protocol.stop_sign().is_some() {
             return Some(envelope);
         }
@@ -51,7 +52,7 @@ impl Node {
         None
     }
 
-    /// Sends what is held for a peer: before anything else to it.
+    /// Sends the messages held for a peer. Must precede any other message to that peer.
     pub(super) fn send_decisions(&mut self, peer: ReplicaId) {
         let Some(piggyback) = self.piggybacks.get_mut(&peer) else { return };
         for envelope in std::mem::take(&mut piggyback.held) {
@@ -59,7 +60,7 @@ impl Node {
         }
     }
 
-    /// The same for all peers.
+    /// Sends the messages held for all peers.
     pub(super) fn send_all_decisions(&mut self) {
         let peers: Vec<ReplicaId> = self.piggybacks.keys().copied().collect();
         peers.into_iter().for_each(|peer| self.send_decisions(peer));
@@ -72,7 +73,7 @@ mod tests {
     use crate::paxos::{Ballot, ReadId, Sequence, Sync};
 
     #[test]
-    fn a_peer_waits_for_all_of_a_sync_and_for_the_index_of_a_read() {
+    fn decides_covering_sync_or_read_index_are_not_held() {
         let at = |number| Instance::new(number).unwrap();
         let (ballot, sequence) = (Ballot::NONE, Sequence { sync: 1, number: 1 });
         let sync = Sync { after: at(1), gap_end: None, entries: Vec::new(), stop_sign: None };

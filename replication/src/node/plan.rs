@@ -1,19 +1,21 @@
-//! What is delivered and not executed yet, and which of it touches which keys: the last-toucher table over headers alone,
-//! as the dependency log of the paper (section V.A).
+//! The dependency log of speedy recovery (paper, section V.A): an index of the delivered but unexecuted batches by the
+//! keys they access. It is a last-accessor table built from headers alone.
 //!
 //! ```text
-//! touchers: digest --> last batch --link of that digest--> the one before --> ... --> all that is before is executed
+//! touchers: digest --> last batch --link for that digest--> previous batch --> ... --> executed prefix
 //! ```
 //!
-//! It tells a read, or a new command, which old commands it must wait for, and which of them to execute first. A batch
-//! counts as long as it is not executed, so entries release by themselves as execution goes on. Nothing is entered
-//! before somebody asks while this replica is behind: where it keeps up, the table costs nothing.
+//! It tells a read or a new command which old commands it depends on, and which of those to execute first. A batch is
+//! relevant only until it is executed, so entries expire as execution advances. Batches are entered only on demand,
+//! while this replica is behind; a replica that keeps up pays nothing for the table.
 //!
-//! Two batches *conflict* on a key that both touch, unless both only [overwrite](crate::header::Touch::Overwrite) it. So a second link leads to the last
-//! one that does more. Where that one is executed, all before it are; an overwrite that is executed says nothing of other overwrites.
+//! Two batches *conflict* on a key that both access, unless both only [overwrite](crate::header::Touch::Overwrite) it.
+//! A second link therefore leads to the last batch that does more than overwrite the key. If that batch is executed, so
+//! are all earlier ones on the key, whereas an executed overwrite implies nothing about other overwrites.
 //!
-//! Whoever asks first would wait until the table has all keys. A header's keys are sorted, so the batches that it does not have yet are
-//! searched one by one: for a few who ask, that takes far less. Searches get about as much time as the table does.
+//! The first requests should not have to wait until all keys are indexed. The keys in a header are sorted, so batches
+//! that are not indexed yet are searched one by one, which is much faster for a few requests. Searches get about as
+//! much time as indexing does.
 
 mod planned;
 
@@ -30,7 +32,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Digests are hashes already.
+/// A cheap hasher for key digests, which are already hashes.
 #[derive(Default)]
 pub(super) struct DigestHasher(u64);
 
@@ -44,83 +46,83 @@ impl Hasher for DigestHasher {
     }
 
     fn write_u32(&mut self, digest: u32) {
-        // The table takes its place from the low bits and its tag from the high ones.
+        // The table takes the bucket from the low bits and the tag from the high bits.
         self.0 = (self.0 ^ u64::from(digest)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }
 
-/// Batches that are searched before whoever asks waits for the table: some 10 ms.
+/// Search budget, in batches (about 10 ms). Once it is spent, requests wait for the table.
 const MAX_SEARCHED: usize = 1 << 18;
-/// So many more may be for each key that the table gets: searches then take about as long as that.
+/// Search budget earned per indexed key, so that searching takes about as long as indexing.
 const SEARCHED_FOR_A_KEY: usize = 2;
-/// Batches that are passed without a look at their headers in the time of one that is searched, about.
+/// Approximate number of batches that can be skipped, without reading their headers, in the time to search one.
 const PASSED_FOR_A_SEARCH: usize = 16;
-/// Times that all of them are searched for a key.
+/// Number of searches over all unindexed batches that one key is assumed to need.
 const SEARCHES: usize = 2;
-/// Entries that are kept from one time behind to the next.
+/// Table capacity, in entries, retained when the dependency log is cleared.
 const KEPT_ENTRIES: usize = 1 << 16;
 
-/// Checkpoints that are passed over for what is executed ahead, beside those among the batches that were there when it
-/// began: a replica that never quite catches up must take one, as its log grows.
+/// Number of checkpoint markers that out-of-order execution may pass, not counting those in the initial backlog. A
+/// replica that never quite catches up must still take a checkpoint eventually, because its WAL grows.
 const MAX_PASSED_MARKERS: u32 = 4;
 
-/// A digest, among which batches it is looked for, and the last one of those.
+/// A search: the digest, the kind of batches to consider, and the last instance to consider.
 type Search = (u32, Among, Instance);
 
-/// The batches that are delivered and not executed.
+/// The dependency log: the batches that are delivered but not yet executed in order.
 #[derive(Default)]
 pub(super) struct Plan {
     batches: VecDeque<Planned>,
-    /// Where delivery stands behind them; `None` if there are none.
+    /// Delivery progress after the last entered batch; `None` if the dependency log is not in use.
     ahead: Option<Progress>,
-    /// The last batches that touch a key, by their distances from `base`.
+    /// For each key digest, the last batches that access it, as offsets from `base`.
     touchers: HashMap<u32, Link, BuildHasherDefault<DigestHasher>>,
     base: u64,
-    /// The table has the batches up to here.
+    /// The last instance that is indexed in the table.
     indexed: Instance,
-    /// Batches that were searched as the table does not have them.
+    /// Search budget spent, in batches.
     searched: Cell<usize>,
-    /// What searches have found, until the table has all: a request that waits looks for the same in each cycle.
+    /// Search results, cached until indexing is complete: a waiting request repeats its search in every cycle.
     found: RefCell<FxHashMap<Search, Option<Instance>>>,
-    /// Those that touch everything, ascending.
+    /// The batches that conflict with everything, ascending.
     everything: VecDeque<Instance>,
-    /// What was delivered when the plan began, and the markers since.
+    /// The last delivered instance when the dependency log was started. `markers` counts checkpoint markers after it.
     backlog: Instance,
     markers: u32,
-    /// Nothing waits for what is up to here: it is handed over.
+    /// Instances up to this one are covered by the hand-off, so nothing depends on them.
     floor: Instance,
-    /// The last instance of which something was executed before all that is before it.
+    /// The last instance with a command that was executed out of order.
     last_early: Instance,
 }
 
 impl Plan {
-    /// The last batch that is entered: the next one that must be is after it.
+    /// Returns the last instance entered. The next one to enter is its successor.
     pub(super) fn entered(&self) -> Option<Instance> {
         self.ahead.as_ref().map(|ahead| ahead.instance)
     }
 
-    /// Its time, in milliseconds since 1970; 0 where there is none.
+    /// Returns the time of the last entered batch in milliseconds since the Unix epoch, or 0 if there is none.
     pub(super) fn time_ms(&self) -> u64 {
         self.ahead.as_ref().map_or(0, |ahead| ahead.time_ms)
     }
 
-    /// Whether it can be asked now for what touches so many keys up to an instance: the table has it, or a search takes no longer
-    /// than anybody may.
+    /// Returns whether `keys` keys can be looked up now, up to `upto`: either that range is indexed or the search fits
+    /// within the budget.
     pub(super) fn can_tell(&self, keys: usize, upto: Instance) -> bool {
         upto <= self.indexed || self.searched.get() + keys * SEARCHES * self.unindexed() <= MAX_SEARCHED
     }
 
-    /// Batches that are entered, and that the table does not have.
+    /// Returns the number of batches that are entered but not yet indexed.
     pub(super) fn unindexed(&self) -> usize {
         self.entered().unwrap_or_default().get().saturating_sub(self.indexed.get()) as usize
     }
 
-    /// Whether the table has all that is entered.
+    /// Returns whether all entered batches are indexed.
     pub(super) fn is_indexed(&self) -> bool {
         self.entered() == Some(self.indexed)
     }
 
-    /// Begins behind what is executed; `backlog` is the last instance that is delivered now.
+    /// Starts the dependency log after the executed prefix. `backlog` is the last instance delivered so far.
     pub(super) fn begin(&mut self, executed: &Progress, backlog: Instance) {
         self.clear();
         self.base = executed.instance.get();
@@ -129,13 +131,14 @@ impl Plan {
         self.ahead = Some(executed.clone());
     }
 
-    /// What is up to an instance is handed over, and nothing waits for it; zero for none.
+    /// Sets the instance up to which a hand-off covers the state, so that nothing depends on it. Zero means no
+    /// hand-off.
     pub(super) fn set_floor(&mut self, floor: Instance) {
         self.floor = floor;
         if floor == Instance::ZERO {
             return;
         }
-        // There is no checkpoint meanwhile, so nothing waits for a marker.
+        // No checkpoint is taken during a hand-off, so nothing needs to wait for a marker.
         for instance in std::mem::take(&mut self.everything) {
             match self.get_mut(instance).filter(|planned| planned.is_marker) {
                 Some(planned) => planned.touches = Touches::Nothing,
@@ -144,12 +147,12 @@ impl Plan {
         }
     }
 
-    /// So many batches are about to be entered.
+    /// Reserves capacity for `batches` more batches.
     pub(super) fn reserve(&mut self, batches: usize) {
         self.batches.reserve(batches);
     }
 
-    /// Enters the next batch, with what its local reads touch.
+    /// Enters the next batch, together with the keys of its local reads.
     pub(super) fn enter(&mut self, delivered: &Delivered, local: LocalReads) {
         let Some(mut ahead) = self.ahead.take() else { return };
         let instance = delivered.instance;
@@ -157,7 +160,7 @@ impl Plan {
         if instance <= self.floor {
             planned.touches = Touches::Nothing;
         }
-        // There is no checkpoint while a state is handed over, whatever waits for it.
+        // No checkpoint is taken during a hand-off, so making a marker a barrier would achieve nothing.
         if planned.is_marker && instance > self.backlog && self.floor == Instance::ZERO {
             self.markers += 1;
             if self.markers > MAX_PASSED_MARKERS {
@@ -171,7 +174,7 @@ impl Plan {
         self.ahead = Some(ahead);
     }
 
-    /// Brings the next batches into the table, as far as so many keys go; whether it has all.
+    /// Indexes the next batches, up to about `keys` keys. Returns whether all entered batches are now indexed.
     pub(super) fn index(&mut self, mut keys: usize, executed: Instance) -> bool {
         while let Some(at) = self.at(self.indexed.next()).filter(|at| *at < self.batches.len()) {
             if keys == 0 {
@@ -200,7 +203,7 @@ impl Plan {
         true
     }
 
-    /// The last batch up to an instance that touches a key, among those that the table does not have.
+    /// Searches the unindexed batches for the last one up to `upto` that accesses a key.
     fn search(&self, digest: u32, among: Among, upto: Instance) -> Option<Instance> {
         let (first, last) = (self.indexed.next(), upto.min(self.entered()?));
         if first > last {
@@ -218,23 +221,23 @@ impl Plan {
         })
     }
 
-    /// The last batch that touches a key, among those that the table has.
+    /// Returns the last indexed batch that accesses a key.
     fn last_indexed(&self, digest: u32, among: Among) -> Option<Instance> {
         Instance::new(self.base + self.touchers.get(&digest)?.among(among)?)
     }
 
-    /// What nobody waits for any more leaves the table before the table grows.
+    /// Makes space for `keys` more keys, evicting entries of executed batches before growing the table.
     fn make_room(&mut self, keys: usize, executed: Instance) {
         if self.touchers.len() + keys <= self.touchers.capacity() {
             return;
         }
         let live = u32::try_from(executed.get().saturating_sub(self.base)).unwrap_or(u32::MAX);
         self.touchers.retain(|_, last| last.all > live);
-        // Half of it is to be free, so that this is rare.
+        // Leave half of the table free, so that eviction is rare.
         self.touchers.reserve(keys.max(self.touchers.len()));
     }
 
-    /// Everything up to here is executed.
+    /// Drops the batches up to `executed`, which have been executed in order.
     pub(super) fn release(&mut self, executed: Instance) {
         let Some(entered) = self.entered() else { return };
         if executed >= entered {
@@ -249,7 +252,6 @@ impl Plan {
         self.indexed = self.indexed.max(executed);
     }
 
-    /// Forgets all of it.
     pub(super) fn clear(&mut self) {
         self.batches.clear();
         self.everything.clear();
@@ -264,7 +266,7 @@ impl Plan {
         self.last_early = Instance::ZERO;
     }
 
-    /// The first one that is not executed.
+    /// Returns the first instance that has not been executed in order.
     fn first(&self) -> Instance {
         let entered = self.entered().unwrap_or(Instance::ZERO).get();
         Instance::new(entered + 1 - self.batches.len() as u64).unwrap_or(Instance::ZERO)
@@ -283,12 +285,13 @@ impl Plan {
         self.batches.get_mut(at)
     }
 
-    /// Whether all of a batch was executed ahead.
+    /// Returns whether a batch was executed completely out of order.
     pub(super) fn is_executed(&self, instance: Instance) -> bool {
         self.get(instance).and_then(|planned| planned.part.as_ref()).is_some_and(|part| part.is_whole())
     }
 
-    /// The last instance of which something was executed early; at or below what is executed, nothing is.
+    /// Returns the last instance with a command executed out of order. Irrelevant once in-order execution has reached
+    /// it.
     pub(super) fn last_early(&self) -> Instance {
         self.last_early
     }
@@ -297,7 +300,7 @@ impl Plan {
         self.last_early = self.last_early.max(instance);
     }
 
-    /// The batch before this one that touches a key and is not executed in order.
+    /// Returns the previous batch before `instance` that accesses a key and has not been executed in order.
     fn before(&self, instance: Instance, digest: u32, among: Among) -> Option<Instance> {
         let planned = self.get(instance)?;
         let number = planned.number(digest, Among::All)?;
@@ -311,7 +314,7 @@ impl Plan {
         (before > self.floor && self.at(before).is_some()).then_some(before)
     }
 
-    /// The last batch up to an instance that touches a key and is not executed in order.
+    /// Returns the last batch up to `upto` that accesses a key and has not been executed in order.
     fn toucher(&self, digest: u32, upto: Instance) -> Option<Instance> {
         let mut toucher = self.search(digest, Among::All, upto).or_else(|| self.last_indexed(digest, Among::All))?;
         self.at(toucher)?;
@@ -321,7 +324,7 @@ impl Plan {
         (toucher > self.floor).then_some(toucher)
     }
 
-    /// From a batch that touches a key back to `since`, the first one of which something on that key is not executed.
+    /// Follows a key's chain from `first` back to `since`, and returns the first batch with unexecuted commands on it.
     fn unsettled_from(&self, first: Instance, digest: u32, since: Instance) -> Option<Instance> {
         let is_passed = |toucher: Instance| {
             toucher >= since && self.get(toucher).is_some_and(|it| it.is_settled(digest) && it.overwrites(digest))
@@ -336,7 +339,8 @@ impl Plan {
         found.filter(|found| *found >= since && !self.has_settled(*found, digest))
     }
 
-    /// Between a batch and one before it, if any, are only overwrites of a key that are executed. They can be all of the log: nobody is to go through them again.
+    /// Links `instance` directly to `before`, skipping the executed overwrites of a key between them. Those can span
+    /// the whole log and should be traversed only once.
     fn shorten(&self, instance: Instance, digest: u32, before: Option<Instance>) {
         let link = self.get(instance).and_then(|planned| planned.links().get(planned.number(digest, Among::All)?));
         if let (Some(link), Ok(all)) = (link, u32::try_from(before.map_or(0, |before| instance.get() - before.get()))) {
@@ -344,19 +348,19 @@ impl Plan {
         }
     }
 
-    /// The last one of those before a batch that touches the key.
+    /// Returns the last batch before `instance` with unexecuted commands on a key. `instance` must access the key.
     fn unsettled_before(&self, instance: Instance, digest: u32) -> Option<Instance> {
         self.unsettled_from(self.before(instance, digest, Among::All)?, digest, Instance::ZERO)
     }
 
-    /// The batches up to an instance, latest first, of which something that touches a key is not executed.
+    /// Returns the batches up to `upto` that have unexecuted commands on a key, latest first.
     pub(super) fn chain(&self, digest: u32, upto: Instance) -> impl Iterator<Item = Instance> {
         let first = self.toucher(digest, upto).and_then(|last| self.unsettled_from(last, digest, Instance::ZERO));
         std::iter::successors(first, move |instance| self.unsettled_before(*instance, digest))
     }
 
-    /// The last one of them that a read of a key must wait for. `written` tells the instance of the key's version: what is before that could not
-    /// change it any more.
+    /// Returns the last batch up to `upto` that a read of `key` must wait for. `written` returns the instance of the
+    /// key's current version; earlier batches can no longer change the key.
     pub(super) fn awaited(
         &self,
         key: &ReadKey,
@@ -368,7 +372,8 @@ impl Plan {
         self.unsettled_from(last, key.hash.digest(), since)
     }
 
-    /// The last batch that conflicts with this one on one of its keys, is before it, and is not executed there. It waits for that, and all before.
+    /// Returns the last earlier batch with unexecuted commands that conflict with `instance` on a key. `instance` must
+    /// wait for that batch and all earlier ones on the key.
     pub(super) fn last_conflict(&self, instance: Instance, digest: u32) -> Option<Instance> {
         if !self.get(instance)?.overwrites(digest) {
             return self.unsettled_before(instance, digest);
@@ -376,14 +381,14 @@ impl Plan {
         self.before(instance, digest, Among::Ordered).filter(|before| !self.has_settled(*before, digest))
     }
 
-    /// That one, and those before it that are not among its own conflicts, latest first.
+    /// Returns the last conflict, then the earlier batches that its own conflicts do not cover, latest first.
     pub(super) fn conflicts(&self, instance: Instance, digest: u32) -> impl Iterator<Item = Instance> {
         std::iter::successors(self.last_conflict(instance, digest), move |last| {
             self.get(*last)?.overwrites(digest).then(|| self.unsettled_before(*last, digest))?
         })
     }
 
-    /// Whether a batch that the table has only overwrites keys, and conflicts with nothing before it that is not executed in order.
+    /// Returns whether an indexed batch only overwrites keys and conflicts with no earlier batch in the dependency log.
     pub(super) fn is_free(&self, instance: Instance) -> bool {
         let (Some(planned), Some(place)) = (self.get(instance), self.at(instance)) else { return false };
         let is_free = |link: &Cell<Link>| link.get().among(Among::Ordered).is_none_or(|back| back > place as u64);
@@ -391,19 +396,19 @@ impl Plan {
         !links.is_empty() && !planned.may_be(Among::Ordered) && links.iter().all(is_free)
     }
 
-    /// Whether nothing that touches a key is left in a batch: it is executed as a whole, or what touches that key was.
+    /// Returns whether all commands of a batch that access a key have been executed.
     pub(super) fn has_settled(&self, instance: Instance, digest: u32) -> bool {
         self.get(instance).is_none_or(|planned| planned.is_settled(digest))
     }
 
-    /// The first instance, up to one, that everything after it must wait for.
+    /// Returns the last batch up to `upto` that all later batches must wait for.
     pub(super) fn barrier(&self, upto: Instance) -> Option<Instance> {
         self.everything.iter().rev().find(|instance| **instance <= upto).copied().filter(|last| *last > self.floor)
     }
 
-    /// The instance up to which batches must be executed before a read of these keys may be answered (R1), where it must
-    /// see what is decided up to `upto`; `None` if it waits for nothing. All batches up to there are executed or entered
-    /// (R2). `written` is that of [`Plan::awaited`].
+    /// Returns the instance up to which batches must be executed before a read with read index `upto` may be answered
+    /// (R1), or `None` if the read is ready. Every batch up to `upto` must be executed or entered (R2). For `written`,
+    /// see [`Plan::awaited`].
     pub(super) fn ready_at(
         &self,
         touches: &ReadTouches,
@@ -418,7 +423,7 @@ impl Plan {
         touchers.chain(self.barrier(upto)).max()
     }
 
-    /// The replies of a batch that somebody here waits for, once all of it is executed.
+    /// Takes the replies of a local client's batch, once all its commands are executed.
     pub(super) fn take_replies(&mut self, instance: Instance) -> Option<Vec<Reply>> {
         self.get_mut(instance)?.part.as_mut()?.take_replies()
     }

@@ -1,4 +1,4 @@
-//! Proposals: batches of this replica's clients to the leader, and at the leader into the order.
+//! Proposals: sends local batches to the leader and, on the leader, appends proposals to the replicated log.
 
 use super::message::PeerMessage;
 use super::{Channel, Node, OWN_PROXY, SMALL_NEW_PAYLOAD, SMALL_PAYLOAD};
@@ -13,7 +13,8 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Batches that nobody waits for, and their bytes, beside which no sweep is begun. Well below what makes the replica refuse writes.
+/// No sweep starts while this many batches, or bytes, are outstanding without a waiter. Well below the limit at which
+/// writes are rejected.
 const MAX_SWEEPS: usize = 64;
 const MAX_SWEEP_BYTES: usize = 8 << 20;
 
@@ -26,21 +27,21 @@ impl Node {
         LocalBatch { proxy: 0, time_ms, commands, content, payload }
     }
 
-    /// Removes keys that have expired; at a replica that doesn't lead, nothing.
+    /// Proposes the deletion of expired keys. Does nothing unless this replica leads.
     pub fn sweep(&mut self, keys: Vec<Bytes>) {
-        // On a full disk, or without a majority, the same keys would come again and again.
+        // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = self.batches.unawaited();
         let has_room = !self.lacks_room() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
-        // What has expired in an old state, the sweeps among the old commands remove.
+        // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
         if self.leads() && self.refusal().is_none() && has_room && !self.is_replaying() {
-            // A command each: who executes one key ahead of order needs none of the others.
+            // One command per key, so that executing one out of order does not depend on the other keys.
             let batch = self.own_batch(keys.into_iter().map(|key| Command::Sweep { keys: vec![key] }).collect());
             let _ = self.add_batch(OWN_PROXY, batch, None);
         }
     }
 
     pub(super) fn add_batch(&mut self, proxy: u16, batch: LocalBatch, reply: Option<BatchReply>) -> Option<BatchId> {
-        // Numbers of proxies are those of the whole cluster.
+        // Proxy numbers are unique across the cluster.
         let proxy = u32::from(self.own.get()) << 16 | u32::from(proxy);
         let batch = LocalBatch { time_ms: self.checked_time(batch.time_ms), ..batch };
         self.foresee_batch(&batch.commands);
@@ -54,7 +55,7 @@ impl Node {
         Some(id)
     }
 
-    /// Sends an own batch's payload to all, once the start is counted whose number its id has (O3).
+    /// Broadcasts a local batch's payload, provided that the incarnation in its id is durable (O3).
     pub(super) fn spread_payload(&mut self, header: &Header, payload: &Bytes) {
         if needs_payload(header) && !self.has_unread_log() {
             let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
@@ -65,9 +66,9 @@ impl Node {
         }
     }
 
-    /// Hands headers to whoever leads; to nobody, if nobody is known to: they are proposed again.
+    /// Sends headers to the leader. If no leader is known they are dropped, and proposed again later.
     fn propose(&mut self, headers: Vec<Arc<Header>>) {
-        // What is proposed before a donor has its cut might be in it: nobody here would know the reply.
+        // A batch proposed before the donor pins its cut could end up in the cut, and its reply would be lost.
         if headers.is_empty() || self.handoffs.is_asking() || self.has_unread_log() || !self.clocks.are_compared() {
             return;
         }
@@ -79,7 +80,7 @@ impl Node {
         }
     }
 
-    /// Proposes everything again that was not executed yet.
+    /// Proposes all unexecuted local batches again.
     pub(super) fn propose_all(&mut self) {
         if self.has_unread_log() {
             return;
@@ -87,7 +88,7 @@ impl Node {
         let all = self.batches.propose_all(self.now);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.own) {
             for (header, payload) in &all {
-                // Large ones are asked for if they did not get there.
+                // The leader requests large payloads itself if it lacks them.
                 if needs_payload(header) && payload.len() <= SMALL_PAYLOAD {
                     self.send_payload(leader, header.id, payload.clone());
                 }
@@ -97,7 +98,7 @@ impl Node {
     }
 
     pub(super) fn proposed(&mut self, headers: Vec<Arc<Header>>) {
-        // Who follows may know of it before it is so.
+        // Queue proposals during Prepare too: followers may treat this replica as leader before that phase ends.
         if matches!(self.protocol.leadership(), Leadership::Leads | Leadership::Prepares) {
             for header in headers {
                 self.inbox.push(header);
@@ -106,7 +107,7 @@ impl Node {
         }
     }
 
-    /// Gives places to proposals whose payloads are here, while there is room.
+    /// Appends queued proposals whose payloads are available to the replicated log, while it has capacity.
     pub(super) fn propose_waiting(&mut self) -> Result<(), Fault> {
         if !self.leads() || self.log.is_blocked() || self.has_long_log() || self.lacks_start() {
             return Ok(());
@@ -115,7 +116,8 @@ impl Node {
         if !self.inbox.has_begun(ballot) {
             let Progress { instance, ids, .. } = &self.execution.progress;
             let mut placed = ids.clone();
-            // A start may find several configurations in the log: the protocol has what is of the last one alone.
+            // At startup the WAL may span several configurations, but the protocol holds only the entries of the last
+            // one.
             let delivered = self.execution.delivered.iter().filter_map(Delivered::batch);
             for id in delivered.chain(self.protocol.ids_after(*instance)) {
                 placed.deliver(&id);
@@ -141,7 +143,7 @@ impl Node {
                 continue;
             }
             if self.protocol.try_propose(Arc::clone(&header)).is_err() {
-                // No room: it goes on when something was decided.
+                // Too much is in flight. Continue once something has been decided.
                 break;
             }
             self.note_ordered(&header);

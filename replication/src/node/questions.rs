@@ -1,8 +1,8 @@
-//! Questions for payloads and checkpoints that a replica lacks, at both ends.
+//! Sends and serves fetch requests for missing payloads and checkpoints.
 //!
 //! ```text
 //! Ask:    a vote or a client waits for it --> answered at once
-//! AskOld: a replay will need it ------------> answered in turn, as the own clients leave room (R4)
+//! AskOld: a replay will need it ------------> queued, and answered as the recovery throttle allows (R4)
 //! ```
 
 use super::message::PeerMessage;
@@ -14,19 +14,20 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 
-/// Questions for old payloads that wait, at most. Who gets no answer asks again.
+/// Maximum queued requests for old payloads. A peer whose request is dropped asks again.
 const MAX_WAITING: usize = 512;
-/// Old payloads that are being read at a time: one that somebody waits for is behind no more.
+/// Maximum old payloads being read at once, which bounds how many an urgent payload can wait behind.
 const MAX_READING: usize = 8;
 
-/// Questions for old payloads, oldest first.
+/// Queued requests for old payloads, oldest first.
 pub(super) type OldQuestions = VecDeque<(ReplicaId, BatchId, Instance)>;
 
 impl Node {
-    /// Asks a peer for what is missing here, unless it is on its way.
+    /// Requests a missing payload or checkpoint from a peer, unless it is already in flight.
     pub(super) fn ask(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
         let Request::Payload { id, instance } = request else {
-            // While what came in vain is removed, a donor may be asked; another checkpoint would be declined.
+            // While an abandoned checkpoint is being removed, a donor may be asked, but another checkpoint would be
+            // declined.
             if !self.transfers.is_receiving() && !self.asks_donor_instead(peer) && !self.transfers.is_busy() {
                 self.send(peer, Channel::Control, &PeerMessage::Ask(request));
             }
@@ -35,7 +36,7 @@ impl Node {
         if self.store_payload(id)? || self.transfers.bring(instance) {
             return Ok(());
         }
-        // What was decided long ago comes only if it is asked for.
+        // The payload of a batch that was decided long ago arrives only on request.
         let decided = self.protocol.decided();
         let is_old = decided.get().saturating_sub(instance.get()) > self.options.early_lag as u64;
         let is_sent = instance > decided && self.may_be_on_its_way(&id);
@@ -44,7 +45,7 @@ impl Node {
         {
             return Ok(());
         }
-        // The order has gone round the peers also with the questions that were held back.
+        // Rotate peers here, because the protocol's rotation also advances for requests that were suppressed.
         let peer = self.payloads.last_asked(&id).and_then(|last| self.member_after(last)).unwrap_or(peer);
         self.payloads.asks(peer, id, self.now);
         let question =
@@ -53,13 +54,13 @@ impl Node {
         Ok(())
     }
 
-    /// The next one with which there is a session; after the last, the first.
+    /// Returns the next connected member after `last`, wrapping around.
     fn member_after(&self, last: ReplicaId) -> Option<ReplicaId> {
         let members = self.sessions.keys().copied().filter(|peer| self.configuration().has_member(*peer));
         members.min_by_key(|peer| (*peer <= last, *peer))
     }
 
-    /// A peer asks for what it lacks.
+    /// Handles a peer's request for a payload or a checkpoint.
     pub(super) fn asked(&mut self, peer: ReplicaId, request: Request) -> Result<(), Fault> {
         if let Request::Payload { id, instance } = request {
             if let Some(bytes) = self.payload_in_memory(&id) {
@@ -69,7 +70,7 @@ impl Node {
             if let (None, Some(position)) = (self.protocol.payload(&id), self.members.earlier_payload(&id)) {
                 return self.send_payload_at(peer, id, position, Need::Urgent);
             }
-            // A leader asks for what has no place yet: no checkpoint has that.
+            // A leader is asking for a batch that is not ordered yet, so no checkpoint can cover it.
             if instance == Instance::ZERO && self.protocol.payload(&id).is_none() {
                 return Ok(());
             }
@@ -81,14 +82,14 @@ impl Node {
         Ok(())
     }
 
-    /// A peer asks for a payload that it is going to execute.
+    /// Queues a peer's request for a payload that it needs for replay.
     pub(super) fn asked_for_old(&mut self, peer: ReplicaId, id: BatchId, instance: Instance) {
         if self.old_questions.len() < MAX_WAITING && !self.old_questions.contains(&(peer, id, instance)) {
             self.old_questions.push_back((peer, id, instance));
         }
     }
 
-    /// Answers those, as far as there is room in this tick.
+    /// Answers queued requests for old payloads, as far as the recovery throttle allows in this tick.
     pub(super) fn answer_old_questions(&mut self) -> Result<(), Fault> {
         while self.courtesy.has_room()
             && self.payloads.reading() < MAX_READING

@@ -1,14 +1,14 @@
-//! Reads that wait until the state here is as new as what was acknowledged anywhere when they arrived.
+//! Linearizable reads: each waits until the local state includes all writes acknowledged anywhere before it arrived.
 //!
 //! ```text
-//! gathering --one index for all--> group --index known, and headers up to it here--> answered
-//!                                                                       |--key not executed yet--> parked --> answered
+//! gathering --one read index for all--> group --index known, headers up to it delivered--> answered
+//!                                                              '--key has unexecuted writes--> parked --> answered
 //! ```
 //!
-//! Those that arrive between two cycles share a read index. Each waits only for writes to its own keys: at a replica
-//! that comes back, one that no old command touches is answered before the old commands are executed (R1), in whatever
-//! order they arrived. A later read still sees no older state: its index is not below what was decided when it came,
-//! and what an earlier one saw had been.
+//! Reads that arrive between two cycles share a read index. Each waits only for writes to its own keys. On a recovering
+//! replica, a read of keys that no old command accesses is therefore answered before the old commands are executed
+//! (R1), regardless of arrival order. A later read still never sees an older state: its index covers everything decided
+//! when it arrived, which includes whatever an earlier read saw.
 
 use super::output::{Passes, Question, TellReads, Touches};
 use crate::paxos::ReadId;
@@ -20,16 +20,17 @@ use std::sync::Arc;
 /// Whether a read may be answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ready {
-    /// It waits for nothing.
+    /// The read is ready.
     Now,
-    /// When everything is executed up to here, or what it waits for was before.
+    /// The read is ready once everything up to this instance is executed, or earlier if its dependencies run out of
+    /// order.
     At(Instance),
 }
 
-/// Parked reads of which each cycle looks anew whether what they wait for was executed ahead.
+/// Parked reads that are rechecked per cycle for dependencies executed out of order.
 const MAX_TRIES: usize = 64;
 
-/// Questions that share an index.
+/// Read batches that share a read index.
 struct Group {
     read: ReadId,
     index: Option<Instance>,
@@ -40,28 +41,28 @@ struct Group {
 /// A read that waits for an instance.
 struct Parked {
     tell: TellReads,
-    /// Which of its question.
+    /// Its position in its read batch.
     number: usize,
     touches: Touches,
-    /// What it must see.
+    /// Its read index.
     index: Instance,
     arrived: u64,
 }
 
-/// Reads that may be told of.
+/// Reads that are ready to be released.
 pub(super) struct Passing {
     pub(super) tell: TellReads,
     pub(super) passes: Passes,
-    /// Whether one of them is of several keys.
+    /// Whether any of them reads several keys.
     pub(super) is_wide: bool,
 }
 
-/// Reads that have waited too long before it is known what they wait for.
+/// Reads that timed out before their dependencies were known.
 #[derive(Default)]
 pub(super) struct LateReads {
-    /// No leader with a majority has said what they must see.
+    /// No leader with a quorum has supplied a read index.
     pub(super) without_index: Vec<TellReads>,
-    /// What they must see is decided, and not here.
+    /// The read index is known, but the headers up to it have not arrived.
     pub(super) without_headers: Vec<TellReads>,
 }
 
@@ -71,15 +72,15 @@ impl Parked {
     }
 }
 
-/// Reads that wait.
+/// The pending reads.
 #[derive(Default)]
 pub(super) struct WaitingReads {
     gathering: Vec<Question>,
     groups: VecDeque<Group>,
-    /// By the instance that must be executed, and the order in which they came here.
+    /// Keyed by the awaited instance, then by parking order.
     parked: BTreeMap<(Instance, u64), Parked>,
     last_parked: u64,
-    /// The last parked one that was looked at.
+    /// The last parked read that was rechecked.
     tried: Option<(Instance, u64)>,
     last_id: u64,
 }
@@ -89,7 +90,7 @@ impl WaitingReads {
         self.gathering.push(question);
     }
 
-    /// Makes a group of those that have arrived: an index must be asked for it.
+    /// Groups the newly arrived reads, and returns the id under which the caller must request their read index.
     pub(super) fn close_group(&mut self, now: u64) -> Option<ReadId> {
         if self.gathering.is_empty() {
             return None;
@@ -111,13 +112,13 @@ impl WaitingReads {
         }
     }
 
-    /// Those that have no index yet: another order must be asked for it.
+    /// Returns the groups without a read index, which must be requested again from a new Paxos instance.
     pub(super) fn unanswered(&self) -> Vec<ReadId> {
         self.groups.iter().filter(|group| group.index.is_none()).map(|group| group.read).collect()
     }
 
-    /// Another replica leads: what the old leader had accepted may never be decided, so that indexes are asked for anew.
-    /// Those that are parked wait for what is decided.
+    /// Discards the read indexes after a leader change, because entries that the old leader accepted may never be
+    /// decided. Returns the ids to request again. Parked reads are unaffected: they wait for decided entries.
     pub(super) fn forget_indexes(&mut self) -> Vec<ReadId> {
         let mut again = Vec::new();
         for group in self.groups.iter_mut().filter(|group| group.index.is_some()) {
@@ -129,13 +130,13 @@ impl WaitingReads {
         again
     }
 
-    /// The highest index of those whose headers are here up to it.
+    /// Returns the highest read index that is at most `delivered`.
     pub(super) fn highest_index(&self, delivered: Instance) -> Option<Instance> {
         self.groups.iter().filter_map(|group| group.index).filter(|index| *index <= delivered).max()
     }
 
-    /// The reads that may be answered now: up to `delivered`, headers are here and entered, up to `executed` they are
-    /// executed. `ready` tells of a read, by what it touches and its index, whether it waits.
+    /// Returns the reads that may be answered now. Headers are known up to `delivered`, and executed up to `executed`.
+    /// `ready` decides from a read's keys and index whether it must wait.
     pub(super) fn pass(
         &mut self,
         executed: Instance,
@@ -145,7 +146,7 @@ impl WaitingReads {
         let mut passing = Vec::new();
         while self.parked.first_key_value().is_some_and(|((instance, _), _)| *instance <= executed) {
             let Some((_, parked)) = self.parked.pop_first() else { break };
-            // Something behind it may have been executed ahead meanwhile.
+            // A later batch may have been executed out of order meanwhile, so check again.
             match ready(&parked.touches, parked.index) {
                 Ready::Now => passing.push(parked.alone()),
                 Ready::At(instance) => self.park(instance.max(executed.next()), parked),
@@ -168,7 +169,7 @@ impl WaitingReads {
         passing
     }
 
-    /// Looks at some of those that are parked, each cycle at the next ones.
+    /// Rechecks some parked reads, continuing where the previous cycle stopped.
     fn try_parked(&mut self, passing: &mut Vec<Passing>, ready: &mut dyn FnMut(&Touches, Instance) -> Ready) {
         let from = self.tried.take().map_or(Bound::Unbounded, Bound::Excluded);
         let keys: Vec<_> = self.parked.range((from, Bound::Unbounded)).map(|(key, _)| *key).take(MAX_TRIES).collect();
@@ -186,7 +187,7 @@ impl WaitingReads {
         self.parked.insert((instance, self.last_parked), parked);
     }
 
-    /// Lets the reads of a question pass that wait for nothing, and parks the others.
+    /// Releases the ready reads of a read batch, and parks the others.
     fn split(
         &mut self,
         question: Question,
@@ -213,17 +214,17 @@ impl WaitingReads {
         Passing { tell, passes, is_wide: is_any_wide }
     }
 
-    /// How many wait for old commands now.
+    /// Returns the number of reads that are waiting for old commands.
     pub(super) fn parked(&self) -> u64 {
         self.parked.len() as u64
     }
 
-    /// When the one came that has waited longest for old commands.
+    /// Returns the arrival tick of the oldest parked read.
     pub(super) fn oldest_parked(&self) -> Option<u64> {
         self.parked.values().map(|parked| parked.arrived).min()
     }
 
-    /// Those who have waited so long for an index, or for headers up to it.
+    /// Removes and returns the reads that have waited `ticks` ticks for a read index or for the headers up to it.
     pub(super) fn expired(&mut self, now: u64, ticks: u64) -> LateReads {
         let mut late = LateReads::default();
         let is_late = |arrived: u64| now.saturating_sub(arrived) >= ticks;
@@ -240,20 +241,20 @@ impl WaitingReads {
         late
     }
 
-    /// Those who have waited so long for old commands.
+    /// Removes and returns the reads that have waited `ticks` ticks for old commands.
     pub(super) fn expired_parked(&mut self, now: u64, ticks: u64) -> Vec<Passing> {
         let late = self.parked.extract_if(.., |_, parked| now.saturating_sub(parked.arrived) >= ticks);
         late.map(|(_, parked)| parked.alone()).collect()
     }
 
-    /// All of them that wait for an index, to be refused.
+    /// Removes all reads that are not parked, so that they can be rejected.
     pub(super) fn drain(&mut self) -> Vec<TellReads> {
         let groups = std::mem::take(&mut self.groups);
         let gathering = std::mem::take(&mut self.gathering);
         groups.into_iter().flat_map(|group| group.questions).chain(gathering).map(|question| question.tell).collect()
     }
 
-    /// Those that are parked, to be refused.
+    /// Removes all parked reads, so that they can be rejected.
     pub(super) fn drain_parked(&mut self) -> Vec<Passing> {
         std::mem::take(&mut self.parked).into_values().map(Parked::alone).collect()
     }
@@ -267,7 +268,7 @@ mod tests {
     use parking_lot::Mutex;
     use std::sync::Arc;
 
-    /// Reads that wait, and what was told of them: the question, and which of its reads.
+    /// Pending reads, and a record of the callbacks: the read batch, and which of its reads were released.
     #[derive(Default)]
     struct Asked {
         reads: WaitingReads,
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_share_an_index_and_pass_together_where_all_is_executed() {
+    fn reads_share_index_and_are_released_together() {
         let mut asked = Asked::default();
         asked.ask(1, &[1]);
         asked.ask(2, &[2, 3]);
@@ -307,22 +308,22 @@ mod tests {
         assert!(asked.reads.close_group(0).is_none());
         asked.ask(3, &[1]);
         let second = asked.reads.close_group(7).unwrap();
-        assert!(asked.pass(9, 9).is_empty(), "without an index nobody passes");
+        assert!(asked.pass(9, 9).is_empty(), "no read is released without an index");
         asked.reads.set_index(second, at(4));
-        assert_eq!(asked.pass(4, 4), [(3, Passes::Rest)], "the later one waits for nothing");
+        assert_eq!(asked.pass(4, 4), [(3, Passes::Rest)], "the later group is ready");
         asked.reads.set_index(first, at(5));
-        assert!(asked.pass(4, 4).is_empty(), "its index is not here");
+        assert!(asked.pass(4, 4).is_empty(), "its index has not been delivered");
         let again = asked.reads.forget_indexes();
         assert_eq!(again.len(), 1);
         asked.reads.set_index(first, at(1));
-        assert!(asked.pass(9, 9).is_empty(), "an answer to the old question counts no longer");
+        assert!(asked.pass(9, 9).is_empty(), "an answer to the old request is ignored");
         asked.reads.set_index(again[0], at(5));
         assert_eq!(asked.pass(5, 5), [(1, Passes::Rest), (2, Passes::Rest)]);
         assert!(asked.reads.drain().is_empty());
     }
 
     #[test]
-    fn each_read_waits_for_the_old_commands_on_its_own_key() {
+    fn read_waits_only_for_its_own_key() {
         let mut asked = Asked::default();
         for digest in [90, 91, 92, 1, 93, 2, 94, 95] {
             asked.planning.batch(key(digest));
@@ -332,18 +333,18 @@ mod tests {
         asked.ask(3, &[2]);
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(8));
-        assert!(asked.pass(2, 7).is_empty(), "R2: not before all headers are here");
+        assert!(asked.pass(2, 7).is_empty(), "R2: not until all headers are delivered");
         let some = |numbers: &[usize]| Passes::Some(numbers.to_vec());
         assert_eq!(asked.pass(2, 8), [(1, some(&[1])), (2, Passes::Rest), (3, some(&[]))]);
-        assert!(asked.reads.forget_indexes().is_empty(), "who leads does not matter any more");
+        assert!(asked.reads.forget_indexes().is_empty(), "a leader change does not affect parked reads");
         assert!(asked.pass(3, 8).is_empty());
         assert_eq!((asked.pass(4, 8), asked.reads.parked()), (vec![(1, some(&[0]))], 2));
-        assert_eq!(asked.pass(6, 8), [(1, some(&[2])), (3, some(&[0]))], "in the order in which they came");
+        assert_eq!(asked.pass(6, 8), [(1, some(&[2])), (3, some(&[0]))], "in arrival order");
         assert_eq!(asked.reads.parked(), 0);
     }
 
     #[test]
-    fn a_parked_read_passes_when_what_it_waits_for_was_executed_ahead() {
+    fn parked_read_is_released_by_early_execution() {
         let mut asked = Asked::default();
         for digest in [90, 91, 1, 1] {
             asked.planning.batch(key(digest));
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_wait_too_long_are_let_go() {
+    fn pending_reads_time_out() {
         let mut asked = Asked::default();
         for digest in [90, 91, 92, 1] {
             asked.planning.batch(key(digest));

@@ -1,4 +1,4 @@
-//! Starting a node from its data directory: the newest checkpoint, and what the log has of the order since.
+//! Starts a node from its data directory: the newest checkpoint and the Paxos state in the WAL after it.
 
 use super::checkpoints::Checkpoints;
 use super::clocks::Clocks;
@@ -43,22 +43,23 @@ use std::sync::Arc;
 pub struct Membership {
     /// The replica.
     pub own: ReplicaId,
-    /// What its disk is known by: of two disks of a replica, the later one has the higher number.
+    /// Identifies the data directory. A replica's later disk has a higher incarnation.
     pub incarnation: u64,
-    /// Whether it was there when the cluster was made. Others come back without the disk that they once had (O4).
+    /// Whether the directory dates from the creation of the cluster. Any other is treated as replacing a lost disk
+    /// (O4).
     pub is_founder: bool,
-    /// The members that it began with: those when the cluster was made, or when it came in.
+    /// The initial membership: that at cluster creation, or when this replica joined.
     pub configuration: Configuration,
 }
 
-/// What the order keeps with a checkpoint, in its manifest: a version, 3, then postcard.
+/// The consensus state stored in a checkpoint's manifest. Encoded as a version byte (3) followed by postcard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderingFacts {
     /// The members at the cut.
     pub configuration: Configuration,
-    /// The promise of the replica that took the cut, as far as it was durable (rule 3).
+    /// The durable promise of the replica that took the cut (rule 3).
     pub promise: Ballot,
-    /// What the members' disks are known by (rule 14).
+    /// The incarnations of the members' disks (rule 14).
     pub incarnations: Vec<(ReplicaId, u64)>,
     /// What is needed to compare logs after the entries before the cut are gone.
     pub history: LogHistory,
@@ -69,21 +70,21 @@ const VERSION: u8 = 3;
 fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(body) {
         Ok((facts, [])) => Ok(facts),
-        Ok((_, rest)) => Err(format!("{} bytes follow what the order keeps", rest.len())),
-        Err(error) => Err(format!("what the order keeps can't be decoded: {error}")),
+        Ok((_, rest)) => Err(format!("{} trailing bytes after the consensus state", rest.len())),
+        Err(error) => Err(format!("cannot decode the consensus state: {error}")),
     }
 }
 
 impl OrderingFacts {
-    /// Its bytes.
+    /// Encodes the consensus state.
     pub fn encode(&self) -> Vec<u8> {
         extend(vec![VERSION], self)
     }
 
-    /// Reads them; `None` where a manifest has none, as that of a new cluster.
+    /// Decodes the consensus state. Returns `None` for empty input, as in the manifest of a new cluster.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Returns a description if the input is malformed or has an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<Option<OrderingFacts>, String> {
         match bytes.split_first() {
             None => Ok(None),
@@ -100,20 +101,20 @@ impl OrderingFacts {
     }
 }
 
-/// What the order is made of at a start, beside the log's frames.
+/// Everything needed to rebuild the Paxos state at startup, apart from the WAL's frames.
 pub(super) struct Origin {
     own: ReplicaId,
     start: Start,
     configuration: Configuration,
     checkpoint: CheckpointFacts,
     incarnations: Vec<(ReplicaId, u64)>,
-    /// Where the log goes on after the checkpoint.
+    /// The WAL position from which recovery continues after the checkpoint.
     log_position: LogPosition,
     options: NodeOptions,
 }
 
 impl Origin {
-    /// What the log has since the checkpoint, and its last cycle. What the scan lacks of that is read.
+    /// Recovers the Paxos state since the checkpoint and the last cycle number, reading whatever `scan` lacks.
     pub(super) fn recover(&self, files: &LogFiles, scan: &mut LogScan) -> Result<(DurableState, CycleNumber), Fault> {
         scan.extend_back(files, self.log_position)?;
         let (recovery, last) = self.replay(files, scan)?;
@@ -121,7 +122,8 @@ impl Origin {
         Ok((state.map_err(|error| log::damaged(files, self.log_position, error.to_string()))?, last))
     }
 
-    /// The same of a tail, as if there was a checkpoint before it; `None` where there is no rest, or it is needed in any case.
+    /// Like `recover`, from the tail alone, as if a checkpoint preceded it. Returns `None` if the tail is the whole WAL
+    /// or the rest is needed anyway.
     fn recover_tail(&self, files: &LogFiles, tail: &LogScan) -> Option<(DurableState, CycleNumber)> {
         let has_others = self.configuration.members().len() > 1 && self.configuration.has_member(self.own);
         let has_start = self.checkpoint.instance >= self.configuration.start();
@@ -148,17 +150,17 @@ impl Origin {
     pub(super) fn protocol(&self, state: DurableState) -> Protocol {
         let mut protocol = Protocol::start(self.own, self.start, state, self.options.order);
         protocol.learn_incarnations(&self.incarnations);
-        // A frame may name a payload of the write before it.
+        // A frame may refer to a payload in the preceding write.
         protocol.handle(Event::Cut { log_position: self.log_position });
         protocol
     }
 }
 
 impl Node {
-    /// Starts it. Nothing is executed or sent before the first cycle.
+    /// Starts a node. Nothing is executed or sent before the first cycle.
     ///
     /// # Errors
-    /// The log is damaged or does not cover what is after the checkpoint (R2); faults of the disk.
+    /// Fails on disk faults, or if the WAL is corrupt or does not cover everything after the checkpoint (R2).
     pub fn start(
         engine: Arc<Engine>,
         opened: Opened,
@@ -171,7 +173,7 @@ impl Node {
             let began = engine.environment().clock.elapsed();
             engine.install_all()?;
             let ms = installation.insert(engine.environment().clock.elapsed() - began).as_millis() as u64;
-            tracing::info!(segments = engine.segment_count(), ms, "all segments are installed");
+            tracing::info!(segments = engine.segment_count(), ms, "all segments installed");
         }
         let refused = |what: String| Fault::corrupt(&Manifest::path(&manifest_folder(&engine, &manifest)), 0, what);
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
@@ -186,13 +188,13 @@ impl Node {
         let is_gone = known.is_some_and(|(_, known)| *known > incarnation);
         if is_gone && facts.as_ref().is_some_and(|facts| facts.configuration.has_member(own)) {
             return Err(Fault::Refused(format!(
-                "this data directory is from before replica {own} was removed from the cluster: start it with an empty one"
+                "this data directory predates the removal of replica {own} from the cluster: start it with an empty one"
             )));
         }
-        // Without a vote it may have joined later members than those of its checkpoint.
+        // As a non-voter it may have joined a later configuration than that of its checkpoint.
         let current = facts.as_ref().filter(|facts| facts.configuration.id() >= membership.configuration.id());
         let configuration = current.map_or(&membership.configuration, |facts| &facts.configuration).clone();
-        // A disk that has its own barrier, or what came after, has forgotten nothing since.
+        // A disk whose state includes its own barrier has lost nothing since then.
         let is_known = membership.is_founder || known == Some(&(own, incarnation));
         let origin = Origin {
             own,
@@ -206,33 +208,35 @@ impl Node {
             log_position: manifest.log_position,
             options: options.clone(),
         };
-        // A backup's state needs a cut first. Without a count, the log has to say which starts there were.
+        // A state restored from a backup needs a cut first. Without a stored incarnation, the WAL must supply the used
+        // ones.
         let is_of_backup = facts.is_none() && progress.instance > Instance::ZERO;
         let may_jump = is_known && jump.is_none() && !is_of_backup && catalog.last_incarnation()?.is_some();
-        // A start that has no room to be counted fails here, and says what to do.
+        // With no space to store the incarnation, take the normal path, which fails with a helpful error.
         let may_jump = may_jump && !engine.is_disk_full();
         let of_tail = may_jump.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
         let is_unread = of_tail.is_some();
         let (state, last) = of_tail.map_or_else(|| origin.recover(engine.log_files(), &mut scan), Ok)?;
         engine.give_up_unreadable()?;
-        // The window in the checkpoint does not have what the log has since.
+        // The checkpoint's deduplication window lacks the batches that are only in the WAL.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
-        // Nor has either what a disk that was lost had under way: the new one's number is above all of that.
+        // Neither has the batches that a lost disk had in flight. The new disk's incarnation exceeds all of those.
         let used = if membership.is_founder { used } else { used.max(incarnation) };
         let protocol = origin.protocol(state);
-        // The state of a backup: others can be given it with what the order keeps alone.
+        // A restored state can be sent to peers only after a new cut has added the consensus state.
         let is_restored = is_of_backup && !protocol.is_alone();
-        // One that lost its disk knows which ids of its batches are taken when it has the state up to its barrier. From then on its
-        // starts are counted.
+        // A replica that lost its disk knows which batch ids are used only once it has the state up to its barrier.
+        // From then on, each start increments its incarnation.
         let was_counted = catalog.last_incarnation()?.is_some_and(|last| last > incarnation) && !protocol.is_silent();
         let incarnation_of_batches = match is_known || was_counted {
-            // Nobody has heard of a batch that is not in the log: a start needs no write, for which a busy disk takes long.
+            // In standalone mode no batch is known outside the WAL, so skip the write, which is slow on a busy disk.
             true if protocol.is_alone() => Some(catalog.incarnation_after(used)?),
-            // It is counted in one write with the jump.
+            // The incarnation is stored later, in one write with the jump.
             true if is_unread => Some(catalog.incarnation_after(used)?),
             true => Some(catalog.next_incarnation(used)?),
             false => {
-                // Nothing is counted, which would do it: the process before may have ended before a jump's name was durable.
+                // Storing an incarnation would sync the folder. Sync it anyway: the last run may have ended before a
+                // jump's directory entry was durable.
                 let folder = engine.directory().catalog();
                 engine.environment().disk.sync_folder(&folder).map_err(Fault::sync(&folder))?;
                 None
@@ -284,14 +288,15 @@ impl Node {
         if let Some(jump) = jump {
             node.resume_handoff(manifest.instance, jump.instance);
         }
-        // With members that have changed since, the cut would say that the log before them is over: their stop sign makes one.
+        // If the membership has changed since, this cut would wrongly mark the earlier log as finished. The stop sign
+        // triggers a cut instead.
         if is_restored && node.executed() >= node.configuration().start() {
             node.cut_alone();
         }
         Ok(node)
     }
 
-    /// What the order keeps with a checkpoint that is cut now.
+    /// Returns the consensus state to store with a checkpoint that is cut now.
     pub(super) fn ordering_facts(&self) -> OrderingFacts {
         OrderingFacts {
             configuration: self.protocol.configuration().clone(),
@@ -303,7 +308,7 @@ impl Node {
 }
 
 impl Node {
-    /// What the members' disks are known by; this replica's own after its barrier only.
+    /// Returns the incarnations of the members' disks. This replica's own is included only after its barrier.
     pub(crate) fn known_incarnations(&self) -> Vec<(ReplicaId, u64)> {
         let mut incarnations = self.protocol.incarnations();
         incarnations.retain(|(replica, _)| *replica != self.own || self.batches.incarnation().is_some());
@@ -321,7 +326,7 @@ mod tests {
     use crate::node::Fingerprints;
 
     #[test]
-    fn facts_have_a_stable_encoding_and_other_versions_are_refused() {
+    fn facts_encoding_is_stable_and_versioned() {
         let replica = |number| ReplicaId::new(number).unwrap();
         let configuration = Configuration::new(3, vec![replica(1), replica(4)], Instance::new(300).unwrap()).unwrap();
         let promise = Ballot::new(7, replica(4));

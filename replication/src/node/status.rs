@@ -1,4 +1,4 @@
-//! How this node stands, and what the others said of themselves.
+//! The status of this node, and the statuses that its peers have reported.
 
 use super::message::{PeerMessage, PeerMessageError};
 use super::{Channel, Node};
@@ -9,40 +9,41 @@ use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Ticks between two words about itself.
+/// Ticks between two status reports.
 const SAY: u64 = 10;
-/// Time without a word after which a peer counts as one that can't be reached; sessions end before, unless this process was stopped.
+/// Silence after which a peer counts as unreachable. Its session normally ends sooner, unless this process was
+/// suspended.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
-/// Time in which a peer that is well has said so again.
+/// Time within which a healthy peer reports again; an older report is not recent.
 const MOMENT: Duration = Duration::from_millis(500);
-/// Ticks without a majority, or without its leader, after which a replica says so, whether anybody asks it for something or not.
+/// Ticks without a quorum or a leader after which a replica reports that, even if it has no requests.
 const ALONE: u64 = 100;
-/// Ticks after which it is said that too few replicas have a vote.
+/// Ticks after which a lack of voters is reported.
 const VOTELESS: u64 = 500;
-/// Decided batches that may wait for execution at a replica that counts as up to date.
+/// Maximum backlog of decided batches at a replica that counts as up to date.
 pub(crate) const SMALL_BACKLOG: u64 = 1024;
 
-/// What peers said last.
+/// The latest status reports of the peers.
 #[derive(Default)]
 pub(super) struct PeerStatuses {
     heard: BTreeMap<ReplicaId, (ReplicaStatus, Duration)>,
     /// The clock's time at the last tick.
     time: Duration,
-    /// What was last wrong with a peer's messages.
+    /// The last decode error of each peer.
     garbled: BTreeMap<ReplicaId, PeerMessageError>,
-    /// Since when too few others are there for a majority.
+    /// The tick since which too few peers are reachable for a quorum.
     alone_since: Option<u64>,
-    /// Since when enough are, and none of them leads, though one has said that it serves.
+    /// The tick since which a quorum is reachable but no leader is, although a peer has reported that it serves.
     leaderless_since: Option<u64>,
-    /// Since when all are there, and too few of them have a vote.
+    /// The tick since which all members are reachable but too few can vote.
     voteless_since: Option<u64>,
-    /// Whether a leader has told what is decided, since there were enough.
+    /// Whether a leader has reported the decided index since a quorum became reachable.
     has_met_leader: bool,
 }
 
 impl PeerStatuses {
     fn heard(&mut self, peer: ReplicaId, status: ReplicaStatus, time: Duration) {
-        // Of itself alone.
+        // A peer reports only on itself.
         self.heard.insert(peer, (ReplicaStatus { replica: peer, ..status }, time));
     }
 
@@ -52,33 +53,35 @@ impl PeerStatuses {
         }
     }
 
-    /// Says what is wrong with a message, unless it was the same the last time: the next session may bring it again.
+    /// Logs a decode error, unless it equals the peer's previous one: the next session may repeat it.
     pub(super) fn garbled(&mut self, peer: ReplicaId, error: &PeerMessageError) {
         if self.garbled.get(&peer) != Some(error) {
-            tracing::error!(%peer, %error, "a message of another replica is wrong; the session begins again");
+            tracing::error!(%peer, %error, "invalid message from peer; restarting the session");
             self.garbled.insert(peer, error.clone());
         }
     }
 
-    /// Takes note of whether enough others are there, and of a leader that says what is decided.
+    /// Records whether a quorum is reachable, and whether a leader has reported the decided index.
     fn note_company(&mut self, now: u64, is_alone: bool, has_leader: bool) {
         self.alone_since = is_alone.then(|| self.alone_since.unwrap_or(now));
         self.has_met_leader = (has_leader || self.has_met_leader) && !self.is_alone(now);
     }
 
-    /// Takes note of whether all members are there, and too few have a vote: no time heals that. Says so once.
+    /// Records whether all members are reachable but too few can vote, which does not resolve by itself. Logs that
+    /// once.
     fn note_votes(&mut self, now: u64, is_voteless: bool) {
         if !is_voteless {
             self.voteless_since = None;
         } else if now.saturating_sub(*self.voteless_since.get_or_insert(now)) == VOTELESS {
             tracing::error!(
-                "too many of the replicas have lost their disks: nothing can be decided any more. Stop a replica that still has its disk, \
-                 and begin a new cluster from it with `skink restore DIR --data NEW --force-new-cluster`"
+                "too many of the replicas have lost their disks: the cluster can no longer commit. Stop a replica that \
+                 still has its disk and create a new cluster from it with \
+                 `skink restore DIR --data NEW --force-new-cluster`"
             );
         }
     }
 
-    /// Whether too few have a vote, for good.
+    /// Returns whether the cluster permanently has too few voters.
     fn is_voteless(&self, now: u64) -> bool {
         self.voteless_since.is_some_and(|since| now.saturating_sub(since) >= VOTELESS)
     }
@@ -87,44 +90,44 @@ impl PeerStatuses {
         self.alone_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
     }
 
-    /// The same, or nobody who leads can be reached: nothing is ordered for this replica either way.
+    /// Returns whether a quorum or a leader has been unreachable for a while. Either way, this replica cannot commit.
     pub(super) fn is_cut_off(&self, now: u64) -> bool {
         self.is_alone(now) || self.leaderless_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
     }
 
-    /// Whether a peer said in this session that it is there.
+    /// Returns whether a peer has reported its status in the current session.
     fn is_there(&self, peer: ReplicaId) -> bool {
         self.heard.get(&peer).is_some_and(|(status, _)| status.condition != Condition::Unreachable)
     }
 
-    /// Whether a peer serves: it said so a moment ago.
+    /// Returns whether a peer recently reported that it serves.
     pub(super) fn serves_now(&self, peer: ReplicaId) -> bool {
         self.says(peer).is_some_and(|condition| condition == Condition::Serving)
     }
 
-    /// Whether one of these members said a moment ago that it catches up.
+    /// Returns whether any of these members recently reported that it is catching up.
     pub(super) fn is_any_catching_up(&self, configuration: &Configuration) -> bool {
         configuration.members().iter().any(|member| self.says(*member) == Some(Condition::CatchingUp))
     }
 
-    /// What a peer said a moment ago. One that hangs says nothing long before its session ends.
+    /// Returns the condition that a peer reported recently. A hung peer stops reporting long before its session ends.
     pub(super) fn says(&self, peer: ReplicaId) -> Option<Condition> {
         let (status, at) = self.heard.get(&peer)?;
         let is_new = self.time.saturating_sub(*at) < MOMENT;
         Some(status.condition).filter(|condition| is_new && *condition != Condition::Unreachable)
     }
 
-    /// Whether a peer said in this session that it is there, and has a vote.
+    /// Returns whether a peer has reported in the current session that it is a voter.
     pub(super) fn has_vote(&self, peer: ReplicaId) -> bool {
         let is_away = |condition| matches!(condition, Condition::Unreachable | Condition::Removed);
         self.heard.get(&peer).is_some_and(|(status, _)| status.role != Role::Silent && !is_away(status.condition))
     }
 
-    /// Whether a peer said in this session that all that is decided up to an instance is on its disk.
+    /// Returns whether a peer has reported in the current session that everything up to `upto` is on its disk.
     pub(super) fn has_all(&self, peer: ReplicaId, upto: Instance) -> bool {
         let status = self.of(peer);
         let is_whole = status.condition == Condition::Serving && status.durable >= status.executed;
-        // What is not executed may lack its payload.
+        // An entry that is not executed may lack its payload.
         is_whole && status.executed.min(status.durable) >= upto
     }
 
@@ -139,7 +142,7 @@ impl PeerStatuses {
             checkpoint: Instance::ZERO,
         };
         match self.heard.get(&peer) {
-            // This process may have been stopped for a while, or what comes from there is lost.
+            // This process may have been suspended, or the peer's messages are being lost.
             Some((status, at)) if self.time.saturating_sub(*at) >= MAX_SILENCE => {
                 ReplicaStatus { condition: Condition::Unreachable, ..*status }
             }
@@ -148,7 +151,7 @@ impl PeerStatuses {
         }
     }
 
-    /// What a peer said in this session to have executed.
+    /// Returns the last executed instance that a peer has reported.
     pub(super) fn executed(&self, peer: ReplicaId) -> Instance {
         self.of(peer).executed
     }
@@ -162,25 +165,25 @@ impl PeerStatuses {
     }
 }
 
-/// What a replica that has old commands to execute does out of order.
+/// Counters of out-of-order execution during recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EarlyCounts {
-    /// Reads that wait now for old commands on their keys.
+    /// Reads that are currently waiting for old commands on their keys.
     pub parked_reads: u64,
-    /// Batches of its own clients that wait now for old commands.
+    /// Local batches that are currently waiting for old commands.
     pub parked_batches: u64,
-    /// Reads, since the start, that were answered while there were old commands that they did not have to wait for.
+    /// Reads answered since startup without waiting for older, unexecuted commands.
     pub reads: u64,
-    /// Commands, since the start, that were executed before older ones.
+    /// Commands executed out of order since startup.
     pub commands: u64,
-    /// Old batches, since the start, that were executed from the end of what was missed.
+    /// Old batches executed by newest-first replay since startup.
     pub backward_batches: u64,
-    /// Ticks that the request waited that waited longest, since the start, while there were old commands.
+    /// The longest wait of a request since startup, in ticks, while old commands were outstanding.
     pub longest_wait: u64,
 }
 
 impl Node {
-    /// Whether each of the other members said a moment ago that it serves.
+    /// Returns whether every other member recently reported that it serves.
     pub(super) fn all_peers_serve(&self) -> bool {
         self.configuration().members().iter().all(|member| *member == self.own || self.statuses.serves_now(*member))
     }
@@ -192,7 +195,7 @@ impl Node {
         self.note_waits();
         let configuration = self.configuration();
         let (is_alone, has_leader) = (!self.reaches_majority(), self.known_decided().is_some());
-        // Where the others can't be used either, this one is as good as any: who comes back is to leave it to it to lead.
+        // If no peer is serving either, this replica is as good as any, and a recovering peer should let it lead.
         let do_others_go_on = self.statuses.leaderless_since.is_some() || self.does_another_serve();
         let is_leaderless = !is_alone && !self.reaches_leader() && do_others_go_on;
         let has_vote = |member: &&ReplicaId| match **member == self.own {
@@ -202,7 +205,7 @@ impl Node {
         let (members, voters) = (configuration.members(), configuration.members().iter().filter(has_vote).count());
         let are_there = |member: &ReplicaId| *member == self.own || self.statuses.is_there(*member);
         let is_voteless = voters < configuration.majority() && members.iter().all(are_there);
-        // Who has just come back hears at once that this one serves again, and so leaves it to it to lead.
+        // Report at once on regaining a quorum, so that a recovering peer lets this replica lead.
         let has_company_again = self.statuses.is_alone(self.now) && !is_alone;
         self.statuses.note_company(self.now, is_alone, has_leader);
         self.statuses.leaderless_since = is_leaderless.then(|| self.statuses.leaderless_since.unwrap_or(self.now));
@@ -213,7 +216,7 @@ impl Node {
         }
     }
 
-    /// Tells peers how this replica stands.
+    /// Sends this replica's status to the given peers.
     pub(super) fn say_status(&mut self, peers: &[ReplicaId]) {
         let status = PeerMessage::Status(self.own_status(), self.machine_ms());
         for peer in peers {
@@ -229,13 +232,13 @@ impl Node {
         }
     }
 
-    /// Whether this member has been without a majority, or without its leader, for a while.
+    /// Returns whether this member has been without a quorum, or without a leader, for a while.
     pub(crate) fn lacks_quorum(&self) -> bool {
         let is_lost = self.down.is_some() || self.statuses.is_cut_off(self.now) || self.statuses.is_voteless(self.now);
         is_lost && !self.is_removed()
     }
 
-    /// Whether this replica can be used.
+    /// Returns the condition of this replica.
     pub(crate) fn condition(&self) -> Condition {
         self.own_status().condition
     }
@@ -245,7 +248,7 @@ impl Node {
         self.digests.is_disputed() || self.divergence.has_conflict()
     }
 
-    /// The fault, a lack of disk space, that execution is waiting on.
+    /// Returns the disk-full error that blocks execution.
     pub(crate) fn execution_blocked_by(&self) -> Option<&str> {
         self.execution.blocked_by()
     }
@@ -282,10 +285,10 @@ impl Node {
         } else if self.down.is_some() || self.statuses.is_cut_off(self.now) {
             Condition::NoMajority
         } else if self.handoffs.is_open()
-            // It can't know yet what it has missed.
+            // The replica cannot know yet what it has missed.
             || !self.statuses.has_met_leader
             || self.members.have_changed()
-            // It refuses requests until it has the state up to where it came in.
+            // The replica rejects requests until it has the state up to its barrier.
             || self.batches.incarnation().is_none()
             || known.get().saturating_sub(executed.get()) > SMALL_BACKLOG
             || self.lacks_many_bytes()
@@ -305,47 +308,47 @@ impl Node {
         }
     }
 
-    /// Whether it has all that is decided, but for what is under way.
+    /// Returns whether this replica has executed everything decided, apart from a small backlog.
     pub(super) fn is_up_to_date(&self) -> bool {
         self.own_status().condition == Condition::Serving
     }
 
-    /// Whether what waits to be executed takes long, however few batches it is.
+    /// Returns whether the backlog has so many bytes that it is slow to execute, however few batches it has.
     pub(crate) fn lacks_many_bytes(&self) -> bool {
         self.execution.is_heavy() && !self.is_over_the_old()
     }
 
-    /// Whether it knows what is decided, and has nearly all of it.
+    /// Returns whether this replica knows the decided index and has nearly reached it.
     pub(super) fn misses_little(&self) -> bool {
         self.is_led() && self.lag() <= SMALL_BACKLOG
     }
 
-    /// Batches that are known to be decided, and are not executed here.
+    /// Returns the number of batches that are known to be decided but are not executed here.
     pub(crate) fn lag(&self) -> u64 {
         self.protocol.decided().max(self.statuses.decided()).get().saturating_sub(self.executed().get())
     }
 
-    /// How long the start took to install all segments, where it did.
+    /// Returns the time taken to install all segments at startup, if they were installed up front.
     pub(crate) fn installation(&self) -> Option<Duration> {
         self.installation
     }
 
-    /// Commands that were decided after this replica came back, and are executed, ahead or in order.
+    /// Returns the number of executed commands, in or out of order, that were decided after this replica rejoined.
     pub(crate) fn new_commands(&self) -> u64 {
         self.execution.new_commands
     }
 
-    /// Whether a majority is there, and somebody leads it.
+    /// Returns whether a quorum is reachable and a leader has been heard from.
     pub(super) fn is_led(&self) -> bool {
         self.statuses.has_met_leader
     }
 
-    /// Whether nothing that was handed over is in memory alone.
+    /// Returns whether everything received by hand-off is in a checkpoint.
     pub(super) fn has_saved_all(&self) -> bool {
         self.engine.last_checkpoint() >= self.handoffs.handed_over()
     }
 
-    /// How all replicas stand, as far as this one knows.
+    /// Returns the status of all replicas, as far as this one knows it.
     pub fn status(&self) -> ClusterStatus {
         let configuration = self.protocol.configuration();
         let of = |member: &ReplicaId| if *member == self.own { self.own_status() } else { self.statuses.of(*member) };
@@ -359,45 +362,46 @@ impl Node {
         }
     }
 
-    /// The last instance that was executed.
+    /// Returns the last instance executed in order.
     pub fn executed(&self) -> Instance {
         self.execution.progress.instance
     }
 
-    /// The last instance of which the state is here, with all before it: while a state is handed over, not what that has.
+    /// Returns the last instance up to which the state is complete. During a hand-off, that is where the hand-off
+    /// began.
     pub fn settled(&self) -> Instance {
         self.handoffs.base().unwrap_or(self.execution.progress.instance)
     }
 
-    /// Time of the last executed instance, in milliseconds since 1970.
+    /// Returns the time of the last executed instance, in milliseconds since the Unix epoch.
     pub fn time_ms(&self) -> u64 {
         self.execution.progress.time_ms
     }
 
-    /// The same, unless keys are still older than that, as a state is being handed over.
+    /// Like [`Node::time_ms`], but returns `None` during a hand-off, when some keys are still older than that.
     pub fn settled_time_ms(&self) -> Option<u64> {
         (!self.handoffs.is_open()).then(|| self.time_ms())
     }
 
-    /// The same of any command that may have been executed ahead of order, or by a donor. No read is of an earlier time: it would find
-    /// keys that had expired for that command.
+    /// Like [`Node::time_ms`], but also covers commands that may have been executed out of order or by a donor. Reads
+    /// must not use an earlier time, or they would find keys that had expired for such a command.
     pub fn read_time_ms(&self) -> u64 {
         self.time_ms().max(self.execution.early.time_ms)
     }
 
-    /// Commands and batches that were executed, and log writes, since the start.
+    /// Returns the numbers of executed commands, executed batches and WAL writes since startup.
     pub fn counts(&self) -> (u64, u64, u64) {
         (self.execution.commands, self.execution.batches, self.log.writes_done())
     }
 
-    /// The last instance that anybody is known to have decided, once there is a leader that this replica talks with.
+    /// Returns the last instance known to be decided on any replica, or `None` until a leader has been heard from.
     pub fn known_decided(&self) -> Option<Instance> {
         let is_heard = |leader| leader == self.own || self.statuses.has_heard(leader);
         self.leader().filter(|leader| is_heard(*leader))?;
         Some(self.protocol.decided().max(self.statuses.decided()))
     }
 
-    /// What is executed and answered out of order, as somebody waits for it.
+    /// Returns the counters of out-of-order execution.
     pub fn early_counts(&self) -> EarlyCounts {
         let early = &self.execution.early;
         EarlyCounts {
@@ -410,27 +414,27 @@ impl Node {
         }
     }
 
-    /// Start of the log file that will be needed next.
+    /// Returns the start position of the next WAL file that will be needed.
     pub fn next_log_file(&self) -> skink_engine::position::LogPosition {
         self.log.next_file()
     }
 
-    /// Batches of own clients that were not executed yet.
+    /// Returns the number of local batches that are not yet executed.
     pub fn outstanding(&self) -> usize {
         self.batches.len() + self.handoffs.batches.len()
     }
 
-    /// Whether a checkpoint is asked for or being made.
+    /// Returns whether a checkpoint is requested or in progress.
     pub fn is_taking_checkpoint(&self) -> bool {
         self.checkpoints.is_wanted()
     }
 
-    /// Whether something that was handed in waits for room on the disk.
+    /// Returns whether any submitted work is waiting for disk space.
     pub fn lacks_room(&self) -> bool {
         self.is_full() || self.log.has_refused_payload()
     }
 
-    /// Whether execution waits for room on the disk.
+    /// Returns whether execution is waiting for disk space.
     pub fn is_full(&self) -> bool {
         self.is_stalled() || self.execution.is_full()
     }

@@ -1,34 +1,36 @@
-//! A follower that reaches all members takes the lead from a leader that does not (`docs/decisions/0055-who-reaches-all-leads.md`).
+//! Prefers a fully connected leader: a follower that reaches all members takes over from a leader that does not.
 //!
 //! ```text
-//! leader --x-- apart: no majority             follower        follower
+//! leader --x-- member: no quorum              follower        follower
 //!      \         /                      -->          \         /
 //!       follower                                      leader
 //! ```
 //!
-//! Elections leave it at any leader that has a majority. This is about who is of use alone: a ballot can be taken at any time.
+//! Elections keep any leader that has a quorum. Takeover affects only availability, not safety: a replica may start a
+//! new ballot at any time.
 
 use super::Node;
 use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId};
 use crate::status::{Condition, Role};
 
-/// Ticks for which a member must be heard to be apart from the leader: longer than it takes one that was down to find the majority again.
+/// Ticks for which a member must report being cut off from the leader. This is longer than a restarted member needs to
+/// find the quorum.
 const PATIENCE: u64 = 100;
-/// Ticks more for each member with a lower number, in which that one's ballot gets here.
+/// Additional ticks per member with a lower id, so that its ballot arrives first.
 const TURN: u64 = 50;
-/// How often a replica takes over where that does not help, each time after twice the wait.
+/// Maximum number of takeovers that do not help. The wait doubles after each.
 const MAX_TRIES: u32 = 3;
-/// Ticks without anybody apart after which the wait is short again.
+/// Ticks without a cut-off member after which the wait is reset.
 const CALM: u64 = 3000;
 
-/// How long somebody has been apart from the leader.
+/// Tracks how long a member has been cut off from the leader.
 #[derive(Default)]
 pub(super) struct Takeover {
-    /// The leader's ballot, and the first tick.
+    /// The leader's ballot, and the first tick at which a member was cut off from it.
     apart: Option<(Ballot, u64)>,
-    /// The last tick at which somebody was.
+    /// The last tick at which a member was cut off.
     last: u64,
-    /// How often this replica has taken over without a calm in between.
+    /// Takeovers since the wait was last reset.
     tries: u32,
 }
 
@@ -49,7 +51,11 @@ impl Node {
         self.takeover.apart = Some((ballot, since));
         if now - since >= wait {
             (self.takeover.apart, self.takeover.tries) = (None, self.takeover.tries + 1);
-            tracing::warn!(%member, "a replica does not reach the leader, and this one reaches all: it takes over; look at the network");
+            tracing::warn!(
+                %member,
+                "a member cannot reach the leader; taking over because this replica reaches all members (check the \
+                 network)"
+            );
             self.protocol.campaign();
         }
     }
@@ -58,7 +64,8 @@ impl Node {
         self.configuration().members().iter().copied().filter(|member| *member != self.own)
     }
 
-    /// A member that has no use of the leader. One that has yet to go over to these members would have none of any.
+    /// Returns a member that is cut off from the leader. Ignores members that have not switched to this configuration,
+    /// as no leader would help them.
     fn apart_from_leader(&self) -> Option<ReplicaId> {
         let leader = self.leader();
         self.other_members().filter(|member| Some(*member) != leader).find(|member| {
@@ -72,8 +79,8 @@ impl Node {
         })
     }
 
-    /// Whether this replica follows a leader that is at work, and could do better. One that is not heard here may be cut off from this one
-    /// alone, and the lead would be taken back for its sake.
+    /// Returns whether this replica follows an active leader and is better connected. A member that is not heard from
+    /// may be cut off from this replica alone, and would then cause another takeover.
     fn could_lead_all(&self) -> bool {
         matches!(self.protocol.leadership(), Leadership::Follows(_))
             && self.protocol.accepts()

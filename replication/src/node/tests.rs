@@ -1,4 +1,4 @@
-//! Nodes on simulated disks, in one thread: nothing happens but what a test lets happen.
+//! Deterministic node tests: nodes run on simulated disks in one thread, and each test drives every step.
 
 mod ahead;
 mod alarms;

@@ -1,12 +1,12 @@
-//! Whole checkpoints from one replica to another, where the log no longer reaches back so far.
+//! Transfers a full checkpoint to a replica for which the peers' logs no longer reach back far enough.
 //!
 //! ```text
-//! behind: asks ----> donor: pins its newest checkpoint
+//! receiver: asks --> donor: pins its newest checkpoint
 //!         Begin <--- manifest
-//!         Part  <--- bytes of segment files, as the connection takes them
-//!         Declined --> where it has no room, or gets another one
+//!         Part  <--- bytes of segment files, as fast as the connection allows
+//!         Declined --> if the receiver lacks disk space or is receiving another checkpoint
 //!         End   <---
-//!         checks all of it in the background, then it takes the place of the state (rule 3)
+//!         the receiver verifies the checkpoint in the background, then installs it (rule 3)
 //! ```
 
 mod donor;
@@ -27,21 +27,21 @@ use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Ticks without anything new after which a transfer is given up.
+/// Ticks without progress after which a transfer is abandoned.
 const PATIENCE: u64 = 500;
-/// The same while something long comes from the donor: its clients' payloads go by the same connection.
+/// The same timeout while a large message from the donor is in flight: client payloads share the connection.
 const LONG_PATIENCE: u64 = 6000;
 
-/// How far the last checkpoint from another replica has come.
+/// The progress of the last checkpoint transfer to this replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransferReport {
-    /// Who sends it.
+    /// The sender.
     pub donor: ReplicaId,
-    /// Bytes that are here, and all of them.
+    /// Bytes received, and the total.
     pub bytes: (u64, u64),
-    /// How long those took.
+    /// The download time so far.
     pub download: Duration,
-    /// How long it took to check it and to put it in place, once that is done.
+    /// The time taken to verify and install the checkpoint, once that is done.
     pub installation: Option<Duration>,
 }
 
@@ -51,9 +51,9 @@ struct Receiving {
     incoming: Box<Incoming>,
     manifest: Manifest,
     facts: OrderingFacts,
-    /// Tick of the last part.
+    /// The tick at which the last chunk arrived.
     heard: u64,
-    /// The last one in which something long was on its way from there.
+    /// The last tick at which a large message from the donor was in flight.
     line_was_busy: u64,
 }
 
@@ -61,37 +61,37 @@ struct Receiving {
 struct Arrived {
     manifest: Manifest,
     facts: OrderingFacts,
-    /// What was checked; `None` while it is.
+    /// The verified checkpoint; `None` during verification.
     checked: Option<Box<CheckedIncoming>>,
-    /// Only a part has come, and it was said why; or it is not needed any more.
+    /// The checkpoint is incomplete for a reason that was already logged, or is no longer needed.
     is_given_up: bool,
 }
 
-/// Transfers under way.
+/// The checkpoint transfers in progress.
 #[derive(Default)]
 pub(super) struct Transfers {
     donations: BTreeMap<ReplicaId, Donation>,
     receiving: Option<Receiving>,
     arrived: Option<Arrived>,
     ended: BTreeMap<ReplicaId, Ended>,
-    /// Of the last one that came here, and when it began.
+    /// Progress and start time of the last incoming transfer.
     report: Option<(TransferReport, Duration)>,
-    /// The instance of the last one that was offered, and the tick, if there was no room for it.
+    /// The instance and tick of the last offered checkpoint, if it did not fit on the disk.
     too_large: Option<(Instance, u64)>,
 }
 
 impl Transfers {
-    /// Whether a checkpoint is on its way here.
+    /// Returns whether a checkpoint is being received.
     pub(super) fn is_receiving(&self) -> bool {
         self.coming().is_some()
     }
 
-    /// Whether one is, or what came of the last one is still being removed.
+    /// Returns whether a checkpoint is being received, or the remains of the last one are being removed.
     pub(super) fn is_busy(&self) -> bool {
         self.receiving.is_some() || self.arrived.is_some()
     }
 
-    /// Something long is on its way from a peer.
+    /// Records that a large message from `peer` is in flight.
     pub(super) fn hears(&mut self, peer: ReplicaId, now: u64) {
         if let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.from == peer) {
             receiving.line_was_busy = now;
@@ -103,28 +103,30 @@ impl Transfers {
         self.receiving.as_ref().map(|it| &it.manifest).or(arrived.map(|it| &it.manifest))
     }
 
-    /// Whether that one has what an instance did. Whoever is asked for its payload, and has it no more, would send another one.
+    /// Returns whether the incoming checkpoint covers an instance. Its payload must then not be requested: a peer that
+    /// has trimmed it would send another checkpoint.
     pub(super) fn bring(&self, instance: Instance) -> bool {
         self.coming().is_some_and(|manifest| Instance::ZERO < instance && instance <= manifest.instance)
     }
 }
 
-/// A checkpoint from elsewhere that is wrong, or has no room, is no reason to stop: it is asked for again.
+/// Logs a received checkpoint that is invalid or does not fit; it will be requested again. Only I/O faults are fatal.
 fn not_taken(fault: Fault) -> Result<(), Fault> {
     if matches!(fault, Fault::Io { .. }) {
         return Err(fault);
     }
-    tracing::error!(%fault, "a checkpoint from another replica can't be taken; it is asked for again");
+    tracing::error!(%fault, "cannot accept checkpoint from another replica; requesting it again");
     Ok(())
 }
 
 impl Node {
-    /// Whether segments are still in the backup that this replica is restored from: no state is given or taken so long.
+    /// Returns whether some segments are still only in the backup being restored. Until then no state is sent or
+    /// received.
     pub(super) fn needs_backup(&self) -> bool {
         self.engine.lent_count() > 0
     }
 
-    /// What was under way with a peer is over.
+    /// Ends the transfers with a disconnected peer.
     pub(super) fn transfer_session_ended(&mut self, peer: ReplicaId) {
         self.transfers.donations.remove(&peer);
         if self.transfers.receiving.as_ref().is_some_and(|receiving| receiving.from == peer) {
@@ -168,7 +170,8 @@ impl Node {
         self.send(donor, Channel::Control, &PeerMessage::Transfer(Transfer::Declined { instance }));
     }
 
-    /// No more comes. Also what is given up goes to be checked, and is removed there: that can take many seconds.
+    /// Ends the download. An abandoned checkpoint also goes to the verifier, which removes it in the background, as
+    /// that can take many seconds.
     fn end_receiving(&mut self, is_given_up: bool) {
         if let Some(Receiving { incoming, manifest, facts, .. }) = self.transfers.receiving.take() {
             let is_given_up = is_given_up && incoming.missing().is_some();
@@ -184,13 +187,14 @@ impl Node {
         }
     }
 
-    /// The checkpoint that is on its way here, or the last one that was installed.
+    /// Returns the progress of the incoming checkpoint, or of the last one that was installed.
     pub fn transfer(&self) -> Option<TransferReport> {
         let (report, _) = self.transfers.report?;
         (report.installation.is_some() || self.transfers.is_receiving()).then_some(report)
     }
 
-    /// Whether it needs a checkpoint, and has no room for it. That is offered again after a pause.
+    /// Returns whether this replica needs a checkpoint but lacks the disk space. The donor offers it again after a
+    /// pause.
     pub(super) fn lacks_room_for_checkpoint(&self) -> bool {
         self.transfers
             .too_large
@@ -201,10 +205,11 @@ impl Node {
         self.transfers.receiving.as_mut().filter(|it| it.from == from && it.manifest.instance == instance)
     }
 
-    /// Whether a checkpoint is of use here, now.
+    /// Returns whether an offered checkpoint is useful now.
     fn wants_checkpoint(&self, manifest: &Manifest, facts: &OrderingFacts) -> bool {
-        // O4: who is silent has asked for nothing, unless with its old disk. A start would take the checkpoint's promise for a vote.
-        // Nor has who still holds its sessions back, which would stay so.
+        // O4: a silent replica has requested nothing, except with its old disk, and a restart would mistake the
+        // checkpoint's promise for its own vote. A replica that still holds its sessions has not asked either, and
+        // would never release them.
         let has_asked = !self.protocol.is_silent() && !self.handoffs.is_asking_first();
         let is_news = manifest.instance > self.executed() && facts.configuration.id() >= self.configuration().id();
         has_asked && is_news && !self.transfers.is_busy() && !self.needs_backup()
@@ -213,12 +218,12 @@ impl Node {
     fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {
         let decoded = Manifest::decode(manifest).and_then(|manifest| {
             let facts = OrderingFacts::decode(&manifest.ordering)?;
-            Ok((manifest, facts.ok_or("it has nothing of the order")?))
+            Ok((manifest, facts.ok_or("the consensus state is missing")?))
         });
         let (manifest, facts) = match decoded {
             Ok(decoded) => decoded,
             Err(what) => {
-                tracing::error!(peer = %from, what, "a replica sends a checkpoint that can't be used");
+                tracing::error!(peer = %from, what, "peer sent an unusable checkpoint");
                 return Ok(());
             }
         };
@@ -230,7 +235,7 @@ impl Node {
         self.transfers.too_large = matches!(incoming, Err(Fault::Full { .. })).then_some((manifest.instance, self.now));
         match incoming {
             Ok(incoming) => {
-                tracing::info!(peer = %from, instance = manifest.instance.get(), "getting a checkpoint");
+                tracing::info!(peer = %from, instance = manifest.instance.get(), "receiving a checkpoint");
                 let bytes = (0, manifest.files().map(|(_, cut)| cut.length).fold(0, u64::saturating_add));
                 let report = TransferReport { donor: from, bytes, download: Duration::ZERO, installation: None };
                 self.transfers.report = Some((report, self.engine.environment().clock.elapsed()));
@@ -246,10 +251,10 @@ impl Node {
         }
     }
 
-    /// What arrived was checked.
+    /// Handles the result of verifying a received checkpoint.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Returns disk faults.
     pub fn incoming_checked(&mut self, checked: Result<Box<CheckedIncoming>, Fault>) -> Result<(), Fault> {
         self.is_stirred = true;
         match (checked, &mut self.transfers.arrived) {
@@ -269,11 +274,11 @@ impl Node {
         let Some(receiving) = &self.transfers.receiving else { return };
         let (from, instance) = (receiving.from, receiving.manifest.instance);
         if instance <= self.executed() {
-            tracing::info!(%instance, "the checkpoint that is on its way is not needed any more");
+            tracing::info!(%instance, "checkpoint transfer cancelled: no longer needed");
         } else if self.now
             >= (receiving.heard.max(receiving.line_was_busy) + PATIENCE).min(receiving.heard + LONG_PATIENCE)
         {
-            tracing::warn!("a checkpoint stopped coming; it is asked for again");
+            tracing::warn!("checkpoint transfer timed out; requesting it again");
         } else {
             return;
         }
@@ -281,8 +286,8 @@ impl Node {
         self.end_receiving(true);
     }
 
-    /// Puts what has arrived in the place of the state, as soon as nothing is in the way: a start will go on in the log
-    /// where it is durable.
+    /// Installs the verified checkpoint as soon as nothing prevents it. The WAL must be fully written, because a
+    /// restart continues from a durable position in it.
     pub(super) fn install_arrived(&mut self) -> Result<(), Fault> {
         let is_checked = self.transfers.arrived.as_ref().is_some_and(|arrived| arrived.checked.is_some());
         if !is_checked || self.log.has_work() || self.execution.is_within_a_batch() || self.checkpoints.is_under_way() {
@@ -292,7 +297,8 @@ impl Node {
             return Ok(());
         };
         let instance = manifest.instance;
-        // Who has learned meanwhile that it was removed knows no more what of its log a start would need behind that checkpoint.
+        // A replica that has since been removed no longer knows which part of its WAL a restart would need after this
+        // checkpoint.
         if instance <= self.executed() || self.is_removed() {
             self.transfers.arrived = Some(Arrived { manifest, facts, checked: None, is_given_up: true });
             self.outputs.push(Output::RemoveIncoming(checked));
@@ -307,7 +313,7 @@ impl Node {
             let took = self.engine.environment().clock.elapsed().saturating_sub(*began);
             report.installation = Some(took.saturating_sub(report.download));
             let (bytes, ms) = (report.bytes.1, took.as_millis() as u64);
-            tracing::info!(%instance, bytes, ms, "a checkpoint of another replica took the place of the state");
+            tracing::info!(%instance, bytes, ms, "installed checkpoint from another replica");
         }
         self.execution.install(Progress::at(&manifest));
         self.await_indexes(manifest.files().map(|(_, cut)| cut.length).sum());
@@ -322,8 +328,8 @@ impl Node {
         self.state_came(&facts)
     }
 
-    /// A state came from elsewhere: what was asked for here in the meantime, and what this replica proposed in earlier lives,
-    /// is in it or never will be.
+    /// Updates local bookkeeping after a state has come from another replica. Requests that it covers, and proposals
+    /// from earlier runs, are either in that state or will never be executed.
     pub(super) fn state_came(&mut self, facts: &OrderingFacts) -> Result<(), Fault> {
         self.check_ids()?;
         self.divergence.adopt(facts.history.clone());
@@ -337,31 +343,31 @@ impl Node {
         if is_known { self.count_start() } else { Ok(()) }
     }
 
-    /// Everything that this replica proposed in lives before is in the state, or never will be: its batches can have ids
-    /// that are not taken.
+    /// Assigns this replica a fresh incarnation for its batch ids. Call once everything that it proposed in earlier
+    /// runs is either in the state or will never be.
     pub(super) fn count_start(&mut self) -> Result<(), Fault> {
         if !self.is_count_put_off
             && let Some(full) = self.try_to_count_start()?
         {
-            tracing::warn!(%full, "this replica takes no requests before there is room");
+            tracing::warn!(%full, "this replica cannot accept requests until disk space is freed");
             self.is_count_put_off = true;
         }
         Ok(())
     }
 
-    /// A tick: the disk may have room for that now.
+    /// Retries persisting the incarnation, in case disk space has been freed. Called every tick.
     pub(super) fn count_start_again(&mut self) -> Result<(), Fault> {
         self.is_count_put_off = self.is_count_put_off && self.try_to_count_start()?.is_some();
         Ok(())
     }
 
-    /// Answers with the fault of a full disk, where that was in the way.
+    /// Tries to persist a fresh incarnation. Returns the disk-full fault if that prevented it.
     fn try_to_count_start(&mut self) -> Result<Option<Fault>, Fault> {
         if self.batches.incarnation().is_some() || self.protocol.is_silent() {
             return Ok(None);
         }
-        // The last processes on the old disk may have no batch in the state, and their first ones may still be on their way. The new disk's
-        // number is a time, and above all that was ever counted.
+        // The last runs on the old disk may have no batch in the state, and their first batches may still be in flight.
+        // The new disk's incarnation is a timestamp, and so exceeds every earlier count.
         let delivered = self.execution.delivered.iter().filter_map(Delivered::batch).map(|id| id.incarnation);
         let used = delivered.chain([self.execution.progress.ids.last_incarnation(), self.incarnation]).max();
         let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog());
@@ -369,7 +375,7 @@ impl Node {
             Err(fault) if fault.is_transient() => return Ok(Some(fault)),
             counted => self.batches.set_incarnation(counted?),
         }
-        tracing::info!("this replica takes requests again");
+        tracing::info!("this replica is accepting requests again");
         Ok(None)
     }
 }

@@ -1,4 +1,5 @@
-//! When a replica had better leave things to the others: it comes back, its disk is full, or its state is damaged.
+//! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full or its state
+//! is corrupt.
 
 use super::Node;
 use crate::paxos::{Candidacy, ReplicaId};
@@ -6,49 +7,51 @@ use crate::status::Condition;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 
-/// Ticks for which a disk may be full before others should lead, or have no room either before this one may.
+/// Ticks of a full disk after which a peer should lead, and ticks without space on the peers after which this replica
+/// may lead again.
 const PATIENCE: u64 = 50;
-/// Ticks in which others find a leader among them, if they can.
+/// Ticks that the peers get to elect a leader among themselves.
 const ELECTION: u64 = 100;
-/// Ticks after which they may try again.
+/// Ticks after which the peers get another chance to do so.
 const TRY_AGAIN: u64 = 3000;
-/// Ticks by which each replica gives way to the one before it, so that two that are damaged don't both leave.
+/// Ticks by which corrupt replicas stagger their shutdown, in id order, so that two do not stop together.
 const TURN: u64 = 200;
 /// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.
 const ALARM_DELAY: u64 = 15;
-/// Ticks in which it hears how far the others are.
+/// Ticks needed to learn the peers' progress after a stall.
 const NEWS: u64 = 100;
 
-/// What is wrong here.
+/// The health of this replica.
 #[derive(Default)]
 pub(super) struct Unfit {
-    /// Since which tick the disk is full.
+    /// The tick since which the disk has been full.
     full_since: Option<u64>,
-    /// The last tick at which it was, and a majority of others had room.
+    /// The last tick at which the disk was full while a quorum of peers had space.
     others_had_room: Option<u64>,
-    /// Ticks for which it was full, and nobody else led.
+    /// Ticks with a full disk and no other leader.
     leaderless: u64,
-    /// Whether it has been up to date since the start, or since it stood still.
+    /// Whether this replica has been up to date since startup or since its last stall.
     has_served: bool,
-    /// Up to this tick it can't know whether it is, as it has just gone on after standing still.
+    /// The tick until which, after a stall, it cannot know whether it is up to date.
     doubtful_until: u64,
-    /// Ticks for which it came back, and nobody led.
+    /// Ticks spent recovering without another leader.
     leaderless_return: u64,
-    /// What was found, and since which tick the others can do without this replica.
+    /// The corruption found, and the tick since which the cluster can do without this replica.
     damage: Option<(Fault, u64)>,
-    /// The tick before which it does not stop because of that.
+    /// The earliest tick at which the replica may stop because of that corruption.
     stays_until: u64,
 }
 
 impl Node {
-    /// Takes note of a disk that is full. Where a majority of others has room, this replica leaves it to them to lead; where it
-    /// has not, reads go on here.
+    /// Tracks whether the disk is full. If a quorum of peers has space, this replica lets them lead; otherwise it keeps
+    /// serving reads.
     pub(super) fn watch_room(&mut self) {
         self.watch_return();
         if self.log.has_refused_payload() && self.engine.check_room(false).is_ok() {
             self.log.forget_refusal();
         }
-        // What waits for room then is what others hand over: they are asked for some of it, to see whether it fits.
+        // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
+        // it fits.
         let is_looked = self.handoffs.is_open() && self.execution.is_full() && self.now.is_multiple_of(PATIENCE);
         if is_looked && (self.now.is_multiple_of(TRY_AGAIN) || self.engine.check_room(false).is_ok()) {
             self.execution.note_room(None);
@@ -61,7 +64,7 @@ impl Node {
         let since = full_since.unwrap_or(self.now);
         self.unfit.full_since = Some(since);
         let others_have_room = self.are_most_others(&[Condition::Serving, Condition::CatchingUp]);
-        // Who has just met the others again does not know yet how they are.
+        // Without sessions the peers' state is unknown, so assume that it has not changed.
         let is_cut_off = others_had_room.is_some() && self.sessions.is_empty();
         if self.now.saturating_sub(since) >= PATIENCE && (others_have_room || is_cut_off) {
             self.unfit.others_had_room = Some(self.now);
@@ -69,15 +72,16 @@ impl Node {
         self.unfit.leaderless = self.count_leaderless(self.unfit.leaderless);
     }
 
-    /// The process goes on after it stood still for long, as one does that was stopped, or whose machine was moved. The others have gone on, and dropped
-    /// what it lacks perhaps: if it led, and took the lead back, nobody could do anything before it has got a checkpoint.
+    /// Records that the process has resumed after a long stall, such as a suspension or a VM migration. The peers may
+    /// have moved on and trimmed the entries that it lacks. If it took leadership back, the cluster would be blocked
+    /// until it had received a checkpoint.
     pub fn stood_still(&mut self) {
         (self.unfit.has_served, self.unfit.doubtful_until) = (false, self.now + NEWS);
         self.protocol.set_candidacy(self.candidacy());
     }
 
-    /// A peer says what is decided. Where this replica leads and lacks some of that, it was cut off, and the others have gone on. It hears so before
-    /// any ballot of theirs, which it would outbid.
+    /// Handles a peer's decided index. A leader that lacks decided entries was partitioned, and the peers have moved
+    /// on. It learns that before it sees their ballot, which it would otherwise pre-empt.
     pub(super) fn note_decided_elsewhere(&mut self, decided: Instance) {
         if self.leads() && decided > self.protocol.accepted() {
             self.unfit.has_served = false;
@@ -85,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Takes note of whether the state is all here.
+    /// Tracks whether recovery is complete.
     fn watch_return(&mut self) {
         self.unfit.has_served |= self.is_up_to_date() && self.now >= self.unfit.doubtful_until;
         self.unfit.leaderless_return = if self.comes_back() || self.needs_checkpoint() {
@@ -95,34 +99,36 @@ impl Node {
         };
     }
 
-    /// Whether it has yet to get or execute what it has missed.
+    /// Returns whether this replica is recovering: it has yet to fetch or execute what it missed.
     pub(super) fn comes_back(&self) -> bool {
         !self.unfit.has_served || self.handoffs.is_open()
     }
 
-    /// Whether a whole checkpoint is on its way, or has no room. As a candidate it would keep all waiting for that, whoever else can lead.
+    /// Returns whether a full checkpoint is being received or does not fit. As a candidate, this replica would make the
+    /// cluster wait for it even if a peer could lead.
     fn needs_checkpoint(&self) -> bool {
         self.transfers.is_receiving() || self.lacks_room_for_checkpoint()
     }
 
-    /// One tick more in which nobody else leads, or none.
+    /// Returns `ticks` plus one if no peer leads, or zero if one does or there are no sessions.
     fn count_leaderless(&self, ticks: u64) -> u64 {
         let is_led = self.leader().is_some_and(|leader| self.is_reached(leader));
         if is_led || self.sessions.is_empty() { 0 } else { ticks + 1 }
     }
 
-    /// What part this replica takes in elections. One that comes back has enough to do (R3): where another one serves, it only
-    /// helps that one to a majority, unless nobody leads for long, as the others don't reach each other.
+    /// Returns this replica's role in elections. A recovering replica does not campaign (R3) while a peer serves; it
+    /// only counts toward the quorum. It does campaign if no leader emerges for long, because the peers cannot reach
+    /// each other.
     pub(super) fn candidacy(&self) -> Candidacy {
         if self.leaves_leading_to_others() {
             return Candidacy::Silent;
         }
-        // It could order nothing; but it is one of those that a majority is counted of.
+        // The replica could not order anything, but it still counts toward the quorum.
         if self.lacks_start() {
             return Candidacy::Abstains;
         }
         let others_may_lead = self.unfit.leaderless_return % TRY_AGAIN < ELECTION;
-        // Sessions that ended meanwhile say nothing of who serves now.
+        // Sessions that ended during a stall say nothing about which peers serve now.
         let is_doubtful = self.now < self.unfit.doubtful_until;
         if is_doubtful || others_may_lead && (self.needs_checkpoint() || self.comes_back() && self.does_another_serve())
         {
@@ -137,14 +143,14 @@ impl Node {
         self.configuration().members().iter().any(serves)
     }
 
-    /// Whether others should lead: this one's disk is full, and theirs are not. Where they find no leader, as they don't reach each
-    /// other, it has to be this one.
+    /// Returns whether a peer should lead because the local disk is full and the peers' disks are not. If they fail to
+    /// elect a leader because they cannot reach each other, this replica must lead.
     pub(super) fn leaves_leading_to_others(&self) -> bool {
         let Unfit { others_had_room, leaderless, .. } = self.unfit;
         others_had_room.is_some_and(|at| self.now.saturating_sub(at) < PATIENCE) && leaderless % TRY_AGAIN < ELECTION
     }
 
-    /// Somebody has met a damaged record here.
+    /// Records that a corrupt record was found in the local state.
     pub fn met_damage(&mut self, fault: Fault) {
         if !self.is_damaged() {
             self.unfit.damage = Some((fault, self.now));
@@ -152,7 +158,7 @@ impl Node {
         }
     }
 
-    /// The first corruption that was found here.
+    /// Returns the first corruption that was found here.
     pub(crate) fn damage(&self) -> Option<&Fault> {
         self.unfit.damage.as_ref().map(|(fault, _)| fault)
     }
@@ -161,12 +167,12 @@ impl Node {
         self.unfit.damage.is_some()
     }
 
-    /// How many members have a lower number: where several might do the same, they go first.
+    /// Returns the number of members with a lower id. They go first when replicas stagger an action.
     pub(super) fn members_before(&self) -> u64 {
         self.configuration().members().iter().filter(|member| **member < self.own).count() as u64
     }
 
-    /// Stops a replica whose state is damaged as soon as the others can do without it.
+    /// Stops a replica whose state is corrupt, as soon as the cluster can do without it.
     pub(super) fn leave_if_damaged(&mut self) -> Result<(), Fault> {
         let before = self.members_before();
         let is_needed = self.is_damaged() && !self.are_most_others(&[Condition::Serving]);
@@ -178,12 +184,13 @@ impl Node {
             return Ok(());
         }
         tracing::error!(
-            "the state here is damaged, and the others can go on: start this replica with an empty data directory, and it gets theirs"
+            "the local state is corrupt and the cluster can continue without this replica: restart it with an empty \
+             data directory to fetch the state from its peers"
         );
         self.unfit.damage.take().map_or(Ok(()), |(fault, _)| Err(fault))
     }
 
-    /// Whether so many others are in one of these conditions that they are a majority.
+    /// Returns whether the peers that are in one of these conditions form a quorum.
     fn are_most_others(&self, conditions: &[Condition]) -> bool {
         let configuration = self.protocol.configuration();
         let is_one =

@@ -1,12 +1,13 @@
-//! A start that has read only the tail of its log, as a jump makes the rest needless (`docs/decisions/0031-the-tail-of-the-log.md`).
+//! Deferred WAL scan: at startup only the tail of the WAL is read, because a jump would make the rest unnecessary.
 //!
 //! ```text
-//! checkpoint ........ unread ........ | tail |      a donor is asked --> a jump behind the tail: the rest is never read
-//!                                                                   '--> anything else: it is read, as any start does
+//! checkpoint ........ unread ........ | tail |      donor request --> jump past the tail: the rest is never read
+//!                                                                 '--> anything else: the rest is read as usual
 //! ```
 //!
-//! Every frame says promise, accepted round and decided index, so the tail tells what a donor must know. Until one of the two happens the
-//! order stands still: it is shown no session, no tick and no read, no frame is written, and no batch leaves. So it can be made anew.
+//! Every frame records the promise, the accepted round and the decided index, so the tail has all that a donor needs to
+//! know. Until one of the two outcomes, Paxos is paused: it sees no session, tick or read, no frame is written and no
+//! batch is sent. It can therefore be rebuilt from the full WAL.
 
 use super::Node;
 use super::handoff::message::Handoff;
@@ -16,10 +17,10 @@ use skink_engine::catalog::Catalog;
 use skink_engine::error::Fault;
 use skink_engine::log::LogScan;
 
-/// Ticks in which a donor may answer. After that there is nothing better to do than to read.
+/// Ticks to wait for a donor's answer before reading the whole WAL.
 const PATIENCE: u64 = 3;
 
-/// What is needed to read the rest.
+/// The state needed to read the rest of the WAL.
 pub(super) struct Unread {
     origin: Origin,
     tail: LogScan,
@@ -33,12 +34,12 @@ impl Unread {
 }
 
 impl Node {
-    /// Whether only the tail of the log is read, and the order stands still.
+    /// Returns whether only the tail of the WAL has been read, so that Paxos is paused.
     pub fn has_unread_log(&self) -> bool {
         self.unread.is_some()
     }
 
-    /// A tick passes; whether the order still stands still.
+    /// Counts a tick, and reads the whole WAL on timeout. Returns whether Paxos is still paused.
     pub(super) fn tick_unread(&mut self) -> Result<bool, Fault> {
         if let Some(unread) = &mut self.unread {
             unread.ticks += 1;
@@ -49,10 +50,10 @@ impl Node {
         Ok(self.has_unread_log())
     }
 
-    /// Reads the rest, unless a message is one of the few that are known to do without.
+    /// Reads the rest of the WAL, unless the message is one of the few that are known not to need it.
     pub(super) fn read_log_for(&mut self, message: &PeerMessage) -> Result<(), Fault> {
         match message {
-            // It is held back with its session.
+            // Paxos messages are held together with their session.
             PeerMessage::Order(_) => Ok(()),
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => Ok(()),
             PeerMessage::Summary(_) | PeerMessage::Diverged(_) => Ok(()),
@@ -64,7 +65,7 @@ impl Node {
         }
     }
 
-    /// Makes the order anew from all of the log, if that was not read yet.
+    /// Reads the whole WAL and rebuilds the Paxos state from it, unless that has been done.
     pub(super) fn read_whole_log(&mut self) -> Result<(), Fault> {
         let Some(Unread { origin, mut tail, .. }) = self.unread.take() else { return Ok(()) };
         let (state, last) = origin.recover(self.engine.log_files(), &mut tail)?;
@@ -72,27 +73,27 @@ impl Node {
         self.divergence.recheck();
         self.log.go_on_after(&tail, last);
         self.count_with(&Catalog::open(self.engine.environment(), &self.engine.directory().catalog())?, None)?;
-        tracing::info!(frames = tail.frames.len(), "the log is read");
+        tracing::info!(frames = tail.frames.len(), "WAL scan complete");
         self.go_on_after_reading();
         if !self.handoffs.is_asking_first() {
             self.meet_held();
             self.propose_all();
         }
-        // What the log has is delivered before anything else happens, as after any start.
+        // As after any startup, deliver the WAL's entries before anything else happens.
         self.perform_all()
     }
 
-    /// A jump is durable, and with it the number of this start.
+    /// Cancels the deferred scan once a jump, and with it this run's incarnation, is durable.
     pub(super) fn leave_log_unread(&mut self) {
         if self.unread.take().is_some() {
             self.go_on_after_reading();
         }
     }
 
-    /// Makes the number of this start durable (O3), in one write with another fact.
+    /// Makes this run's incarnation durable (O3), in one write with an optional catalog entry.
     pub(super) fn count_with(&self, catalog: &Catalog, fact: Option<(&str, &[u8])>) -> Result<(), Fault> {
         let Some(incarnation) = self.batches.incarnation() else {
-            unreachable!("who reads a tail knows the number of its start")
+            unreachable!("the WAL scan is deferred only if the incarnation is known")
         };
         catalog.count(incarnation, fact)
     }

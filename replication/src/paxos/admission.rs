@@ -1,6 +1,6 @@
-//! The receive gate: which message may reach the object now (rules 4 to 6), and in which form.
+//! The receive gate: decides whether a message may reach OmniPaxos now, and in what form (rules 4 to 6).
 //!
-//! Everything here is a pure function of the message and of what the replica is and has.
+//! Every decision here is a pure function of the message and the replica's state.
 
 use super::configuration::{Ballot, Configuration};
 use super::message::{Message, Sync};
@@ -9,17 +9,17 @@ use super::state::LogState;
 use crate::header::BatchId;
 use skink_engine::position::Instance;
 
-/// What the object is at this moment.
+/// The current role and phase of the OmniPaxos instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Role {
     pub(super) promise: Ballot,
-    /// The promise is to its own ballot.
+    /// Whether the promised ballot is this replica's own.
     pub(super) leads: bool,
-    /// It is in the accept phase, as leader or as follower.
+    /// Whether this replica is in the accept phase, as leader or follower.
     pub(super) accepts: bool,
 }
 
-/// What a message is judged by.
+/// The replica state against which a message is checked.
 pub(super) struct View<'s> {
     pub(super) role: Role,
     pub(super) state: &'s LogState,
@@ -27,27 +27,28 @@ pub(super) struct View<'s> {
     pub(super) rules: Rules,
 }
 
-/// Whether a message may be handed over.
+/// Whether a message may be passed to OmniPaxos.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It may.
+    /// Pass it on now.
     HandOver,
-    /// Not before a checkpoint at or above this instance is installed (rule 4).
+    /// Hold it until a checkpoint at or above this instance is installed (rule 4).
     NeedsCheckpoint(Instance),
-    /// Not before these payloads are in the log (rule 6, O1).
+    /// Hold it until these payloads are in the WAL (rule 6, O1).
     NeedsPayloads(Vec<(BatchId, Instance)>),
 }
 
-/// The form in which a message is handed over.
+/// The result of adapting a message for OmniPaxos.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// This one.
+    /// Pass on this message.
     Message(Message),
-    /// It ends before what is decided here: the sender must start again (rule 5).
+    /// The sync ends below the local decided index, so the sender must resynchronize (rule 5).
     TooShort,
-    /// Nobody who follows the protocol sends this.
+    /// The message violates the protocol.
     Impossible(&'static str),
-    /// All of the configuration is decided here: it has nothing new, and the object would count the stop sign twice.
+    /// The whole configuration is already decided here. The sync adds nothing, and OmniPaxos would count the stop sign
+    /// twice.
     Over,
 }
 
@@ -68,7 +69,7 @@ impl View<'_> {
         if missing.is_empty() { Verdict::HandOver } else { Verdict::NeedsPayloads(missing) }
     }
 
-    /// The checkpoint that the replica needs first.
+    /// Returns the minimum instance of a checkpoint that must be installed before this message, if any.
     fn lacks(&self, message: &Message) -> Option<Instance> {
         match message {
             Message::AcceptSync { ballot, sync, .. } => {
@@ -77,7 +78,7 @@ impl View<'_> {
                 gap_end.filter(|_| is_used && self.rules.hold(Rule::GapInSync))
             }
             Message::Promise { ballot, sync: Some(sync), .. } => {
-                // With a majority without it, the object takes no notice of the sync in it.
+                // Once a quorum has formed without this promise, OmniPaxos ignores its sync.
                 let is_released = self.role.accepts && self.rules.hold(Rule::ReleaseGap);
                 let is_used = *ballot == self.role.promise && !is_released;
                 sync.gap_end.filter(|_| is_used && self.rules.hold(Rule::GapInPromise))
@@ -86,7 +87,8 @@ impl View<'_> {
         }
     }
 
-    /// The payloads that must be in the log first. Entries that are decided need none: a majority has them.
+    /// Returns the payloads that must be stored before this message. Decided entries are exempt, because a quorum has
+    /// their payloads.
     fn missing(&self, message: &Message) -> Vec<(BatchId, Instance)> {
         let Role { promise, leads, accepts } = self.role;
         let (entries, start, decided, ballot, rule, is_used) = match message {
@@ -114,7 +116,7 @@ impl View<'_> {
             .collect()
     }
 
-    /// The form in which a message that may be handed over is.
+    /// Validates an admitted message and adapts it for OmniPaxos.
     pub(super) fn fit(&self, message: Message) -> Fit {
         let Role { promise, leads, accepts } = self.role;
         match message {
@@ -126,19 +128,20 @@ impl View<'_> {
                 let is_used = ballot == promise && leads && !accepts;
                 let is_gap_passed = sync.gap_end.is_some() && !self.rules.hold(Rule::GapInPromise);
                 if is_used && !is_gap_passed && !(self.decided()..=self.accepted()).contains(&sync.after) {
-                    return Fit::Impossible("a promise whose entries start where the leader's log is decided or empty");
+                    return Fit::Impossible("promise with entries starting outside the leader's undecided log");
                 }
                 let sync = is_used.then_some(sync);
                 Fit::Message(Message::Promise { ballot, accepted_round, decided, accepted, sync })
             }
             Message::Accepted { ballot, accepted } if ballot == promise && leads && accepted > self.accepted() => {
-                Fit::Impossible("more accepted than the leader has")
+                Fit::Impossible("accepted index beyond the leader's log")
             }
             message => Fit::Message(message),
         }
     }
 
-    /// A sync may start behind a stop sign that is in both logs, and carries it even so: the object would count it twice.
+    /// Moves the start of a sync back before a stop sign that both logs contain. The sync carries the stop sign anyway,
+    /// so OmniPaxos would count it twice.
     fn before_stop_sign(&self, mut sync: Sync) -> Sync {
         let is_behind = sync.gap_end.is_none() && sync.after == self.accepted() && sync.entries.is_empty();
         if is_behind && self.state.stop_sign().is_some() && sync.stop_sign.is_some() {
@@ -147,10 +150,10 @@ impl View<'_> {
         sync
     }
 
-    /// Rule 5: what is decided is never written again.
+    /// Trims the overlap with the decided prefix, which is never rewritten (rule 5).
     fn fit_sync(&self, sync: Sync, decided: Instance, message: impl FnOnce(Sync) -> Message) -> Fit {
         if sync.gap_end.is_none() && sync.after > self.accepted() {
-            return Fit::Impossible("a sync that starts beyond the log");
+            return Fit::Impossible("sync starting beyond the end of the log");
         }
         if self.state.stop_sign().is_some() && self.state.decided() == self.state.len() {
             return Fit::Over;
@@ -159,7 +162,7 @@ impl View<'_> {
         let len = |instance| self.configuration.len_at(instance).unwrap_or_default();
         let end = len(sync.start()) + sync.entries.len() + usize::from(sync.stop_sign.is_some());
         if len(decided) > end {
-            return Fit::Impossible("a sync that ends before what it says is decided");
+            return Fit::Impossible("sync ending before its own decided index");
         }
         let own = self.decided();
         let is_gap_over = sync.gap_end.is_some_and(|gap_end| gap_end <= own);

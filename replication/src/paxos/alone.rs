@@ -1,5 +1,5 @@
-//! A configuration of one member. It is a majority by itself: what is durable in its log is decided. The object knows no
-//! such one, and is not there.
+//! Standalone mode: a configuration with one member. That member is a quorum by itself, so an entry is decided as soon
+//! as it is durable. OmniPaxos does not support this case and is not instantiated.
 
 use super::admission::Role;
 use super::entry::Entry;
@@ -9,12 +9,12 @@ use super::protocol::Protocol;
 use skink_engine::position::Instance;
 
 impl Protocol {
-    /// Whether this replica is the only member.
+    /// Returns whether this replica is the only member.
     pub fn is_alone(&self) -> bool {
         self.configuration.members() == [self.own]
     }
 
-    /// Leads from now on. Nobody else takes a ballot, so this one need not be in the log.
+    /// Becomes leader. No other replica can compete, so the ballot need not be persisted.
     pub(super) fn lead_alone(&mut self) {
         let state = self.log.lock();
         let (promise, accepted) = (state.promise().next(self.own), self.configuration.instance(state.len()));
@@ -24,7 +24,7 @@ impl Protocol {
         self.decide_alone();
     }
 
-    /// O1, with a majority of one.
+    /// Decides all durable entries (O1 with a quorum of one).
     pub(super) fn decide_alone(&mut self) {
         let mut state = self.log.lock();
         let durable = state.durability().durable().len;
@@ -33,7 +33,8 @@ impl Protocol {
         }
     }
 
-    /// All up to here is executed. Alone, memory keeps none of it.
+    /// Reports that everything up to `instance` has been executed. A standalone replica drops those entries from
+    /// memory.
     pub fn executed(&mut self, instance: Instance) {
         if self.is_alone()
             && let Some(len) = self.configuration.len_at(instance)
@@ -44,7 +45,7 @@ impl Protocol {
         }
     }
 
-    /// Gives an entry its place.
+    /// Appends an entry to the log.
     pub(super) fn append_alone(&mut self, entry: Entry) -> Result<(), Refusal> {
         let mut state = self.log.lock();
         if state.stop_sign().is_some() {
@@ -54,7 +55,7 @@ impl Protocol {
         Ok(())
     }
 
-    /// Gives the last entry its place.
+    /// Appends the stop sign to the log.
     pub(super) fn end_alone(&mut self, next: &StopSign) -> Result<(), Refusal> {
         let mut state = self.log.lock();
         if state.stop_sign().is_some() {

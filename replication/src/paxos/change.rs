@@ -1,93 +1,93 @@
-//! Changes of membership: one replica more or one less, and what must hold before one is proposed (rule 15).
+//! Membership changes and their preconditions (rule 15).
 //!
-//! One at a time and one replica at a time, so that any majority of the old members and any of the new ones have a
-//! replica in common.
+//! Changes happen one at a time and add or remove a single replica, so that every quorum of the old members intersects
+//! every quorum of the new ones.
 
 use super::configuration::{Configuration, MAX_ADDRESS_LEN, ReplicaId};
 use super::frame::StopSign;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// A change of the members.
+/// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipChange {
-    /// A replica comes in.
+    /// Adds a replica.
     Add {
-        /// Its number.
+        /// The replica's id.
         replica: ReplicaId,
-        /// How the others reach it, as `HOST:PORT`.
+        /// The replica's peer address, as `HOST:PORT`.
         address: String,
     },
-    /// A replica goes.
+    /// Removes a replica.
     Remove {
-        /// Its number.
+        /// The replica's id.
         replica: ReplicaId,
     },
 }
 
-/// Why a change is not proposed. The members stay as they are.
+/// The reason a change was rejected. The membership is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ChangeError {
-    /// It is one.
-    #[error("replica {0} is a member already")]
+    /// The replica to add is already a member.
+    #[error("replica {0} is already a member")]
     AlreadyMember(ReplicaId),
-    /// It is none.
-    #[error("replica {0} is no member")]
+    /// The replica to remove is not a member.
+    #[error("replica {0} is not a member")]
     NotMember(ReplicaId),
-    /// Fewer than two are no cluster.
-    #[error("a cluster has at least two replicas: one alone can't go on from here")]
+    /// The change would leave fewer than two members.
+    #[error("a cluster needs at least two replicas and cannot shrink to one")]
     TooFew,
-    /// The address can't be one.
-    #[error("the address of replica {0} is empty or too long: write HOST:PORT")]
+    /// The address is invalid.
+    #[error("the address of replica {0} is empty or too long: use HOST:PORT")]
     Address(ReplicaId),
-    /// Another change was proposed and is not in force.
-    #[error("another change of the members is under way: try again when it is done")]
+    /// Another change has been proposed but has not taken effect.
+    #[error("another membership change is in progress: try again when it has completed")]
     UnderWay,
-    /// The new members would have no majority that can be reached.
+    /// A quorum of the new configuration is not reachable.
     #[error(
-        "{reached} of the replicas that would be left to agree can be reached, and {needed} are needed: start the \
-         others first, or remove one that is gone for good"
+        "only {reached} of the remaining replicas can be reached, and a quorum needs {needed}: start the \
+        others first, or remove a permanently failed replica"
     )]
     NoMajority {
-        /// How many can be reached.
+        /// Number of reachable replicas.
         reached: usize,
-        /// How many are needed.
+        /// Quorum size.
         needed: usize,
     },
-    /// Too few of those who stay have the state.
+    /// Too few of the remaining replicas have the complete state.
     #[error(
-        "{whole} of the replicas that would stay have the whole state, and {needed} are needed: wait until more of them serve \
-         (skink status), then try again; one whose disk is full needs room, and must keep its data"
+        "only {whole} of the remaining replicas have the whole state, and a quorum needs {needed}: wait until more \
+        are serving (skink status), then try again; if a disk is full, free space on it but keep the replica's data"
     )]
     TooFewWhole {
-        /// How many have it.
+        /// Number of replicas with the complete state.
         whole: usize,
-        /// How many must have it.
+        /// Quorum size.
         needed: usize,
     },
-    /// Only the leader proposes it.
-    #[error("this replica does not lead: try again")]
+    /// Only the leader can propose a change.
+    #[error("this replica is not the leader: try again")]
     NotLeader,
 }
 
 impl MembershipChange {
-    /// Whose membership changes.
+    /// Returns the replica being added or removed.
     pub fn replica(&self) -> ReplicaId {
         match self {
             MembershipChange::Add { replica, .. } | MembershipChange::Remove { replica } => *replica,
         }
     }
 
-    /// Whether these are the members that it is to bring about.
+    /// Returns whether `configuration` already reflects this change.
     pub fn is_in_force(&self, configuration: &Configuration) -> bool {
         let is_member = configuration.has_member(self.replica());
         is_member == matches!(self, MembershipChange::Add { .. })
     }
 
-    /// The end of this configuration that the change is.
+    /// Returns the stop sign that applies this change to `configuration`.
     ///
     /// # Errors
-    /// It can't follow this configuration.
+    /// The change is not valid for this configuration.
     pub fn stop_sign(&self, configuration: &Configuration) -> Result<StopSign, ChangeError> {
         let replica = self.replica();
         let mut members = configuration.members().to_vec();
@@ -115,22 +115,22 @@ impl MembershipChange {
         Ok(StopSign { configuration: configuration.id() + 1, members, addresses })
     }
 
-    /// Whether the new members can go on with those of the old ones that are reached: one that comes in has first to
-    /// get its vote.
+    /// Checks that the reachable existing members form a quorum of the new configuration. A new replica does not count,
+    /// because it cannot vote yet.
     ///
     /// # Errors
-    /// They can't.
+    /// [`ChangeError::NoMajority`] if they do not.
     pub fn check_reach(&self, next: &StopSign, is_reached: impl Fn(ReplicaId) -> bool) -> Result<(), ChangeError> {
         let old = next.members.iter().filter(|member| **member != self.replica());
         let (reached, needed) = (old.filter(|member| is_reached(**member)).count(), next.members.len() / 2 + 1);
         if reached >= needed { Ok(()) } else { Err(ChangeError::NoMajority { reached, needed }) }
     }
 
-    /// Whether a majority of the new members have the whole state. Who lacks it may vote now, but does not get to the change before it has
-    /// executed all, which may take hours; and one that comes in has no vote yet.
+    /// Checks that a quorum of the new configuration has the complete state. A recovering replica can vote now, but
+    /// switches configuration only after executing everything, which may take hours. A new replica cannot vote yet.
     ///
     /// # Errors
-    /// They don't.
+    /// [`ChangeError::TooFewWhole`] if it does not.
     pub fn check_state(&self, next: &StopSign, is_whole: impl Fn(ReplicaId) -> bool) -> Result<(), ChangeError> {
         let old = next.members.iter().filter(|member| **member != self.replica());
         let (whole, needed) = (old.filter(|member| is_whole(**member)).count(), next.members.len() / 2 + 1);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn one_more_and_one_less() {
+    fn add_and_remove_one_replica() {
         let three = configuration(&[1, 2, 3]);
         let next = add(4).stop_sign(&three).unwrap();
         assert_eq!((next.configuration, next.members.len(), next.addresses.len()), (5, 4, 1));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_follow_is_refused() {
+    fn invalid_changes_are_rejected() {
         let two = configuration(&[1, 2]);
         assert_eq!(add(2).stop_sign(&two), Err(ChangeError::AlreadyMember(replica(2))));
         assert_eq!(remove(3).stop_sign(&two), Err(ChangeError::NotMember(replica(3))));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_left_without_a_majority() {
+    fn change_requires_reachable_quorum() {
         let three = configuration(&[1, 2, 3]);
         let reach = |change: &MembershipChange, reached: &[u8]| {
             let next = change.stop_sign(&three).unwrap();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn members_change_when_a_majority_of_the_new_ones_has_the_state() {
+    fn change_requires_quorum_with_complete_state() {
         let five = configuration(&[1, 2, 3, 4, 5]);
         let check = |change: &MembershipChange, whole: &[u8]| {
             let next = change.stop_sign(&five).unwrap();

@@ -1,4 +1,4 @@
-//! Checkpoints in place of old entries (rules 1 and 3), and answers to those who ask (rule 6).
+//! Log truncation by checkpoints (rules 1 and 3), and replies to peers' fetch requests (rule 6).
 
 use super::configuration::{Ballot, ReplicaId};
 use super::durability::CycleNumber;
@@ -11,22 +11,23 @@ use super::rules::Rule;
 use crate::header::BatchId;
 use skink_engine::position::{Instance, LogPosition};
 
-/// What of the log must stay: a start needs it, or a peer may ask for it.
+/// The part of the WAL that must be retained for a restart or for peers' requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needed {
-    /// Frames from that of this cycle on.
+    /// Retain frames from this cycle on.
     pub cycle: CycleNumber,
-    /// Payloads from here on.
+    /// Retain payloads from this position on.
     pub payload: Option<LogPosition>,
 }
 
 impl Protocol {
-    /// Which part of the log must stay. Files before it may go, and [`LogDropped`](super::Event::LogDropped) says so.
+    /// Returns the part of the WAL that must be retained. The caller may remove earlier files and reports that with
+    /// [`LogDropped`](super::Event::LogDropped).
     pub fn needed(&self) -> Needed {
         self.needed_after(self.checkpoint)
     }
 
-    /// Which part of the log a checkpoint at this instance will need: one that was delivered.
+    /// Returns the part of the WAL that a checkpoint at `instance` will need. The instance must have been delivered.
     pub fn needed_by(&self, instance: Instance) -> Needed {
         self.needed_after(self.configuration.len_at(instance).unwrap_or(self.checkpoint))
     }
@@ -34,7 +35,7 @@ impl Protocol {
     fn needed_after(&self, checkpoint: usize) -> Needed {
         let rules = self.options.rules;
         let state = self.log.lock();
-        // A preparing leader's object may hold a sync whose entries are not in the log yet.
+        // During the prepare phase, OmniPaxos may hold a sync whose entries are not in the log yet.
         let is_preparing = self.role.leads && !self.role.accepts;
         let is_pinned = is_preparing && rules.hold(Rule::PinWhilePreparing);
         let payload = if is_pinned || rules.hold(Rule::KeepPayloads) {
@@ -45,34 +46,34 @@ impl Protocol {
         Needed { cycle: state.needed_cycle(checkpoint), payload }
     }
 
-    /// The promise for the manifest of a checkpoint of what was delivered: never newer than what is durable, in the log or in the manifest
-    /// of the checkpoint that was installed last.
+    /// Returns the promise to record in the manifest of a new checkpoint. It is never newer than the promise that is
+    /// durable in the WAL or in the last installed checkpoint's manifest.
     pub fn manifest_promise(&self) -> Ballot {
         self.log.lock().durability().durable().promise.max(self.installed_promise)
     }
 
-    /// What a member's disk is known by.
+    /// Returns a member's known incarnation, which identifies its data directory.
     pub fn incarnation(&self, replica: ReplicaId) -> Option<u64> {
         self.log.lock().incarnation(replica)
     }
 
-    /// Has the log say what is decided, for a time without writes. A replica that has jumped there has no checkpoint to tell it with
-    /// (`docs/decisions/0020-jump.md`).
+    /// Forces a frame that persists the decided index, for use when there are no writes. A replica that fast-forwarded
+    /// to this index has no checkpoint that records it.
     pub fn write_decided(&mut self) {
         self.log.lock().write_decided();
     }
 
-    /// Whether that would say something new, to anybody.
+    /// Returns whether the decided index is ahead of the last frame. Always `false` for a standalone or silent replica.
     pub fn is_decided_unwritten(&self) -> bool {
         self.object.is_some() && self.log.lock().is_decided_unwritten()
     }
 
-    /// What the disks of members, and of those that were some, are known by, ascending.
+    /// Returns the known incarnations of current and former members, sorted by replica id.
     pub fn incarnations(&self) -> Vec<(ReplicaId, u64)> {
         self.log.lock().incarnations().iter().map(|(replica, incarnation)| (*replica, *incarnation)).collect()
     }
 
-    /// Takes note of what a checkpoint knows of the members' disks: the barriers that say so may be below it.
+    /// Merges the incarnations recorded in a checkpoint, which may cover the barriers that established them.
     pub fn learn_incarnations(&mut self, incarnations: &[(ReplicaId, u64)]) {
         let mut state = self.log.lock();
         for (replica, incarnation) in incarnations {
@@ -82,40 +83,43 @@ impl Protocol {
         }
     }
 
-    /// The last instance that is in the durable log.
+    /// Returns the last instance in the durable log.
     pub fn durable(&self) -> Instance {
         self.configuration.instance(self.log.lock().durability().durable().len)
     }
 
-    /// Whether a payload is in the part of the log that counts. Then it must not be stored again: the first copy counts.
+    /// Returns whether a payload is in the part of the WAL that a restart reads. If so, it must not be stored again:
+    /// only the first copy counts.
     pub fn has_payload(&self, id: &BatchId) -> bool {
         self.log.lock().has_payload(id)
     }
 
-    /// Where a payload is in the log.
+    /// Returns a payload's position in the WAL.
     pub fn payload(&self, id: &BatchId) -> Option<LogPosition> {
         self.log.lock().payload(id)
     }
 
     pub(super) fn checkpoint_taken(&mut self, instance: Instance) {
         let Some(len) = self.configuration.len_at(instance) else { return };
-        assert!(len <= self.delivered, "a checkpoint holds what was delivered");
+        assert!(len <= self.delivered, "a checkpoint covers only delivered entries");
         self.checkpoint = self.checkpoint.max(len);
         let mut log = self.log.lock();
         let kept = log.tail(self.checkpoint, self.options.kept_entries, self.options.kept_keys);
         log.drop_below(self.checkpoint.saturating_sub(kept));
     }
 
-    /// Frees so many of the entries that the last checkpoint took the place of; whether there were any. The next one frees the rest.
+    /// Frees up to `count` of the entries that the last checkpoint truncated, and returns whether there were any. The
+    /// next checkpoint frees the rest.
     pub fn free_dropped(&mut self, count: usize) -> bool {
         self.log.lock().free_dropped(count)
     }
 
-    /// Rule 3. The manifest is durable; the frame of this cycle says the same, and nothing leaves before it is.
+    /// Applies an installed checkpoint (rule 3). Its manifest is already durable. This cycle's frame records the same
+    /// facts, and no message is sent until that frame is durable.
     pub(super) fn checkpoint_installed(&mut self, checkpoint: CheckpointFacts) {
-        assert!(!self.is_silent(), "O4: who has lost its disk gets its first promise from a leader, after a barrier");
+        assert!(!self.is_silent(), "O4: after disk loss, the first promise comes from a leader after a barrier");
         let CheckpointFacts { instance, promise } = checkpoint;
-        // Also where it is at the stop sign before these members, and so has nothing of their log.
+        // This also applies to a checkpoint at the previous stop sign, which covers none of this configuration's log.
         self.incomplete.retain(|missing, _| *missing > instance);
         let Some(len) = self.configuration.len_at(instance).filter(|len| *len > self.checkpoint) else { return };
         let rules = self.options.rules;
@@ -143,7 +147,7 @@ impl Protocol {
         }
     }
 
-    /// A peer asks for what holds it up.
+    /// Answers a peer's request for a payload or a checkpoint.
     pub(super) fn asked(&mut self, peer: ReplicaId, request: Request) {
         let newest = self.configuration.instance(self.checkpoint);
         let rules = self.options.rules;

@@ -1,4 +1,4 @@
-//! Who takes part: replicas, ballots, and the configuration that numbers its log from zero.
+//! Replica ids, ballots and cluster configurations.
 
 use super::frame::StopSign;
 use omnipaxos::ballot_leader_election::Ballot as ObjectBallot;
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
 use std::fmt;
 
-/// Longest address of a replica, in bytes: a host's name, and a port.
+/// Maximum length of a replica's address (host name and port), in bytes.
 pub const MAX_ADDRESS_LEN: usize = 260;
 
-/// A replica's number. They are small and dense, as tables are indexed by them.
+/// A replica's id. Ids are small and dense because they index tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct ReplicaId(u8);
 
 impl ReplicaId {
-    /// The smallest one.
+    /// The smallest id.
     pub const FIRST: ReplicaId = ReplicaId(1);
-    /// The largest number.
+    /// The largest id.
     pub const MAX: u8 = 15;
 
-    /// The replica with this number, from 1 to [`ReplicaId::MAX`].
+    /// Returns the id `number`, or `None` unless it is between 1 and [`ReplicaId::MAX`].
     pub fn new(number: u8) -> Option<ReplicaId> {
         (1..=ReplicaId::MAX).contains(&number).then_some(ReplicaId(number))
     }
 
-    /// Its number.
+    /// Returns the id as a number.
     pub fn get(self) -> u8 {
         self.0
     }
@@ -43,7 +43,7 @@ impl TryFrom<u8> for ReplicaId {
     type Error = &'static str;
 
     fn try_from(number: u8) -> Result<ReplicaId, &'static str> {
-        ReplicaId::new(number).ok_or("no replica has this number")
+        ReplicaId::new(number).ok_or("replica id out of range")
     }
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// A ballot: a try to lead, and whose it is. [`Ballot::NONE`] is before all.
+/// A ballot: a round number and the replica that tries to lead in it. [`Ballot::NONE`] is the lowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Ballot {
     number: u32,
@@ -67,38 +67,38 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// Before all ballots.
+    /// Lower than every other ballot.
     pub const NONE: Ballot = Ballot { number: 0, replica: 0 };
-    /// Ballots count up one by one. A number beyond this, which would let the count overflow, is no ballot of ours.
+    /// Ballot numbers increase by one. Larger numbers are rejected as invalid, so that incrementing cannot overflow.
     const MAX_NUMBER: u32 = u32::MAX / 2;
 
-    /// A replica's ballot of this number.
+    /// Creates a ballot.
     #[cfg(any(test, feature = "testing"))]
     pub fn new(number: u32, replica: ReplicaId) -> Ballot {
         Ballot { number, replica: replica.0 }
     }
 
-    /// Whose it is.
+    /// Returns the ballot's owner.
     pub fn replica(self) -> Option<ReplicaId> {
         ReplicaId::new(self.replica)
     }
 
-    /// Its number.
+    /// Returns the ballot number.
     pub fn number(self) -> u32 {
         self.number
     }
 
-    /// A replica's own, after this one.
+    /// Returns `replica`'s ballot with the next number.
     pub(super) fn next(self, replica: ReplicaId) -> Ballot {
         Ballot { number: self.number + 1, replica: replica.0 }
     }
 
     pub(super) fn from_object(ballot: ObjectBallot) -> Ballot {
-        let Ok(replica) = u8::try_from(ballot.pid) else { unreachable!("ballots are those of replicas") };
+        let Ok(replica) = u8::try_from(ballot.pid) else { unreachable!("ballot pids are replica ids") };
         Ballot { number: ballot.n, replica }
     }
 
-    /// The object compares configurations, too, where it asks for equality.
+    /// Converts to an OmniPaxos ballot, whose equality also compares the configuration id.
     pub(super) fn to_object(self, configuration: &Configuration) -> ObjectBallot {
         match self {
             Ballot::NONE => ObjectBallot::default(),
@@ -113,33 +113,34 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// The members of a cluster between two changes of membership (rule 15).
+/// The members of a cluster between two membership changes (rule 15).
 ///
-/// Each has a log of its own, numbered from zero. Instances go on through `start`, which is part of checkpoints.
+/// Each configuration has its own log, indexed from zero. Instances stay continuous through the offset `start`, which
+/// checkpoints store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     id: u32,
     members: Vec<ReplicaId>,
     start: Instance,
-    /// How to reach members that were added.
+    /// Addresses of the members added after bootstrap.
     addresses: Vec<(ReplicaId, String)>,
 }
 
 impl Configuration {
-    /// A configuration, `None` if its id is 0, or there are no members, or one is named twice.
+    /// Creates a configuration. Returns `None` if `id` is 0, or `members` is empty or has duplicates.
     pub fn new(id: u32, mut members: Vec<ReplicaId>, start: Instance) -> Option<Configuration> {
         members.sort_unstable();
         let is_right = id != 0 && !members.is_empty() && members.windows(2).all(|pair| pair[0] != pair[1]);
         is_right.then_some(Configuration { id, members, start, addresses: Vec::new() })
     }
 
-    /// The one that a stop sign at this instance begins, `None` if there is no such one.
+    /// Returns the configuration that follows a stop sign at instance `at`, or `None` if the stop sign is invalid.
     pub fn after(stop_sign: &StopSign, at: Instance) -> Option<Configuration> {
         let StopSign { configuration, members, addresses } = stop_sign;
         Configuration::new(*configuration, members.clone(), at)?.with_addresses(addresses.clone())
     }
 
-    /// The same with hints how to reach members, `None` if they are none of such.
+    /// Attaches address hints. Returns `None` if one is invalid or is not for a member.
     pub fn with_addresses(self, addresses: Vec<(ReplicaId, String)>) -> Option<Configuration> {
         let is_right = |(replica, address): &(ReplicaId, String)| {
             self.has_member(*replica) && (1..=MAX_ADDRESS_LEN).contains(&address.len())
@@ -148,48 +149,48 @@ impl Configuration {
         is_right.then_some(Configuration { addresses, ..self })
     }
 
-    /// Its number, from 1.
+    /// Returns the configuration id, starting at 1.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// Its members, ascending.
+    /// Returns the members in ascending order.
     pub fn members(&self) -> &[ReplicaId] {
         &self.members
     }
 
-    /// Whether this replica is one.
+    /// Returns whether `replica` is a member.
     pub fn has_member(&self, replica: ReplicaId) -> bool {
         self.members.contains(&replica)
     }
 
-    /// How to reach members that were added.
+    /// Returns the addresses of the members added after bootstrap.
     pub fn addresses(&self) -> &[(ReplicaId, String)] {
         &self.addresses
     }
 
-    /// How to reach a member, if it was added.
+    /// Returns a member's address, if it was added after bootstrap.
     pub fn address(&self, replica: ReplicaId) -> Option<&str> {
         self.addresses.iter().find(|(of, _)| *of == replica).map(|(_, address)| address.as_str())
     }
 
-    /// Whether it can be the last entry of this configuration.
+    /// Returns whether `stop_sign` is a valid last entry for this configuration.
     pub(super) fn can_end_with(&self, stop_sign: &StopSign) -> bool {
         let follows = stop_sign.configuration.checked_sub(1) == Some(self.id);
         follows && Configuration::after(stop_sign, self.start).is_some()
     }
 
-    /// The last instance before its first.
+    /// Returns the instance just before this configuration's first entry.
     pub fn start(&self) -> Instance {
         self.start
     }
 
-    /// How many members are a majority.
+    /// Returns the quorum size.
     pub fn majority(&self) -> usize {
         self.members.len() / 2 + 1
     }
 
-    /// The last instance of a log of this length.
+    /// Returns the last instance of a log of length `len`.
     pub(super) fn instance(&self, len: usize) -> Instance {
         match self.start.get().checked_add(len as u64).and_then(Instance::new) {
             Some(instance) => instance,
@@ -197,13 +198,14 @@ impl Configuration {
         }
     }
 
-    /// The length of a log that ends with this instance; `None` if it is before the configuration, or impossible.
+    /// Returns the length of a log that ends at `instance`, or `None` if the instance precedes this configuration or is
+    /// out of range.
     pub(super) fn len_at(&self, instance: Instance) -> Option<usize> {
         let len = instance.get().checked_sub(self.start.get())?;
         (instance <= Instance::MAX).then_some(usize::try_from(len).ok()?)
     }
 
-    /// Whether a ballot can have been taken here.
+    /// Returns whether `ballot` is valid in this configuration.
     pub(super) fn has_ballot(&self, ballot: Ballot) -> bool {
         let is_members = ballot.replica().is_some_and(|replica| self.members.contains(&replica));
         ballot == Ballot::NONE || is_members && ballot.number <= Ballot::MAX_NUMBER
@@ -224,7 +226,7 @@ mod tests {
         let new = |id, members: &[u8]| {
             Configuration::new(id, members.iter().map(|member| replica(*member)).collect(), Instance::ZERO)
         };
-        assert!(new(0, &[1, 2, 3]).is_none(), "id 0 is the object's word for none");
+        assert!(new(0, &[1, 2, 3]).is_none(), "OmniPaxos reserves id 0");
         assert!(new(1, &[]).is_none());
         assert!(new(1, &[1, 2, 1]).is_none());
         assert_eq!(new(1, &[3, 1, 2]).unwrap().members(), [replica(1), replica(2), replica(3)]);
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn instances_go_on_from_the_start() {
+    fn instances_continue_from_start_offset() {
         let start = Instance::new(10).unwrap();
         let configuration = Configuration::new(2, vec![replica(1), replica(2)], start).unwrap();
         assert_eq!(configuration.instance(3), Instance::new(13).unwrap());
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn ballots_of_strangers_are_none_of_ours() {
+    fn ballots_of_non_members_are_rejected() {
         let configuration = Configuration::new(1, vec![replica(1), replica(2)], Instance::ZERO).unwrap();
         assert!(configuration.has_ballot(Ballot::NONE));
         assert!(configuration.has_ballot(Ballot::new(7, replica(2))));

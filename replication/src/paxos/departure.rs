@@ -1,9 +1,10 @@
-//! The departure gate: when a message may leave (rules 7 and 8; O2).
+//! The departure gate: persist before send (rules 7 and 8; O2).
 //!
-//! Strict: when the log is durable up to the cycle in which it was said. Eager, the default: an AcceptDecide may
-//! leave before the leader's own write is durable, so that the followers' writes go on at the same time. What it says
-//! to be decided must be durable here even so: a follower executes it, and the leader's vote was counted. So may a Decide: under
-//! load there is one before most AcceptDecides (`docs/decisions/0046-eager-decisions.md`).
+//! In strict mode, a message is sent once the WAL is durable up to the cycle that produced it. In eager mode (the
+//! default), an AcceptDecide may be sent before the leader's own write is durable, so that the followers write in
+//! parallel with the leader. Its decided index must still be durable here, because followers execute up to it and it
+//! counted the leader's vote. The same applies to a Decide, since under load one precedes most AcceptDecides and would
+//! otherwise hold them back.
 
 use super::durability::{CycleNumber, Facts};
 use super::message::Message;
@@ -11,24 +12,24 @@ use super::rules::{Rule, Rules};
 use super::sessions::Session;
 use skink_engine::position::Instance;
 
-/// When an AcceptDecide or a Decide may leave.
+/// When an AcceptDecide or a Decide may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Gate {
-    /// As everything else: when what it says is durable.
+    /// Like every other message: once its cycle is durable.
     Strict,
-    /// At once, if what it says is decided is durable.
+    /// Immediately, provided the log is durable up to its decided index.
     #[default]
     Eager,
 }
 
-/// A message, and the cycle that must be durable before it leaves.
+/// An outbound message and the cycle that must be durable before it is sent.
 #[derive(Debug)]
 pub(super) struct Departing {
     pub(super) needs: CycleNumber,
     pub(super) message: Message,
 }
 
-/// What is durable, as the gate sees it.
+/// The durable state that the gate checks against.
 pub(super) struct Durable<'f> {
     pub(super) facts: &'f Facts,
     /// The end of the durable log.
@@ -36,8 +37,8 @@ pub(super) struct Durable<'f> {
 }
 
 impl Session {
-    /// Whether a Promise of this ballot was not yet given in this session (rule 8). A second one would make the leader
-    /// send a second sync, which writes again what was accepted after the first.
+    /// Records an outbound Promise and returns `false` if this session already carried one for the ballot (rule 8). A
+    /// duplicate would make the leader send a second sync, which would rewrite entries accepted after the first.
     pub(super) fn is_new_promise(&mut self, message: &Message, rules: Rules) -> bool {
         let Message::Promise { ballot, .. } = message else { return true };
         let is_new = self.promised != Some(*ballot) || !rules.hold(Rule::OnePromise);
@@ -45,14 +46,14 @@ impl Session {
         is_new
     }
 
-    /// Says something in the session: it leaves now or waits its turn.
+    /// Queues a message for sending.
     pub(super) fn say(&mut self, departing: Departing) {
         self.is_idle = false;
         self.outbound_weight += departing.message.weight();
         self.outbound.push_back(departing);
     }
 
-    /// Takes out what may leave, in its order: nothing overtakes.
+    /// Dequeues the messages that may be sent now, in FIFO order.
     pub(super) fn leaving(&mut self, durable: &Durable<'_>, gate: Gate, rules: Rules) -> Vec<Message> {
         let mut leaving = Vec::new();
         while let Some(departing) = self.outbound.front() {
@@ -79,14 +80,14 @@ fn is_eager(message: &Message, durable: &Durable<'_>, rules: Rules) -> bool {
     }
 }
 
-/// O2: what a peer will rely on is durable.
+/// Asserts that the state a peer will rely on is durable (O2).
 fn assert_durable(message: &Message, facts: &Facts) {
     match message {
         Message::Prepare { ballot, .. } | Message::Promise { ballot, .. } | Message::AcceptSync { ballot, .. } => {
-            assert!(facts.promise >= *ballot, "O2: a promise leaves when it is durable");
+            assert!(facts.promise >= *ballot, "O2: a promise is sent only once it is durable");
         }
         Message::Accepted { ballot, .. } => {
-            assert!(facts.accepted_round >= *ballot, "O2: accepted entries are spoken of when they are durable");
+            assert!(facts.accepted_round >= *ballot, "O2: entries are acknowledged only once they are durable");
         }
         _ => {}
     }

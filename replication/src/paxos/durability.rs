@@ -1,17 +1,17 @@
-//! What of the ordering state is durable, by cycles.
+//! Tracks, cycle by cycle, how much of the Paxos state is durable.
 //!
-//! A cycle gathers changes until its frame is appended to the log; then it is closed. It is durable when the log is
-//! durable up to that frame. Cycles become durable in their order.
+//! A cycle collects changes and is closed when its frame is appended to the WAL. It is durable once the WAL is durable
+//! up to that frame. Cycles become durable in order.
 
 use super::configuration::Ballot;
 use std::collections::VecDeque;
 
-/// The number of a cycle, from 1 in each process.
+/// A cycle's number, counted from 1 in each process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct CycleNumber(u64);
 
 impl CycleNumber {
-    /// Its number.
+    /// Returns the number.
     pub fn get(self) -> u64 {
         self.0
     }
@@ -21,19 +21,19 @@ impl CycleNumber {
     }
 }
 
-/// The state as a cycle left it.
+/// The state at the end of a cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Facts {
     pub(super) cycle: CycleNumber,
     pub(super) promise: Ballot,
     pub(super) accepted_round: Ballot,
-    /// Length of the log then.
+    /// Log length at the end of the cycle.
     pub(super) written: usize,
-    /// So much of the log then is still part of the log.
+    /// Length of the prefix of that log that has not been truncated since.
     pub(super) len: usize,
 }
 
-/// Which cycles are closed, and which of them are durable.
+/// The closed cycles that are not yet durable, and the last durable one.
 #[derive(Debug)]
 pub(super) struct Durability {
     closed: VecDeque<Facts>,
@@ -41,17 +41,17 @@ pub(super) struct Durability {
 }
 
 impl Durability {
-    /// Everything is durable.
+    /// Starts from a fully durable state.
     pub(super) fn new(facts: Facts) -> Durability {
         Durability { closed: VecDeque::new(), durable: facts }
     }
 
-    /// The durable state.
+    /// Returns the durable state.
     pub(super) fn durable(&self) -> &Facts {
         &self.durable
     }
 
-    /// The last closed cycle.
+    /// Returns the last closed cycle.
     pub(super) fn last_closed(&self) -> CycleNumber {
         self.closed.back().unwrap_or(&self.durable).cycle
     }
@@ -62,7 +62,7 @@ impl Durability {
         self.closed.push_back(facts);
     }
 
-    /// The log is durable up to this cycle's frame.
+    /// Marks all cycles up to `cycle` as durable.
     pub(super) fn advance(&mut self, cycle: CycleNumber) {
         assert!(cycle <= self.last_closed(), "O2: a cycle is durable only after it was written");
         while let Some(facts) = self.closed.pop_front_if(|facts| facts.cycle <= cycle) {
@@ -70,12 +70,12 @@ impl Durability {
         }
     }
 
-    /// The log was cut to this length: what earlier cycles wrote beyond no longer counts.
+    /// Records that the log was truncated to `len`, which invalidates what earlier cycles wrote beyond it.
     pub(super) fn cut(&mut self, len: usize) {
         self.all(|facts| facts.len = facts.len.min(len));
     }
 
-    /// A durable checkpoint stands in for the log up to this length.
+    /// Records that a durable checkpoint covers the log up to `len`.
     pub(super) fn covered(&mut self, len: usize) {
         self.all(|facts| facts.len = facts.len.max(len));
     }
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_durable_length_falls_when_a_suffix_is_overwritten() {
+    fn overwriting_suffix_lowers_durable_length() {
         let mut durability = Durability::new(facts(0, 0));
         durability.close(facts(1, 10));
         durability.advance(CycleNumber(1));
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "O2")]
-    fn nothing_is_durable_before_it_was_written() {
+    fn unwritten_cycle_cannot_become_durable() {
         Durability::new(facts(0, 0)).advance(CycleNumber(1));
     }
 }

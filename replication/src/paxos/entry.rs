@@ -1,4 +1,4 @@
-//! What the log holds.
+//! Entries of the replicated log.
 
 use super::configuration::ReplicaId;
 use crate::header::{BatchId, Content, Header};
@@ -9,31 +9,31 @@ use std::sync::Arc;
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// A header. Copies share it.
+    /// A batch header, shared between clones.
     Header(#[serde(with = "shared")] Arc<Header>),
-    /// Everything before it was decided without the replica that comes back with this incarnation (rule 14).
+    /// Marks that everything before it was decided without the replica that rejoins with this incarnation (rule 14).
     Barrier(Barrier),
 }
 
-/// The end of what a replica's lost disk may have voted for.
+/// Marks the end of the entries that a replica's lost disk may have voted for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Barrier {
-    /// The replica.
+    /// The replica that lost its disk.
     pub replica: ReplicaId,
     /// Its new incarnation.
     pub incarnation: u64,
 }
 
 impl Entry {
-    /// Bytes that one takes beside the digests of its keys, at most.
+    /// Maximum encoded size of an entry in bytes, excluding its key digests.
     pub(super) const MAX_FIXED_LEN: u64 = 64;
 
-    /// Bytes that it takes in a message or a frame, at most.
+    /// Returns an upper bound on the encoded size, in bytes.
     pub(crate) fn max_encoded_len(&self) -> u64 {
         Entry::MAX_FIXED_LEN + 4 * self.key_count() as u64
     }
 
-    /// Bytes that it takes in a message or a frame.
+    /// Returns the exact encoded size, in bytes.
     pub(super) fn encoded_len(&self) -> usize {
         match postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()) {
             Ok(len) => len,
@@ -41,7 +41,8 @@ impl Entry {
         }
     }
 
-    /// A checksum that tells this entry from another one at the same instance. Checkpoints store it: it is a format.
+    /// Returns a checksum that distinguishes this entry from others at the same instance. Checkpoints store it, so it
+    /// is part of the on-disk format.
     pub(super) fn fingerprint(&self) -> u32 {
         let words = match self {
             Entry::Header(header) => {
@@ -57,7 +58,7 @@ impl Entry {
         crc32fast::hash(words.map(u64::to_le_bytes).as_flattened())
     }
 
-    /// The id of the payload that the entry needs.
+    /// Returns the id of the payload that this entry needs, if any.
     pub fn payload(&self) -> Option<BatchId> {
         match self {
             Entry::Header(header) => match header.content {
@@ -68,7 +69,7 @@ impl Entry {
         }
     }
 
-    /// How many digests of keys it has, which are nearly all of it.
+    /// Returns the number of key digests, which dominate an entry's size.
     pub fn key_count(&self) -> usize {
         match self {
             Entry::Header(header) => header.key_count(),
@@ -76,7 +77,7 @@ impl Entry {
         }
     }
 
-    /// Length of that payload, in bytes.
+    /// Returns the payload's length in bytes.
     pub fn payload_len(&self) -> u64 {
         match self {
             Entry::Header(header) => header.payload_len(),
@@ -85,12 +86,12 @@ impl Entry {
     }
 }
 
-/// What the object sees at a position.
+/// A log position as OmniPaxos sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Slot {
     /// An entry.
     Entry(Entry),
-    /// The log is kept from this length on only. One stands for all positions below.
+    /// Stands for all positions below this length, which are not available as entries.
     Gap(usize),
 }
 
@@ -98,7 +99,7 @@ impl ObjectEntry for Slot {
     type Snapshot = NoSnapshot;
 }
 
-/// A shared header is encoded as the header.
+/// Serializes an `Arc<Header>` as a plain header.
 mod shared {
     use crate::header::Header;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

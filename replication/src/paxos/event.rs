@@ -1,4 +1,4 @@
-//! What the machine is told, and what it wants done.
+//! The inputs (events) and outputs (effects) of the protocol state machine.
 
 use super::configuration::ReplicaId;
 use super::durability::CycleNumber;
@@ -12,132 +12,133 @@ use crate::header::{BatchId, Content, Header};
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
 
-/// What happened.
+/// An input to the state machine.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// Time passed.
+    /// One tick has elapsed.
     Tick,
     /// A session with a peer is open at both ends.
     Connected {
         /// The peer.
         peer: ReplicaId,
-        /// The session's number, higher than that of any before between the two.
+        /// The session number, higher than any earlier one between the two replicas.
         session: SessionNumber,
-        /// What the peer's disk is known by.
+        /// The peer's incarnation, which identifies its data directory.
         incarnation: u64,
     },
-    /// A session is over. What was sent in it and did not arrive never will.
+    /// A session has ended. Its undelivered messages are lost.
     Disconnected {
         /// The peer.
         peer: ReplicaId,
         /// The session.
         session: SessionNumber,
     },
-    /// A message came.
+    /// A message arrived.
     Received {
-        /// From whom.
+        /// The sender.
         peer: ReplicaId,
         /// The message.
         envelope: Envelope,
     },
-    /// A heartbeat came.
+    /// A heartbeat arrived.
     HeartbeatReceived {
-        /// From whom.
+        /// The sender.
         peer: ReplicaId,
         /// The heartbeat.
         heartbeat: Heartbeat,
     },
-    /// A peer asks for something.
+    /// A peer requests a payload or a checkpoint.
     Asked {
         /// The peer.
         peer: ReplicaId,
-        /// For what.
+        /// The request.
         request: Request,
     },
-    /// A batch wants a place in the order. Its payload must have been stored.
+    /// A batch is proposed. Its payload must already be stored.
     Proposed {
         /// Its header.
         header: Arc<Header>,
     },
-    /// A payload was appended to the log.
+    /// A payload was appended to the WAL.
     PayloadStored {
-        /// Whose.
+        /// The batch.
         id: BatchId,
-        /// Where.
+        /// The payload's position in the WAL.
         position: LogPosition,
     },
-    /// The log's copy of a payload turned out to be damaged.
+    /// The WAL's copy of a payload is corrupt.
     PayloadLost {
-        /// Whose.
+        /// The batch.
         id: BatchId,
-        /// Where it is in the order, if it is yet to be executed here.
+        /// The batch's instance, if this replica has yet to execute it.
         needed: Option<Instance>,
     },
-    /// The log is durable up to a cycle's frame.
+    /// The WAL is durable up to a cycle's frame.
     Durable {
         /// The cycle.
         cycle: CycleNumber,
     },
-    /// Reads arrived that need an index.
+    /// A batch of reads needs a read index.
     ReadArrived {
         /// The batch.
         read: ReadId,
     },
-    /// A cut was taken, of an own checkpoint or with a donor's.
+    /// A cut was taken, for a local checkpoint or a donor's.
     Cut {
-        /// Where a start begins to read the log once the checkpoint is durable: as [`Protocol::needed_by`] said.
+        /// Where a restart will start reading the WAL once the checkpoint is durable, according to
+        /// [`Protocol::needed_by`].
         ///
         /// [`Protocol::needed_by`]: super::Protocol::needed_by
         log_position: LogPosition,
     },
-    /// An own checkpoint is durable.
+    /// A local checkpoint is durable.
     CheckpointTaken {
         /// The last instance in it.
         instance: Instance,
     },
-    /// A donor's checkpoint is durable here and takes the place of what was executed. Never at a replica that is silent (rule 14).
+    /// A donor's checkpoint is durable here and replaces the executed state. Never sent to a silent replica (rule 14).
     CheckpointInstalled {
         /// Its manifest.
         checkpoint: CheckpointFacts,
     },
-    /// Old log files are gone.
+    /// Old WAL files were removed.
     LogDropped {
-        /// What is left starts here.
+        /// Start of the remaining WAL.
         before: LogPosition,
     },
-    /// The members shall change (rule 15).
+    /// A membership change is proposed (rule 15).
     Reconfigured {
         /// The next configuration.
         next: StopSign,
     },
 }
 
-/// Why a proposal or a batch of reads is not taken.
+/// The reason a proposal or a batch of reads was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Another replica leads, if any.
+    /// This replica is not the leader. Holds the leader, if known.
     NotLeader(Option<ReplicaId>),
-    /// Its payload isn't in the log.
+    /// The payload is not in the WAL.
     PayloadMissing,
-    /// So much is under way that it must wait.
+    /// Too much is in flight; retry later.
     Busy,
-    /// The configuration ends.
+    /// The configuration is ending.
     Ending,
 }
 
-/// A decided entry, at its place.
+/// A decided entry and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivered {
-    /// Its place.
+    /// Position in the replicated log.
     pub instance: Instance,
-    /// The cycle whose frame holds it: a replay from there meets all that comes after.
+    /// The cycle whose frame holds the entry. A replay from that frame also finds all later entries.
     pub cycle: CycleNumber,
-    /// What it is.
+    /// The entry.
     pub content: DeliveredContent,
 }
 
 impl Delivered {
-    /// The batch's identity, if it is one.
+    /// Returns the batch id, if the entry is a batch.
     pub fn batch(&self) -> Option<BatchId> {
         match &self.content {
             DeliveredContent::Header { header, .. } => Some(header.id),
@@ -145,17 +146,17 @@ impl Delivered {
         }
     }
 
-    /// Bytes of its payload as that travels; 0 where it has none.
+    /// Returns the encoded payload's length in bytes, or 0 if there is no payload.
     pub(crate) fn payload_len(&self) -> u64 {
         if let DeliveredContent::Header { header, .. } = &self.content { header.payload_len() } else { 0 }
     }
 
-    /// Whether it is a checkpoint's marker.
+    /// Returns whether the entry is a checkpoint marker.
     pub fn is_marker(&self) -> bool {
         matches!(&self.content, DeliveredContent::Header { header, .. } if header.content == Content::CheckpointMarker)
     }
 
-    /// The payload that it needs, if that isn't here.
+    /// Returns the id of the entry's payload if it is missing locally.
     pub(crate) fn lacks_payload(&self) -> Option<BatchId> {
         match &self.content {
             DeliveredContent::Header { header, payload: None } => Entry::Header(Arc::clone(header)).payload(),
@@ -164,122 +165,122 @@ impl Delivered {
     }
 }
 
-/// What was decided.
+/// The content of a decided entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeliveredContent {
     /// A header.
     Header {
         /// The header.
         header: Arc<Header>,
-        /// Where its payload is, if it needs one and it is here; one that isn't is asked for.
+        /// The payload's WAL position, if the header has a payload and it is stored locally. A missing one is fetched.
         payload: Option<LogPosition>,
     },
-    /// A replica that lost its disk is back with a new incarnation.
+    /// A replica that lost its disk rejoins with a new incarnation.
     Barrier(Barrier),
-    /// The configuration is over.
+    /// The configuration has ended.
     StopSign(Box<StopSign>),
 }
 
-/// Who leads, as this replica sees it.
+/// Leadership as seen by this replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leadership {
-    /// Nobody is known to.
+    /// No leader is known.
     Unknown,
-    /// This one.
+    /// This replica follows the given leader.
     Follows(ReplicaId),
-    /// This replica wants to.
+    /// This replica is a candidate in the prepare phase.
     Prepares,
-    /// This replica does, and takes proposals.
+    /// This replica is the leader and accepts proposals.
     Leads,
 }
 
-/// What must be done, in this order.
+/// An action for the runtime. Effects must be performed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Append a frame to the log, after all payloads that were stored before.
+    /// Append a frame to the WAL, after all previously stored payloads.
     Append {
-        /// What [`Event::Durable`] calls it.
+        /// The cycle to report in [`Event::Durable`].
         cycle: CycleNumber,
         /// The frame.
         frame: OrderingFrame,
     },
-    /// Send a message in a session, if that is still open.
+    /// Send a message, if its session is still open.
     Send {
-        /// To whom.
+        /// The recipient.
         peer: ReplicaId,
-        /// The message, and the session.
+        /// The message and its session.
         envelope: Envelope,
     },
     /// Send a heartbeat, on its own connection.
     SendHeartbeat {
-        /// To whom.
+        /// The recipient.
         peer: ReplicaId,
         /// The heartbeat.
         heartbeat: Heartbeat,
     },
-    /// Ask a peer for something.
+    /// Request a payload or a checkpoint from a peer.
     Ask {
-        /// Whom.
+        /// The recipient.
         peer: ReplicaId,
-        /// For what.
+        /// The request.
         request: Request,
     },
     /// Send a payload that a peer asked for.
     SendPayload {
-        /// To whom.
+        /// The recipient.
         peer: ReplicaId,
-        /// Whose.
+        /// The batch.
         id: BatchId,
-        /// Where it is in the log.
+        /// The payload's position in the WAL.
         position: LogPosition,
     },
     /// Send the newest checkpoint to a peer.
     SendCheckpoint {
-        /// To whom.
+        /// The recipient.
         peer: ReplicaId,
     },
     /// End a session, and open a new one.
     RestartSession {
-        /// With whom.
+        /// The peer.
         peer: ReplicaId,
         /// The session.
         session: SessionNumber,
-        /// Why.
+        /// The reason, for logging.
         reason: &'static str,
     },
-    /// A peer whose disk isn't the one that is known (rule 14): no session with it, until it is seeded.
+    /// Reject a peer with a stale incarnation (rule 14). It gets no session until it is seeded.
     RefusePeer {
         /// The peer.
         peer: ReplicaId,
-        /// The incarnation that is known.
+        /// The peer's latest known incarnation.
         known: u64,
     },
-    /// A peer has less than it had said to be durable. It gets that again.
+    /// A peer has lost state that it acknowledged as durable. It will be resynchronized.
     Forgot {
         /// The peer.
         peer: ReplicaId,
     },
-    /// Entries are decided, and durable here.
+    /// Deliver entries that are decided and locally durable.
     Deliver(Vec<Delivered>),
-    /// A proposal was not taken.
+    /// A proposal was rejected.
     Refuse {
-        /// Whose.
+        /// The batch.
         id: BatchId,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// The reads may be answered when what they touch is executed up to this instance.
+    /// The reads may be answered once all writes to their keys up to this instance have been executed.
     ReadIndex {
         /// The batch.
         read: ReadId,
-        /// The instance.
+        /// The read index.
         index: Instance,
     },
-    /// Too many reads wait.
+    /// A batch of reads was rejected because too many are waiting.
     RefuseRead {
         /// The batch.
         read: ReadId,
     },
-    /// Who leads has changed.
+    /// Leadership has changed.
     LeadershipChanged(Leadership),
 }

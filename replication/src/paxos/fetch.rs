@@ -1,25 +1,25 @@
-//! What is missing, and whom to ask for it.
+//! Tracks fetch requests for missing payloads and checkpoints.
 //!
-//! Every question is repeated, to the next peer, until it is no longer needed: answers come on a way of their own and
-//! may be lost.
+//! Replies travel outside the session and may be lost, so each request is retried, round-robin across the peers, until
+//! it is no longer needed.
 
 use super::configuration::ReplicaId;
 use super::message::Request;
 use std::collections::BTreeMap;
 
-/// Questions under way at a time.
+/// Maximum number of requests in flight.
 const MAX_ASKED: usize = 512;
 
 #[derive(Debug)]
 struct Asked {
     age: u64,
-    /// How often it was asked.
+    /// Number of times the request was sent.
     tries: usize,
-    /// Whom it was last asked, and as which of all questions.
+    /// The peer last asked, and the request's sequence number.
     turn: Option<(ReplicaId, u64)>,
 }
 
-/// Questions under way.
+/// The requests in flight.
 #[derive(Debug, Default)]
 pub(super) struct Fetch {
     asked: BTreeMap<Request, Asked>,
@@ -27,8 +27,8 @@ pub(super) struct Fetch {
 }
 
 impl Fetch {
-    /// These are needed now, each with the peer to ask first; answers with what to ask whom. Others are dropped. The first `urgent` hold up a vote:
-    /// they are not answered in turn.
+    /// Sets the current needs, each with the peer to try first, and returns the requests to send now. Requests not in
+    /// `needs` are dropped. The first `urgent` needs block a vote, so their replies are not expected in request order.
     pub(super) fn needed(
         &mut self,
         needs: Vec<(Request, Option<ReplicaId>)>,
@@ -55,7 +55,7 @@ impl Fetch {
             }
             self.asked.insert(request, asked);
         }
-        // Answers come in turn: one is not late while those before it come.
+        // Replies arrive in request order, so a reply resets the timeout of later requests to the same peer.
         for (peer, number) in before.into_values().filter_map(|answered| answered.turn) {
             let is_behind = |asked: &&mut Asked| asked.turn.is_some_and(|turn| turn.0 == peer && turn.1 > number);
             self.asked.values_mut().filter(is_behind).for_each(|asked| asked.age = 0);
@@ -63,12 +63,12 @@ impl Fetch {
         questions
     }
 
-    /// Time passes.
+    /// Ages all requests by one tick.
     pub(super) fn tick(&mut self) {
         self.asked.values_mut().for_each(|asked| asked.age += 1);
     }
 
-    /// Whether something is still needed that was asked for.
+    /// Returns whether any request is outstanding.
     pub(super) fn is_waiting(&self) -> bool {
         !self.asked.is_empty()
     }
@@ -84,12 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn a_question_goes_round_until_it_is_answered() {
+    fn request_rotates_through_peers_until_answered() {
         let peers = [1, 2, 3].map(|number| ReplicaId::new(number).unwrap());
         let mut fetch = Fetch::default();
         let needs = || vec![(request(5), Some(peers[1]))];
         assert_eq!(fetch.needed(needs(), 0, &peers, 2), [(peers[1], request(5))]);
-        assert!(fetch.needed(needs(), 0, &peers, 2).is_empty(), "it is under way");
+        assert!(fetch.needed(needs(), 0, &peers, 2).is_empty(), "still in flight");
         fetch.tick();
         fetch.tick();
         assert_eq!(fetch.needed(needs(), 0, &peers, 2), [(peers[2], request(5))]);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_repeated_when_later_ones_are_answered_and_not_while_earlier_ones_are() {
+    fn only_overtaken_requests_are_retried() {
         let (peers, mut fetch) = ([ReplicaId::FIRST], Fetch::default());
         let needs = |from| [1].into_iter().chain(from..=9).map(|number| (request(number), None)).collect();
         assert_eq!(fetch.needed(needs(2), 0, &peers, 3).len(), 9);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_bounded_and_wait_for_peers() {
+    fn requests_are_bounded_and_wait_for_peers() {
         let peer = ReplicaId::new(1).unwrap();
         let mut fetch = Fetch::default();
         let needs = || (1..2000).map(|number| (request(number), None)).collect();

@@ -1,7 +1,8 @@
-//! Ordering frames: what a cycle changed, in the write-ahead log (rule 2).
+//! Ordering frames: the WAL records that hold one cycle's changes (rule 2).
 //!
-//! A byte for the version, 3, then postcard's encoding of [`OrderingFrame`]. Every frame says the small state whole, so
-//! that the last one counts and old log files can go; entries are said once.
+//! A frame is a version byte (3) followed by the postcard encoding of [`OrderingFrame`]. Every frame repeats all state
+//! other than the entries and payload positions, so the last frame is authoritative and old WAL files can be removed.
+//! Entries are written only once.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::Entry;
@@ -11,37 +12,38 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::{Instance, LogPosition};
 use thiserror::Error;
 
-/// What is written.
+/// The version written.
 const VERSION: u8 = 3;
-/// This is read, too: its headers have no keys that are overwritten. Version 1, with longer digests, was in no release.
+/// The oldest version read; its headers do not list overwritten keys. Version 1, with longer digests, was never
+/// released.
 const OLDEST: u8 = 2;
 
-/// The end of a configuration's log: its successor (rule 15).
+/// The last entry of a configuration's log, which defines the next configuration (rule 15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopSign {
     /// The next configuration's id.
     pub configuration: u32,
     /// Its members.
     pub members: Vec<ReplicaId>,
-    /// How to reach members that were added, as `HOST:PORT`, where a replica was not told otherwise.
+    /// `HOST:PORT` addresses of added members, used unless a replica is configured with others.
     pub addresses: Vec<(ReplicaId, String)>,
 }
 
-/// Entries that take the place of all after an instance.
+/// Entries that replace everything after an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suffix {
-    /// The instance before the first one. What the log had after it no longer counts.
+    /// The instance before the first entry. Any earlier entries after it are discarded.
     pub after: Instance,
     /// The entries.
     pub entries: Vec<Entry>,
 }
 
-/// What a cycle changed.
+/// The changes of one cycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderingFrame {
     /// The configuration.
     pub configuration: u32,
-    /// The last instance that was dropped below a checkpoint.
+    /// The last instance truncated below a checkpoint.
     pub base: Instance,
     /// The last decided instance.
     pub decided: Instance,
@@ -51,40 +53,40 @@ pub struct OrderingFrame {
     pub accepted_round: Ballot,
     /// The accepted stop sign.
     pub stop_sign: Option<StopSign>,
-    /// What is known of the members' disks, ascending (rule 14).
+    /// The members' known incarnations, sorted by replica id (rule 14).
     pub incarnations: Vec<(ReplicaId, u64)>,
     /// The accepted entries, if they changed.
     pub suffix: Option<Suffix>,
-    /// Payloads that the log got, and where.
+    /// Payloads stored during this cycle, with their WAL positions.
     pub payloads: Vec<(BatchId, LogPosition)>,
 }
 
-/// Why a frame can't be decoded.
+/// A frame could not be decoded.
 #[derive(Debug, Error)]
-#[error("an ordering frame can't be decoded: {0}")]
+#[error("cannot decode ordering frame: {0}")]
 pub struct FrameError(String);
 
 impl OrderingFrame {
-    /// Its bytes.
+    /// Encodes the frame.
     pub fn encode(&self) -> Vec<u8> {
         extend(vec![VERSION], self)
     }
 
-    /// Reads one.
+    /// Decodes a frame.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The frame is malformed or has an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<OrderingFrame, FrameError> {
         match bytes.split_first() {
             Some((&(OLDEST..=VERSION), body)) => match postcard::take_from_bytes(body) {
                 Ok((frame, [])) => Ok(frame),
-                Ok((_, rest)) => Err(FrameError(format!("{} bytes too many", rest.len()))),
+                Ok((_, rest)) => Err(FrameError(format!("{} trailing bytes", rest.len()))),
                 Err(error) => Err(FrameError(error.to_string())),
             },
             Some((version, _)) => {
-                Err(FrameError(format!("its version is {version}, this program reads {OLDEST} to {VERSION}")))
+                Err(FrameError(format!("unsupported version {version}, expected {OLDEST} to {VERSION}")))
             }
-            None => Err(FrameError("it is empty".into())),
+            None => Err(FrameError("empty input".into())),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Learning ahead of the own disk: the exception from rule 7 for a follower that catches up.
+//! Delivery ahead of local durability: the exception to rule 7 for a follower that is catching up.
 //!
-//! Rule 7 delivers only what is durable here, as a leader's decided index counts its own vote before that is. No decided index leaves a
-//! replica before the votes in it are durable. So once a follower's promise is durable, and with it every vote that it counted while it led,
-//! all that it knows to be decided is on the disks of a majority.
+//! Rule 7 delivers only locally durable entries, because a leader's decided index counts its own vote before that vote
+//! is durable. However, no replica sends a decided index before the votes behind it are durable. Once a follower's
+//! promise is durable, and with it every vote that it counted as leader, everything it knows to be decided is therefore
+//! durable on a quorum.
 
 use super::entry::Entry;
 use super::message::Message;
@@ -12,18 +13,18 @@ use super::state::LogState;
 use skink_engine::position::Instance;
 
 impl Protocol {
-    /// From now on, batches of commands are delivered as soon as a leader has said that they are decided; or no longer. No cut may have
-    /// them before they are [deliverable](Protocol::deliverable).
+    /// Enables or disables delivering command batches as soon as a leader reports them decided. No cut may include them
+    /// before they are [deliverable](Protocol::deliverable).
     pub fn learn_ahead(&mut self, is_on: bool) {
         self.learns_ahead = is_on;
     }
 
-    /// The last instance that is decided, and durable here (rule 7).
+    /// Returns the last instance that is both decided and locally durable (rule 7).
     pub fn deliverable(&self) -> Instance {
         self.configuration.instance(self.log.lock().deliverable())
     }
 
-    /// Whether nothing waits for the log but this follower's votes.
+    /// Returns whether this follower's Accepted messages are the only thing waiting for the WAL.
     pub fn owes_only_votes(&self) -> bool {
         let mut waiting =
             self.sessions.peers().into_iter().filter_map(|peer| self.sessions.get(peer)).flat_map(|it| &it.outbound);
@@ -33,7 +34,7 @@ impl Protocol {
             && waiting.all(|departing| matches!(departing.message, Message::Accepted { .. }))
     }
 
-    /// Whether the next entry is delivered though it is not durable here.
+    /// Returns whether the next entry may be delivered before it is locally durable.
     pub(super) fn is_next_learned(&self, state: &LogState) -> bool {
         let is_of_commands = |(entry, _): (&Entry, _)| entry.payload().is_some();
         self.learns_ahead

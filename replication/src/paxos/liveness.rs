@@ -1,32 +1,33 @@
-//! Staying alive: who leads for too long without accepting, whose log stalls, who has been silent (rules 11 to 13), and how
-//! quickly a new leader is looked for.
+//! Liveness timers: detects a stuck prepare phase, a stalled WAL and idle sessions (rules 11 to 13), and speeds up
+//! elections when there is no leader.
 
 use super::admission::Role;
 use super::configuration::{Ballot, ReplicaId};
 use super::durability::{CycleNumber, Durability};
 
-/// Ticks of a round of heartbeats while it is known that nobody leads.
+/// Length of a heartbeat round, in ticks, while there is known to be no leader.
 const HURRIED_ROUND: u64 = 3;
-/// Ticks for which rounds are so short: where answers take longer, it takes long ones to hear them.
+/// Ticks for which short rounds are used. Normal rounds then resume, in case replies take longer than a short round.
 const HURRY: u64 = 24;
-/// Election timeouts between two ballots that are taken against rivals that can't be talked to.
+/// Election timeouts between two attempts to pre-empt an unreachable rival.
 const OUTBID_PAUSE: u64 = 5;
-/// Probes of a leader with a lower ballot for which a follower waits for the candidate that it has promised to.
+/// Number of probes from a leader with a lower ballot for which a follower keeps waiting for the candidate it promised
+/// to.
 const PROBES_FROM_BELOW: u64 = 5;
 
-/// Times, in ticks. A round trip must stay well under the election timeout: from a leader that says nothing
-/// more to a new one it is two to three of them.
+/// Timeouts, in ticks. A round trip must stay well below the election timeout. Replacing an unresponsive leader takes
+/// two to three election timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ticks {
-    /// Election timeout: a round of heartbeats.
+    /// Election timeout: the length of a heartbeat round.
     pub election: u64,
-    /// After this the object says again what got no answer.
+    /// Timeout after which OmniPaxos resends unanswered messages.
     pub resend: u64,
-    /// After this a question for a payload, a checkpoint or a read index is asked again.
+    /// Timeout after which a request for a payload, a checkpoint or a read index is retried.
     pub retry: u64,
-    /// After this a leader that has nothing to say says how far it is.
+    /// Interval at which an idle leader sends its log position.
     pub probe: u64,
-    /// A replica whose log writes take longer is silent, so that another one leads.
+    /// A replica whose WAL writes take longer than this stops sending heartbeats, so that another one takes over.
     pub stall: u64,
 }
 
@@ -36,53 +37,54 @@ impl Default for Ticks {
     }
 }
 
-/// Counts ticks.
+/// The liveness timers of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    /// Ticks in which this replica led and did not accept.
+    /// Ticks that this replica has spent in the prepare phase as a candidate.
     preparing: u64,
-    /// The durable cycle, and the ticks since it moved while there was something to write.
+    /// The last durable cycle. `stalled` counts the ticks for which it has not advanced despite pending writes.
     durable: CycleNumber,
     stalled: u64,
     since_probe: u64,
-    /// Who said last that it leads, as long as there is a session with it.
+    /// The peer that last claimed leadership, while its session is open.
     leads: Option<ReplicaId>,
-    /// Ticks for which nobody did, while a majority could be talked to.
+    /// Ticks without a leader while a quorum was reachable.
     leaderless: u64,
-    /// Ticks until a rival that can't be talked to may be outbid again, and the highest ballot that waits for that.
+    /// Ticks until an unreachable rival may be pre-empted again. `rival` is the highest ballot waiting for that.
     outbid_pause: u64,
     rival: Option<Ballot>,
-    /// A promise that no sync has followed, and how many probes with lower ballots have.
+    /// A promise not yet followed by a sync, and the number of lower-ballot probes received since.
     passed_over: Option<(Ballot, u64)>,
 }
 
-/// What a tick brings.
+/// The actions that are due after a tick.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Due {
-    /// Ask the peers again, as at a reconnect.
+    /// Contact all peers again, as after a reconnect.
     pub(super) ask_again: bool,
-    /// Say how far this leader is, where nothing else was said.
+    /// Send this leader's log position on idle sessions.
     pub(super) probe: bool,
-    /// Outbid this ballot, which was put off.
+    /// Pre-empt this ballot, whose pre-emption was deferred.
     pub(super) outbid: Option<Ballot>,
 }
 
 impl Liveness {
-    /// A peer says whether it leads.
+    /// Records whether a peer claims leadership.
     pub(super) fn hear(&mut self, peer: ReplicaId, leads: bool) {
         if leads || self.leads == Some(peer) {
             self.leads = leads.then_some(peer);
         }
     }
 
-    /// A peer can be talked to, which may be all that was missing. One that comes again and again must leave time for long rounds.
+    /// Handles a new connection, which may complete a quorum, by restarting short rounds. A flapping peer must still
+    /// leave time for normal rounds.
     pub(super) fn meet(&mut self, ticks: &Ticks) {
         if self.leaderless >= HURRY + 2 * ticks.election {
             self.leaderless = 0;
         }
     }
 
-    /// Whether a rival that can't be talked to may be outbid now. If not, a later tick says when.
+    /// Returns whether an unreachable rival may be pre-empted now. If not, a later tick reports when it is due.
     pub(super) fn may_outbid(&mut self, ballot: Ballot, ticks: &Ticks) -> bool {
         if self.outbid_pause > 0 {
             self.rival = self.rival.max(Some(ballot));
@@ -92,20 +94,21 @@ impl Liveness {
         true
     }
 
-    /// A leader with a ballot below this promise probes; whether it has done so for long.
+    /// Counts a probe from a leader whose ballot is below `promise`. Returns `true` after every `PROBES_FROM_BELOW`
+    /// probes.
     pub(super) fn is_passed_over(&mut self, promise: Ballot) -> bool {
         let probes = self.passed_over.filter(|(of, _)| *of == promise).map_or(1, |(_, probes)| probes + 1);
         self.passed_over = Some((promise, probes));
         probes.is_multiple_of(PROBES_FROM_BELOW)
     }
 
-    /// A session is over. Where a process dies, its connections end at once.
+    /// Handles a disconnect. A dying process closes its connections at once, so this detects a failed leader early.
     pub(super) fn part(&mut self, peer: ReplicaId) {
         self.hear(peer, false);
     }
 
-    /// How many ticks one counts for in elections: several for a while where nobody leads, and a majority can be talked to, so that
-    /// nobody waits for an election timeout to find that out.
+    /// Returns how many election ticks this tick counts for. While there is no leader and a quorum is reachable, ticks
+    /// briefly count several times, so that the election does not wait for a full timeout.
     pub(super) fn pace(&mut self, role: Role, is_majority: bool, ticks: &Ticks) -> u64 {
         if role.leads || (self.leads.is_some() && role.promise != Ballot::NONE) {
             self.leaderless = 0;
@@ -138,7 +141,7 @@ impl Liveness {
         Due { ask_again, probe, outbid }
     }
 
-    /// Whether log writes take so long that another replica should lead (rule 13).
+    /// Returns whether WAL writes are so slow that another replica should lead (rule 13).
     pub(super) fn is_stalled(&self, ticks: &Ticks) -> bool {
         self.stalled >= ticks.stall
     }
@@ -151,24 +154,24 @@ mod tests {
     use crate::paxos::{Ballot, ReplicaId};
 
     #[test]
-    fn rounds_are_short_for_a_while_where_nobody_leads_and_a_majority_is_there() {
+    fn leaderless_quorum_briefly_shortens_heartbeat_rounds() {
         let (ticks, one) = (Ticks::default(), ReplicaId::FIRST);
         let role = Role { promise: Ballot::new(1, one), leads: false, accepts: false };
         let mut liveness = Liveness::default();
         let short = |liveness: &mut Liveness, role, is_majority| {
             (0..10 * HURRY).filter(|_| liveness.pace(role, is_majority, &ticks) > 1).count() as u64
         };
-        assert_eq!(short(&mut liveness, role, false), 0, "nobody could be elected");
+        assert_eq!(short(&mut liveness, role, false), 0, "no quorum, so no election");
         assert_eq!(short(&mut liveness, role, true), HURRY);
         assert_eq!(short(&mut liveness, role, true), 0, "answers may take longer than a short round");
         liveness.meet(&ticks);
-        assert_eq!(short(&mut liveness, role, true), HURRY, "who was met last may be all that was missing");
+        assert_eq!(short(&mut liveness, role, true), HURRY, "a new peer may complete the quorum");
         liveness.hear(one, true);
         assert_eq!(short(&mut liveness, role, true), 0);
         liveness.part(one);
-        assert_eq!(liveness.pace(role, true, &ticks), 4, "of ten ticks, in a third of them");
+        assert_eq!(liveness.pace(role, true, &ticks), 4, "ten election ticks in three real ones");
         liveness.meet(&ticks);
-        assert_eq!(short(&mut liveness, role, true), HURRY - 1, "a session that begins again and again brings no time");
+        assert_eq!(short(&mut liveness, role, true), HURRY - 1, "a flapping session does not extend short rounds");
         assert_eq!(short(&mut liveness, Role { leads: true, ..role }, true), 0);
     }
 }

@@ -1,7 +1,7 @@
-//! What replicas say to each other about the order, and its encoding.
+//! Consensus messages and their encoding.
 //!
-//! A message is a byte for the session's version, then postcard's encoding of an [`Envelope`] or a [`Heartbeat`]. Peers may send anything:
-//! decoding allocates no more than the bytes there are can fill, and what can't be is an error.
+//! A message is the session's version byte followed by the postcard encoding of an [`Envelope`] or a [`Heartbeat`].
+//! Input is untrusted: allocation during decoding is bounded by the input's length, and invalid input is an error.
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
 use super::entry::Entry;
@@ -15,24 +15,24 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
 use thiserror::Error;
 
-/// Longest message that is decoded, in bytes; a sync of a whole log is less.
+/// Maximum length of a decoded message, in bytes. A sync of the whole log is smaller.
 pub const MAX_LEN: usize = 256 << 20;
 
-/// The place of a message among those that a leader sends to one follower.
+/// A message's position in the stream from a leader to one follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequence {
-    /// Counts the leader's syncs of this follower.
+    /// Number of times the leader has synchronized this follower.
     pub sync: u64,
-    /// Counts messages since then.
+    /// Number of messages since the last sync.
     pub number: u64,
 }
 
-/// The part of a log that another one lacks.
+/// The log suffix that the receiver lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sync {
-    /// The receiver's log counts up to here.
+    /// The receiver keeps its log up to this instance.
     pub after: Instance,
-    /// The sender has no entries up to here: a checkpoint takes their place (rule 4).
+    /// The sender omits the entries up to this instance; a checkpoint replaces them (rule 4).
     pub gap_end: Option<Instance>,
     /// The entries after the gap, or after `after`.
     pub entries: Vec<Entry>,
@@ -41,13 +41,13 @@ pub struct Sync {
 }
 
 impl Sync {
-    /// The instance before its first entry.
+    /// Returns the instance before the first entry.
     pub fn start(&self) -> Instance {
         self.gap_end.unwrap_or(self.after)
     }
 }
 
-/// A message of the order. Messages of one session arrive in their order, or not at all.
+/// A consensus message. Messages of one session arrive in order or not at all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// Asks a leader for a Prepare.
@@ -63,7 +63,7 @@ pub enum Message {
         decided: Instance,
         /// The round of its accepted entries.
         accepted_round: Ballot,
-        /// The last of them.
+        /// The leader's last accepted instance.
         accepted: Instance,
     },
     /// Promises to take no part in lower ballots.
@@ -83,7 +83,7 @@ pub enum Message {
     AcceptSync {
         /// The ballot.
         ballot: Ballot,
-        /// Its place.
+        /// Position in the leader's message stream.
         sequence: Sequence,
         /// The leader's decided instance.
         decided: Instance,
@@ -94,18 +94,18 @@ pub enum Message {
     AcceptDecide {
         /// The ballot.
         ballot: Ballot,
-        /// Its place.
+        /// Position in the leader's message stream.
         sequence: Sequence,
         /// The leader's decided instance.
         decided: Instance,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// Entries are accepted, and durable.
+    /// Acknowledges entries that are accepted and durable.
     Accepted {
         /// The ballot.
         ballot: Ballot,
-        /// The last of them.
+        /// The last accepted instance.
         accepted: Instance,
     },
     /// The sender promised a higher ballot.
@@ -117,21 +117,21 @@ pub enum Message {
     Decide {
         /// The ballot.
         ballot: Ballot,
-        /// Its place.
+        /// Position in the leader's message stream.
         sequence: Sequence,
-        /// The last of them.
+        /// The last decided instance.
         decided: Instance,
     },
     /// The configuration's last entry (rule 15).
     AcceptStopSign {
         /// The ballot.
         ballot: Ballot,
-        /// Its place.
+        /// Position in the leader's message stream.
         sequence: Sequence,
         /// The entry.
         stop_sign: StopSign,
     },
-    /// From an idle leader: how far it is (rule 12).
+    /// An idle leader's log position, which reveals lost messages (rule 12).
     Probe {
         /// The ballot.
         ballot: Ballot,
@@ -145,25 +145,25 @@ pub enum Message {
         /// The batch.
         read: ReadId,
     },
-    /// Asks a follower whether it still follows.
+    /// Asks a follower to confirm the sender's leadership.
     ConfirmRequest {
         /// The leader's ballot.
         ballot: Ballot,
-        /// Its round of asking.
+        /// The confirmation round.
         round: u64,
     },
-    /// It does: its promise is this ballot.
+    /// Confirms that the follower's promise is still this ballot.
     Confirm {
         /// The ballot.
         ballot: Ballot,
         /// The round.
         round: u64,
     },
-    /// The index.
+    /// The leader's reply with the read index.
     ReadAnswer {
         /// The batch.
         read: ReadId,
-        /// Every write acknowledged before the read arrived is at or below.
+        /// Every write acknowledged before the read arrived is at or below this instance.
         index: Instance,
     },
     /// A replica that lost its disk asks for a barrier (rule 14).
@@ -180,10 +180,10 @@ pub enum Message {
     },
 }
 
-/// A message, and where it belongs.
+/// A message with its configuration and session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The configuration; the object doesn't check it.
+    /// The configuration id, which OmniPaxos does not check itself.
     pub configuration: u32,
     /// The session.
     pub session: SessionNumber,
@@ -191,16 +191,16 @@ pub struct Envelope {
     pub message: Message,
 }
 
-/// An election message. They have a connection of their own: a late one is worth nothing.
+/// An election message. Heartbeats use a dedicated connection, because a late one is useless.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The configuration.
     pub configuration: u32,
-    /// What it says.
+    /// The request or reply.
     pub sign: Sign,
 }
 
-/// What an election message says.
+/// The body of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sign {
     /// Asks for a reply.
@@ -221,54 +221,54 @@ pub enum Sign {
     },
 }
 
-/// What one replica asks of another outside of sessions; the answer is a payload or a checkpoint.
+/// A fetch request, sent outside the session. The reply is a payload or a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Request {
     /// A payload.
     Payload {
-        /// Whose.
+        /// The batch.
         id: BatchId,
-        /// Where its header is.
+        /// The batch's instance.
         instance: Instance,
     },
     /// A checkpoint.
     Checkpoint {
-        /// The lowest that helps.
+        /// The minimum acceptable checkpoint instance.
         at_least: Instance,
     },
 }
 
-/// Why a message is refused.
+/// The reason a message was rejected.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum MessageError {
-    /// Another version than the session's.
-    #[error("a message of version {found} came where version {spoken} is spoken")]
+    /// The version differs from the session's.
+    #[error("received a message of version {found} in a session of version {spoken}")]
     Version {
-        /// The message's.
+        /// The message's version.
         found: u8,
-        /// The session's.
+        /// The session's version.
         spoken: WireVersion,
     },
-    /// No message.
-    #[error("a message can't be decoded: {0}")]
+    /// The message is malformed.
+    #[error("cannot decode message: {0}")]
     Garbage(String),
-    /// Too long.
-    #[error("a message of {0} bytes")]
+    /// The message exceeds [`MAX_LEN`].
+    #[error("message too long: {0} bytes")]
     TooLong(usize),
 }
 
 macro_rules! coded {
     ($($name:ident),*) => {
         $(impl $name {
-            /// Its bytes in a session of this version.
+            /// Encodes the message for a session of this version.
             pub fn encode(&self, version: WireVersion) -> Vec<u8> {
                 extend(vec![version.get()], self)
             }
 
-            /// Reads one that came in a session of this version.
+            /// Decodes a message received in a session of this version.
             ///
             /// # Errors
-            /// What is wrong with it.
+            /// The message is too long, is malformed, or has a different version.
             pub fn decode(bytes: &[u8], version: WireVersion) -> Result<$name, MessageError> {
                 if bytes.len() > MAX_LEN {
                     return Err(MessageError::TooLong(bytes.len()));
@@ -276,11 +276,11 @@ macro_rules! coded {
                 match bytes.split_first() {
                     Some((&found, body)) if found == version.get() => match postcard::take_from_bytes(body) {
                         Ok((message, [])) => Ok(message),
-                        Ok((_, rest)) => Err(MessageError::Garbage(format!("{} bytes too many", rest.len()))),
+                        Ok((_, rest)) => Err(MessageError::Garbage(format!("{} trailing bytes", rest.len()))),
                         Err(error) => Err(MessageError::Garbage(error.to_string())),
                     },
                     Some((&found, _)) => Err(MessageError::Version { found, spoken: version }),
-                    None => Err(MessageError::Garbage("it is empty".into())),
+                    None => Err(MessageError::Garbage("empty input".into())),
                 }
             }
         })*
@@ -290,7 +290,7 @@ macro_rules! coded {
 coded!(Envelope, Heartbeat);
 
 impl Message {
-    /// Whether it goes through the gates, in the order of its session; the others may overtake.
+    /// Returns whether the message passes through the gates in session order. Other messages may overtake.
     pub(super) fn is_ordered(&self) -> bool {
         !matches!(
             self,
@@ -303,8 +303,8 @@ impl Message {
         )
     }
 
-    /// How much memory it holds beyond what a session can't do without, counted in entries. A session begins with one sync, however long:
-    /// where that ended it, the next one would begin with the same.
+    /// Returns the message's weight against the session's queue limit, in entries. A sync counts as 1 however long it
+    /// is: every session starts with one, so ending the session for its size would only repeat it.
     pub(super) fn weight(&self) -> usize {
         match self {
             Message::AcceptDecide { entries, .. } => 1 + entries.len(),
@@ -312,7 +312,7 @@ impl Message {
         }
     }
 
-    /// Bytes that its entries add to a follower's frame, at most.
+    /// Returns an upper bound on the bytes that the message's entries add to a follower's frame.
     pub(super) fn accepted_len(&self) -> u64 {
         match self {
             Message::AcceptDecide { entries, .. } | Message::AcceptSync { sync: Sync { entries, .. }, .. } => {
@@ -322,7 +322,8 @@ impl Message {
         }
     }
 
-    /// Whether a member of this configuration can have sent it: tables are indexed by the ballots' replicas.
+    /// Returns whether a member of this configuration could have sent the message. This must be checked because
+    /// ballots' replica ids index tables.
     pub(super) fn is_possible(&self, from: ReplicaId, configuration: &Configuration) -> bool {
         let sync_is_possible = |sync: &Sync| {
             let end = sync.start().get().saturating_add(sync.entries.len() as u64 + 1);

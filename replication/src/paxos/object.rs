@@ -1,4 +1,4 @@
-//! From and to the object's own messages; and the object itself.
+//! Construction of the OmniPaxos instance (the "object"), and conversion to and from its message types.
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
 use super::entry::{Entry, Slot};
@@ -15,10 +15,10 @@ use omnipaxos::{ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig};
 
 pub(super) type Object = OmniPaxos<Slot, LogHandle>;
 
-/// Messages that the object makes room for at once (rule 10).
+/// Initial capacity of OmniPaxos's outgoing message buffer (rule 10).
 const BUFFER: usize = 1024;
 
-/// A new object over the storage, as after a crash.
+/// Builds an OmniPaxos instance over existing storage, as after a crash.
 pub(super) fn build(
     own: ReplicaId,
     configuration: &Configuration,
@@ -44,7 +44,7 @@ pub(super) fn build(
     }
 }
 
-/// What the object wants to send.
+/// A message that OmniPaxos wants to send.
 #[derive(Debug)]
 pub(super) enum Outgoing {
     Ordered(Message),
@@ -97,8 +97,8 @@ fn sync_to_object(sync: Sync, configuration: &Configuration) -> Option<LogSync<S
     })
 }
 
-/// A message of the object, and who gets it; nothing where ours has no such message: the machine never lets the
-/// object forward proposals or compact (rules 1 and 9).
+/// Converts an outgoing OmniPaxos message and returns it with its recipient. Returns `None` for forwarding and
+/// compaction messages, which this protocol never uses (rules 1 and 9).
 pub(super) fn from_object(
     message: ObjectMessage<Slot>,
     configuration: &Configuration,
@@ -158,7 +158,7 @@ pub(super) fn from_object(
     Some((to, Outgoing::Ordered(message)))
 }
 
-/// A message for the object; nothing for those that aren't its own.
+/// Converts an incoming message for OmniPaxos. Returns `None` for messages that OmniPaxos does not handle.
 pub(super) fn to_object(
     message: Message,
     from: ReplicaId,
@@ -220,7 +220,7 @@ pub(super) fn to_object(
     Some(ObjectMessage::SequencePaxos(PaxosMessage { from: from.pid(), to: own.pid(), msg }))
 }
 
-/// An election message for the object.
+/// Converts an incoming heartbeat for OmniPaxos.
 pub(super) fn sign_to_object(
     sign: Sign,
     from: ReplicaId,

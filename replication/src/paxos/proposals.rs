@@ -1,6 +1,8 @@
-//! Proposals: only at the leader, only with their payload, and no more than the pipeline takes (rules 9 and 10).
+//! Proposals: accepted only by the leader, only with a stored payload, and only within the in-flight limits (rules 9
+//! and 10).
 //!
-//! The object has no back-pressure, and would forward what is proposed elsewhere, where it can vanish: neither is used.
+//! OmniPaxos has no back-pressure, and proposals that it forwards to the leader can be lost, so forwarding is never
+//! used.
 
 use super::configuration::ReplicaId;
 use super::entry::{Entry, Slot};
@@ -14,10 +16,10 @@ use crate::header::Header;
 use std::sync::Arc;
 
 impl Protocol {
-    /// Gives a batch its place at once, or says why not. Its payload must have been stored.
+    /// Appends a batch to the replicated log. Its payload must already be stored.
     ///
     /// # Errors
-    /// Why it has none. Nothing of it is in the order then.
+    /// The reason for rejection. The batch was not appended.
     pub fn try_propose(&mut self, header: Arc<Header>) -> Result<(), Refusal> {
         self.propose(Entry::Header(header))
     }
@@ -29,7 +31,7 @@ impl Protocol {
         }
     }
 
-    /// Gives an entry its place, if this replica leads.
+    /// Appends an entry to the replicated log if this replica is the leader.
     pub(super) fn propose(&mut self, entry: Entry) -> Result<(), Refusal> {
         if !self.role.leads || !self.role.accepts {
             return Err(Refusal::NotLeader(self.leader()));
@@ -41,9 +43,9 @@ impl Protocol {
             }
             let undecided = state.len() - state.decided();
             let bytes = state.undecided_bytes();
-            // One that is larger than all room goes alone.
+            // An entry larger than the whole limit is admitted on its own.
             let is_full = bytes > 0 && bytes + entry.payload_len() > self.options.max_undecided_bytes;
-            // Many keys may have a short payload.
+            // Limit header bytes separately: a batch can have many keys but a short payload.
             let headers = state.max_encoded_len(state.decided().min(state.open_from()));
             let is_long = headers > 0 && headers + entry.max_encoded_len() > self.options.max_cycle_bytes;
             let is_busy = undecided >= self.options.max_undecided || is_full || is_long && entry.key_count() > 0;
@@ -57,21 +59,22 @@ impl Protocol {
         }
     }
 
-    /// The replica that this one follows.
+    /// Returns the leader that this replica follows.
     pub(super) fn leader(&self) -> Option<ReplicaId> {
         self.role.promise.replica().filter(|leader| *leader != self.own)
     }
 
-    /// Rule 15: the last entry of the configuration, as an event.
+    /// Handles the event that proposes a stop sign (rule 15).
     pub(super) fn reconfigured(&mut self, next: &StopSign) {
-        // Refused where the configuration ends already, or is none: what is delivered tells.
+        // This fails if the configuration is already ending or `next` is invalid. The caller learns the outcome from
+        // delivery.
         let _ = self.try_reconfigure(next);
     }
 
-    /// Gives the last entry of the configuration its place at once, or says why not.
+    /// Appends a stop sign to the replicated log.
     ///
     /// # Errors
-    /// Why it has none.
+    /// The reason for rejection.
     pub fn try_reconfigure(&mut self, next: &StopSign) -> Result<(), Refusal> {
         if !self.role.leads || !self.role.accepts {
             return Err(Refusal::NotLeader(self.leader()));

@@ -1,14 +1,14 @@
-//! The machine: events in, effects out.
+//! The protocol state machine: events in, effects out.
 //!
 //! ```text
 //! Tick, Received, Durable, Proposed, ... -> Protocol -> Append, Send, Deliver, Ask, ...
-//!                                             |  receive gate -> object -> departure gate
+//!                                             |  receive gate -> OmniPaxos -> departure gate
 //!                                             |                   |
 //!                                             |              ordering state -> frame of the cycle
 //! ```
 //!
-//! What gathers between two calls of [`Protocol::take_effects`] is one cycle. The runtime does the effects in their
-//! order and reports back; a call with the same events gives the same effects.
+//! Everything between two calls of [`Protocol::take_effects`] forms one cycle. The runtime performs the effects in
+//! order and reports back with events. The same events always produce the same effects.
 
 use super::admission::Role;
 use super::configuration::{Ballot, Configuration, ReplicaId};
@@ -32,29 +32,33 @@ use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How it shall behave.
+/// Protocol settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Times.
+    /// Timeouts.
     pub ticks: Ticks,
-    /// When an AcceptDecide or a Decide may leave.
+    /// When an AcceptDecide or a Decide may be sent.
     pub gate: Gate,
-    /// Entries below the own checkpoint that are kept for replicas that are a little behind.
+    /// Number of entries retained below the local checkpoint for slightly lagging replicas.
     pub kept_entries: usize,
-    /// Most keys of these. Who lacks them gets them at once, and writes them as one frame, which must fit a file of its log.
+    /// Maximum total keys in those entries. A lagging replica writes them all as one frame, which must fit in a WAL
+    /// file.
     pub kept_keys: usize,
-    /// Most bytes of entries in a sync, unless more are undecided (rule 1). Who keeps more is to take a checkpoint soon.
+    /// Maximum bytes of entries in a sync, unless more are undecided (rule 1). A replica that retains more should take
+    /// a checkpoint soon.
     pub max_sync_bytes: usize,
-    /// Most entries that are accepted and not decided (rule 10).
+    /// Maximum number of accepted but undecided entries (rule 10).
     pub max_undecided: usize,
-    /// Most bytes of their payloads.
+    /// Maximum total payload bytes of undecided entries.
     pub max_undecided_bytes: u64,
-    /// Most bytes of entries that are not decided, and of those that one cycle accepts, which are one frame: a leader gives no more
-    /// a place, and a follower leaves the next message to the next cycle. One entry or message that is longer goes alone.
+    /// Maximum encoded bytes of undecided entries, and of the entries accepted in one cycle (one frame). At the limit,
+    /// a leader rejects proposals and a follower defers the next message to the next cycle. A single larger entry or
+    /// message is admitted on its own.
     pub max_cycle_bytes: u64,
-    /// Most entries that a session holds in one direction; beyond that it ends, and a sync takes their place.
+    /// Maximum entries queued per session and direction. Beyond this the session is restarted, and a sync replaces
+    /// them.
     pub max_held: usize,
-    /// Which rules hold.
+    /// The enabled rules.
     pub rules: Rules,
 }
 
@@ -75,22 +79,22 @@ impl Default for Options {
     }
 }
 
-/// How a replica comes to its configuration.
+/// How a replica joins its configuration at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// With its disk, or as a member from the beginning.
+    /// With its existing data, or as a founding member.
     Known {
-        /// What its disk is known by.
+        /// The incarnation of its data directory.
         incarnation: u64,
     },
-    /// Without the disk that it once had, or may have had (rule 14).
+    /// Without the data that it had, or may have had, before (rule 14).
     Lost {
-        /// What its new disk is to be known by: more than any before.
+        /// The incarnation of its new data directory, higher than any earlier one.
         incarnation: u64,
     },
 }
 
-/// The protocol side of a replica.
+/// The consensus state machine of one replica.
 pub struct Protocol {
     pub(super) own: ReplicaId,
     pub(super) configuration: Arc<Configuration>,
@@ -99,7 +103,8 @@ pub struct Protocol {
     /// None while the replica is silent (rule 14).
     pub(super) object: Option<Object>,
     pub(super) role: Role,
-    /// The promise that the object began with. One that was given to this replica itself makes it no leader any more.
+    /// The promise when the OmniPaxos instance was built. Even if that is this replica's own ballot, it no longer
+    /// confers leadership.
     begun_with: Ballot,
     pub(super) sessions: Sessions,
     pub(super) reads: Reads,
@@ -107,23 +112,23 @@ pub struct Protocol {
     pub(super) liveness: Liveness,
     pub(super) seeding: Seeding,
     pub(super) vouched: Vouched,
-    /// The last round in which each peer's heartbeat counted: one that is repeated counts once.
+    /// The last round in which each peer's heartbeat was counted, so that duplicates are ignored.
     pub(super) heard: BTreeMap<ReplicaId, u32>,
-    /// The present round of heartbeats.
+    /// The current heartbeat round.
     pub(super) round: u32,
-    /// Length of the newest own checkpoint.
+    /// Log length covered by the newest local checkpoint.
     pub(super) checkpoint: usize,
     /// The promise of the last checkpoint that was installed.
     pub(super) installed_promise: Ballot,
-    /// Up to here everything was delivered.
+    /// Length of the delivered log prefix.
     pub(super) delivered: usize,
-    /// Whether that may be more than is durable here.
+    /// Whether delivery may run ahead of local durability.
     pub(super) learns_ahead: bool,
-    /// Delivered headers whose payload isn't here.
+    /// Delivered headers whose payloads are missing locally.
     pub(super) incomplete: BTreeMap<Instance, BatchId>,
-    /// Those of them that are asked for first, in this order; some may be here.
+    /// The payloads to fetch first, in this order. Some may have arrived already.
     pub(super) preferred: Vec<(Instance, BatchId)>,
-    /// Payloads up to here are not needed.
+    /// Payloads up to this instance are not needed.
     pub(super) skipped: Instance,
     pub(super) effects: Vec<Effect>,
     leadership: Leadership,
@@ -132,14 +137,15 @@ pub struct Protocol {
 }
 
 impl Protocol {
-    /// A replica, with what its log and its checkpoint say. Nothing is sent before sessions are open.
+    /// Starts a replica from the state recovered from its WAL and checkpoint. Nothing is sent until sessions are open.
     pub fn start(own: ReplicaId, start: Start, mut state: DurableState, options: Options) -> Protocol {
         let earlier = state.take_earlier();
         let configuration = Arc::new(state.configuration.clone());
         let checkpoint = state.checkpoint;
         let (incarnation, is_lost) = match start {
             Start::Known { incarnation } => (incarnation, false),
-            // Who has entries of members before had its vote there, and has promised nothing to these yet.
+            // A replica with entries from an earlier configuration was a voter there and has promised nothing in this
+            // one yet.
             Start::Lost { incarnation } => (incarnation, state.promise == Ballot::NONE && earlier.is_empty()),
         };
         let log =
@@ -188,7 +194,7 @@ impl Protocol {
         protocol
     }
 
-    /// Takes note of what happened.
+    /// Processes one event.
     pub fn handle(&mut self, event: Event) {
         match event {
             Event::Tick => self.tick(),
@@ -227,7 +233,7 @@ impl Protocol {
         }
     }
 
-    /// Ends the cycle: what must be done now.
+    /// Ends the current cycle and returns the effects to perform.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         if std::mem::take(&mut self.is_pump_due) {
             self.pump();
@@ -243,33 +249,33 @@ impl Protocol {
         std::mem::take(&mut self.effects)
     }
 
-    /// The last instance that is decided, as far as this replica knows.
+    /// Returns the last instance that this replica knows to be decided.
     pub fn decided(&self) -> Instance {
         self.configuration.instance(self.log.lock().decided())
     }
 
-    /// The last instance that is accepted here.
+    /// Returns the last locally accepted instance.
     pub fn accepted(&self) -> Instance {
         self.configuration.instance(self.log.lock().len())
     }
 
-    /// The ballot that this replica takes part in.
+    /// Returns the promised ballot.
     pub fn promise(&self) -> Ballot {
         self.role.promise
     }
 
-    /// The ballot in which the log was last synchronized with a leader's.
+    /// Returns the ballot in which the log was last synchronized with a leader's.
     pub fn accepted_round(&self) -> Ballot {
         self.log.lock().accepted_round()
     }
 
-    /// The fingerprint of the entry at this instance, if the log still holds it.
+    /// Returns the fingerprint of the entry at `instance`, if the log still holds it.
     pub fn fingerprint(&self, instance: Instance) -> Option<u32> {
         let position = self.configuration.len_at(instance)?.checked_sub(1)?;
         self.log.lock().entry(position).map(|(entry, _)| entry.fingerprint())
     }
 
-    /// Batches that have a place in the log behind this instance, decided or not, in their order.
+    /// Returns the batches after `instance` in log order, whether decided or not.
     pub fn ids_after(&self, instance: Instance) -> Vec<BatchId> {
         let state = self.log.lock();
         let from = self.configuration.len_at(instance).unwrap_or(0);
@@ -280,12 +286,12 @@ impl Protocol {
         headers.collect()
     }
 
-    /// Whether its log is in line with a leader's, or it is that leader.
+    /// Returns whether this replica is in the accept phase, as leader or as a synchronized follower.
     pub fn accepts(&self) -> bool {
         self.role.accepts
     }
 
-    /// Who leads.
+    /// Returns the current leadership state.
     pub fn leadership(&self) -> Leadership {
         match self.role {
             Role { leads: true, accepts: true, .. } => Leadership::Leads,
@@ -294,14 +300,14 @@ impl Protocol {
         }
     }
 
-    /// The configuration.
+    /// Returns the current configuration.
     pub fn configuration(&self) -> &Configuration {
         &self.configuration
     }
 
-    // ---- the object ----
+    // ---- OmniPaxos ----
 
-    /// A new object over the ordering state, as after a crash.
+    /// Builds a new OmniPaxos instance over the current state, as after a crash.
     pub(super) fn rebuild(&mut self) {
         if !self.is_member() {
             return;
@@ -316,7 +322,7 @@ impl Protocol {
         self.observe();
     }
 
-    /// Calls the object, and sees what became of it.
+    /// Calls OmniPaxos and then refreshes the cached role.
     pub(super) fn with_object(&mut self, call: impl FnOnce(&mut Object)) {
         if let Some(object) = &mut self.object {
             call(object);
@@ -367,7 +373,7 @@ impl Protocol {
         self.tick_seeding();
     }
 
-    // ---- what is decided ----
+    // ---- delivery ----
 
     fn deliver(&mut self) {
         let state = self.log.lock();
@@ -393,13 +399,13 @@ impl Protocol {
                 }
                 (None, None) => panic!("instance {instance} is decided and not in the log"),
             };
-            // All that was missed comes at once.
+            // After catching up, all missed entries arrive at once.
             delivered.reserve(last.saturating_sub(self.delivered));
             self.delivered += 1;
             delivered.push(Delivered { instance, cycle, content });
         }
         drop(state);
-        // All that was missed comes at once, and a tree is built faster than it is added to.
+        // For a large backlog, bulk-building the tree is faster than inserting one by one.
         match incomplete.len() > self.incomplete.len() {
             true => self.incomplete.append(&mut incomplete.into_iter().collect()),
             false => self.incomplete.extend(incomplete),
@@ -414,7 +420,7 @@ impl Protocol {
         }
     }
 
-    /// Says something that goes through the departure gate.
+    /// Queues a message behind the departure gate.
     pub(super) fn say(&mut self, peer: ReplicaId, message: Message) {
         let needs = self.log.lock().present_cycle();
         self.say_after(peer, message, needs);

@@ -1,13 +1,13 @@
-//! The read index: how far a replica must have executed before it may answer reads that arrived now.
+//! The read index: the instance up to which a replica must execute before it answers a linearizable read.
 //!
 //! ```text
 //! read -> replica -> leader: index = max(decided, accepted when it became leader)
-//!                    leader -> all: do you still follow? -> a majority does -> index -> replica
+//!                    leader -> all: confirm leadership -> a quorum confirms -> index -> replica
 //! ```
 //!
-//! Who confirms has not promised a higher ballot. So no higher ballot had a majority when the read arrived, and what was
-//! acknowledged by then is decided at this leader or was in its log from its start. A leader asks in rounds; reads
-//! that arrive during one wait for the next.
+//! A replica that confirms has not promised a higher ballot. No higher ballot therefore had a quorum when the read
+//! arrived, and every write acknowledged by then is either decided at this leader or was in its log when it took over.
+//! The leader confirms in rounds; reads that arrive during a round wait for the next.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::rules::{Rule, Rules};
@@ -15,44 +15,44 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A batch of reads of a replica. Never used twice in the life of its process.
+/// Identifies a batch of reads. Unique within the lifetime of a replica's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReadId(u64);
 
 impl ReadId {
-    /// The batch with this number.
+    /// Creates an id.
     pub fn new(number: u64) -> ReadId {
         ReadId(number)
     }
 
-    /// Its number.
+    /// Returns the id as a number.
     pub fn get(self) -> u64 {
         self.0
     }
 }
 
-/// Most batches that wait at a replica, and most that a leader has waiting for one replica.
+/// Maximum read batches waiting at a replica, and at the leader on behalf of one replica.
 const MAX_WAITING: usize = 1024;
 
-/// A read at the leader.
+/// A read waiting at the leader.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Waiting {
-    /// Who asked; nobody for the leader's own.
+    /// The requesting peer; `None` for the leader's own reads.
     pub(super) from: Option<ReplicaId>,
     pub(super) read: ReadId,
     pub(super) index: Instance,
     round: u64,
 }
 
-/// What a leader knows of its leadership.
+/// The leader's state for confirming its leadership.
 #[derive(Debug)]
 struct Leadership {
     ballot: Ballot,
-    /// What it had accepted when it began to accept.
+    /// The last accepted instance when the accept phase began.
     start: Instance,
-    /// The last round that was begun.
+    /// The last round started.
     round: u64,
-    /// The last round that a majority confirmed.
+    /// The last round that a quorum confirmed.
     confirmed_round: u64,
     confirmed: BTreeMap<ReplicaId, u64>,
     waiting: VecDeque<Waiting>,
@@ -60,16 +60,16 @@ struct Leadership {
     age: u64,
 }
 
-/// Reads that wait for an index, here and at this leader.
+/// Reads waiting for an index: this replica's own and, on the leader, those of all replicas.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// This replica's own, and the ticks since the leader was asked.
+    /// This replica's own reads, with the ticks since each was requested.
     own: BTreeMap<ReadId, u64>,
     leadership: Option<Leadership>,
 }
 
 impl Reads {
-    /// A read of this replica's own; false if too many wait.
+    /// Registers a local read. Returns `false` if too many are waiting.
     pub(super) fn add_own(&mut self, read: ReadId) -> bool {
         if self.own.len() >= MAX_WAITING {
             return false;
@@ -78,17 +78,17 @@ impl Reads {
         true
     }
 
-    /// Whether the read still waits; it does no longer.
+    /// Removes a local read and returns whether it was still waiting.
     pub(super) fn answered(&mut self, read: ReadId) -> bool {
         self.own.remove(&read).is_some()
     }
 
-    /// Own reads that a new leader must be asked for.
+    /// Returns all waiting local reads, to be resent to a new leader.
     pub(super) fn all_own(&self) -> Vec<ReadId> {
         self.own.keys().copied().collect()
     }
 
-    /// Time passes; answers with own reads that must be asked for again.
+    /// Advances one tick and returns the local reads that have timed out and must be resent.
     pub(super) fn tick_own(&mut self, retry_ticks: u64) -> Vec<ReadId> {
         let mut again = Vec::new();
         for (read, age) in &mut self.own {
@@ -103,7 +103,8 @@ impl Reads {
 
     // ---- at the leader ----
 
-    /// This replica leads and accepts, or not. What waits at a leader that is none any more is asked for again.
+    /// Updates the ballot in which this replica leads the accept phase, if any. A change drops the waiting reads, which
+    /// their senders retry.
     pub(super) fn observe(&mut self, ballot: Option<Ballot>, accepted: Instance) {
         if self.leadership.as_ref().map(|leadership| leadership.ballot) == ballot {
             return;
@@ -119,7 +120,7 @@ impl Reads {
         });
     }
 
-    /// A read arrived at the leader. Answers with a round to begin, if there is none under way.
+    /// Queues a read at the leader. Returns a confirmation round to start if none is in flight.
     pub(super) fn arrived(
         &mut self,
         from: Option<ReplicaId>,
@@ -140,15 +141,15 @@ impl Reads {
         (leadership.round == leadership.confirmed_round).then(|| leadership.begin())
     }
 
-    /// A peer comes in a new session. It asks again for what it still waits for, and may be another process, which counts its reads
-    /// anew: an index of before is too low for them.
+    /// Drops a peer's waiting reads when it opens a new session. The peer resends those that it still needs. It may
+    /// have restarted and be reusing read ids, for which the old indexes would be too low.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         if let Some(leadership) = &mut self.leadership {
             leadership.waiting.retain(|waiting| waiting.from != Some(peer));
         }
     }
 
-    /// A follower confirmed a round.
+    /// Records a follower's confirmation of a round.
     pub(super) fn confirmed(&mut self, peer: ReplicaId, ballot: Ballot, round: u64) {
         let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.ballot == ballot) else {
             return;
@@ -157,12 +158,12 @@ impl Reads {
         *last = round.min(leadership.round).max(*last);
     }
 
-    /// Reads whose round a majority confirmed, and the next round to begin.
+    /// Returns the reads whose round a quorum has confirmed, and the next round to start, if any.
     pub(super) fn ready(&mut self, majority: usize, rules: Rules) -> (Vec<Waiting>, Option<(Ballot, u64)>) {
         let Some(leadership) = self.leadership.as_mut() else { return (Vec::new(), None) };
         let mut rounds: Vec<u64> = leadership.confirmed.values().copied().collect();
         rounds.sort_unstable_by(|a, b| b.cmp(a));
-        // The leader itself is one of the majority.
+        // The leader counts itself towards the quorum.
         let confirmed = match majority.checked_sub(2) {
             Some(others) => rounds.get(others).copied().unwrap_or(0),
             None => leadership.round,
@@ -176,7 +177,7 @@ impl Reads {
         (ready, is_next.then(|| leadership.begin()))
     }
 
-    /// Time passes at the leader: a round whose questions may be lost is begun again.
+    /// Advances one tick on the leader. Returns a new round to start if the current one has timed out.
     pub(super) fn tick_leader(&mut self, retry_ticks: u64) -> Option<(Ballot, u64)> {
         let leadership = self.leadership.as_mut()?;
         leadership.age += 1;
@@ -218,11 +219,11 @@ mod tests {
     }
 
     #[test]
-    fn a_read_waits_for_a_majority_that_was_asked_after_it_arrived() {
+    fn read_waits_for_quorum_confirmation_after_arrival() {
         let rules = Rules::default();
         let (mut reads, ballot, round) = leader(rules);
         assert_eq!(round, Some((ballot, 1)));
-        assert_eq!(reads.arrived(None, ReadId::new(2), at(12), rules), None, "round 1 is under way");
+        assert_eq!(reads.arrived(None, ReadId::new(2), at(12), rules), None, "round 1 is in flight");
         assert!(reads.ready(3, rules).0.is_empty());
         reads.confirmed(replica(2), ballot, 1);
         assert!(reads.ready(3, rules).0.is_empty(), "two of five");
@@ -239,18 +240,18 @@ mod tests {
     }
 
     #[test]
-    fn the_index_is_not_below_what_was_accepted_at_the_start() {
+    fn index_covers_entries_accepted_before_takeover() {
         let index = |rules| {
             let (mut reads, ballot, _) = leader(rules);
             reads.confirmed(replica(2), ballot, 1);
             reads.ready(2, rules).0[0].index
         };
         assert_eq!(index(Rules::default()), at(10));
-        assert_eq!(index(Rules::without(&[Rule::IndexFromStart])), at(7), "what the rule is for");
+        assert_eq!(index(Rules::without(&[Rule::IndexFromStart])), at(7), "too low without the rule");
     }
 
     #[test]
-    fn lost_questions_are_asked_again_and_lost_leaders_answer_nothing() {
+    fn rounds_retry_and_deposed_leader_answers_nothing() {
         let rules = Rules::default();
         let (mut reads, ballot, _) = leader(rules);
         assert_eq!((reads.tick_leader(2), reads.tick_leader(2)), (None, Some((ballot, 2))));

@@ -1,4 +1,4 @@
-//! Reads at this replica and at the leader: who asks whom. How the index comes about is in `read_index.rs`.
+//! Message flow of linearizable reads between a replica and the leader. `read_index.rs` computes the index.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::event::Effect;
@@ -15,7 +15,7 @@ impl Protocol {
         }
     }
 
-    /// Asks whoever leads; nobody, if nobody is known to: it is repeated.
+    /// Requests a read index from the leader. If no leader is known, the request is retried later.
     fn ask_for_index(&mut self, read: ReadId) {
         match self.leader() {
             Some(leader) => self.say_aside(leader, Message::ReadRequest { read }),
@@ -24,7 +24,7 @@ impl Protocol {
     }
 
     fn read_requested(&mut self, from: Option<ReplicaId>, read: ReadId) {
-        // What is decided by a vote of this leader that isn't durable was executed, and so acknowledged, by nobody yet.
+        // An entry decided by this leader's not-yet-durable vote cannot have been executed or acknowledged anywhere.
         let decided = self.configuration.instance(self.log.lock().deliverable());
         if let Some(round) = self.reads.arrived(from, read, decided, self.options.rules) {
             self.begin_round(round);
@@ -53,7 +53,7 @@ impl Protocol {
         }
     }
 
-    /// Messages that don't go through the gates: they say nothing that must be durable.
+    /// Handles messages that bypass the gates because they depend on no durable state.
     pub(super) fn aside(&mut self, peer: ReplicaId, message: Message) {
         match message {
             Message::SeedRequest { incarnation } => self.seed_requested(peer, incarnation),

@@ -1,4 +1,4 @@
-//! From sessions to the object: queues, the receive gate, and what the machine adds to the object's own handling.
+//! The inbound path from sessions to OmniPaxos: queues, the receive gate, and handling added on top of OmniPaxos.
 
 use super::admission::{Fit, Role, Verdict, View};
 use super::configuration::{Ballot, ReplicaId};
@@ -12,12 +12,12 @@ use crate::header::BatchId;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
-/// Ballots that a leader takes at once to get above another one. What is further up takes another message.
+/// Maximum ballot increments per attempt to pre-empt a rival. A larger gap needs another message.
 const MAX_OUTBIDS: usize = 64;
-/// Payloads of the first of these decided headers are asked for. More would come in one flood, which the replica and those
-/// that send them would have to deal with before anything else.
+/// Maximum number of missing payloads of decided headers requested at a time. More would arrive in a burst that delays
+/// all other work on both sides.
 const MAX_INCOMPLETE: usize = 32;
-/// Nor of more than have so many bytes, but for the oldest and one other.
+/// Byte limit for those payloads. The first two are requested regardless.
 const MAX_INCOMPLETE_BYTES: u64 = 16 << 20;
 
 impl Protocol {
@@ -25,7 +25,7 @@ impl Protocol {
         if peer == self.own || !self.configuration.members().contains(&peer) {
             return;
         }
-        // What the object said before belongs to the session before.
+        // Messages that OmniPaxos has already produced belong to the previous session.
         self.collect();
         if !self.sessions.open(peer, session, incarnation) {
             return;
@@ -37,7 +37,7 @@ impl Protocol {
         self.liveness.meet(&self.options.ticks);
         self.session_opened(peer);
         if self.leader() == Some(peer) {
-            // What it was asked before it could be reached is lost.
+            // Read requests made while the leader was unreachable were lost.
             self.repeat_reads();
         }
     }
@@ -51,7 +51,7 @@ impl Protocol {
             return;
         }
         if !message.is_possible(peer, &self.configuration) {
-            return self.restart_session(peer, "an impossible message");
+            return self.restart_session(peer, "invalid message");
         }
         if !message.is_ordered() {
             return self.aside(peer, message);
@@ -63,8 +63,9 @@ impl Protocol {
         if self.sessions.get(peer).is_some_and(|session| !self.vouched.holds(peer, session, &message)) {
             self.effects.push(super::Effect::Forgot { peer });
         }
-        // A checkpoint may take hours to come, and would not if the session ended. With it comes another sync; should this one
-        // be of use before, the next message or probe shows that something was lost (rule 12).
+        // Drop rather than queue: a checkpoint transfer may take hours, and a queue overflow would abort it by ending
+        // the session. A new sync follows the checkpoint. If this sync becomes usable earlier, the next message or
+        // probe reveals the loss (rule 12).
         let goes_on = matches!(message, Message::AcceptDecide { .. } | Message::Decide { .. } | Message::Probe { .. });
         if goes_on && self.awaits_checkpoint(peer) {
             return;
@@ -75,20 +76,20 @@ impl Protocol {
         } else if let Some(open) = self.sessions.get_mut(peer) {
             open.push_inbound(message);
             if open.inbound_weight > self.options.max_held {
-                return self.restart_session(peer, "too much waits for payloads");
+                return self.restart_session(peer, "too many messages are waiting for payloads");
             }
         }
         self.pump();
     }
 
-    /// How many promises wait for payloads or a checkpoint.
+    /// Returns the number of promises waiting for payloads or a checkpoint.
     #[cfg(test)]
     pub(crate) fn waiting_promises(&self) -> usize {
         let sessions = self.sessions.peers().into_iter().filter_map(|peer| self.sessions.get(peer));
         sessions.flat_map(|it| &it.inbound).filter(|it| matches!(it, Message::Promise { .. })).count()
     }
 
-    /// Hands over what may be, until nothing more may.
+    /// Passes queued messages to OmniPaxos until the receive gate admits no more.
     pub(super) fn pump(&mut self) {
         loop {
             let mut has_moved = false;
@@ -126,7 +127,7 @@ impl Protocol {
         session.pop_inbound()
     }
 
-    /// Whether what a peer says waits behind a sync that needs a checkpoint.
+    /// Returns whether a peer's queue is blocked by a sync that needs a checkpoint.
     fn awaits_checkpoint(&self, peer: ReplicaId) -> bool {
         let Some(front @ Message::AcceptSync { .. }) = self.sessions.get(peer).and_then(|it| it.inbound.front()) else {
             return false;
@@ -164,7 +165,7 @@ impl Protocol {
         {
             return;
         }
-        // Rule 11: a follower that promised to a candidate that died takes no part until a leader is above that.
+        // Rule 11: a follower that promised to a failed candidate stays excluded until a leader exceeds that ballot.
         let above = match message {
             Message::PrepareRequest { ballot } if rules.hold(Rule::OutbidRequest) => Some(ballot),
             Message::NotAccepted { ballot } if rules.hold(Rule::OutbidRefusal) => Some(ballot),
@@ -174,7 +175,7 @@ impl Protocol {
             }
             _ => None,
         };
-        // Nor does it matter to one that leaves it to others to lead.
+        // A replica that declines leadership does not pre-empt.
         let has_led = self.role.leads && self.candidacy == Candidacy::Stands;
         let is_of_accept_phase =
             matches!(message, Message::AcceptDecide { .. } | Message::Accepted { .. } | Message::Decide { .. });
@@ -187,15 +188,16 @@ impl Protocol {
         if let Some(above) = above.filter(|_| has_led) {
             self.outbid(above);
         }
-        // Until its messages are taken, the object adds new entries to the last AcceptDecide, even if a sync without
-        // them stands behind that one: the follower's log would lack them, and go on.
+        // Until its messages are collected, OmniPaxos appends new entries to the last AcceptDecide, even if a sync
+        // without them is queued after it. The follower's log would then silently lack those entries.
         if !is_of_accept_phase && rules.hold(Rule::TakeBetween) {
             self.collect();
         }
     }
 
-    /// Rule 11: takes ballots until it is above one. A rival that it can't talk to may be alive, and do the same: with writes
-    /// at both, neither would decide anything. So the next such ballot waits for a pause to end.
+    /// Raises this replica's ballot to pre-empt `above` (rule 11). An unreachable rival may be alive and doing the
+    /// same, and with writes at both neither would decide anything. Pre-emptions of unreachable rivals are therefore
+    /// rate-limited.
     pub(super) fn outbid(&mut self, above: Ballot) {
         if self.role.promise >= above {
             return;
@@ -215,8 +217,8 @@ impl Protocol {
         }
     }
 
-    /// Who has got a promise leads from now on. In this round of heartbeats the object has heard from the others before that, and would
-    /// outbid it at the end because nobody led then: it is told.
+    /// Tells OmniPaxos that the peer it just promised to is the leader. Heartbeat replies from earlier in this round
+    /// reported no leader, so it would otherwise pre-empt that peer when the round ends.
     fn follow(&mut self, peer: ReplicaId, ballot: Ballot) {
         self.liveness.hear(peer, true);
         let sign = Sign::Reply { round: self.round, ballot, leader: ballot, is_happy: true };
@@ -224,7 +226,8 @@ impl Protocol {
         self.with_object(|object| object.handle_incoming(message));
     }
 
-    /// Rule 12: all that the leader sent before has arrived. If it speaks of more, something was lost.
+    /// Handles a probe (rule 12). Sessions are FIFO, so if the leader reports more than this replica has, a message was
+    /// lost.
     fn probed(&mut self, peer: ReplicaId, is_followed: bool, accepted: Instance, decided: Instance) {
         let is_behind = !self.role.accepts || self.accepted() < accepted || self.decided() < decided;
         let has_said_all = self.sessions.get(peer).is_some_and(|session| session.outbound.is_empty());
@@ -233,7 +236,8 @@ impl Protocol {
         }
     }
 
-    /// Rule 11 where nobody writes, and so nothing is refused: a leader is told of a higher promise to a candidate of whom nothing comes.
+    /// Applies rule 11 in an idle cluster, where no write triggers a NotAccepted: tells the leader about a higher
+    /// promise to an unresponsive candidate.
     fn probed_from_below(&mut self, leader: ReplicaId) {
         let Role { promise, leads, accepts } = self.role;
         let candidate = promise.replica().and_then(|candidate| self.sessions.get(candidate));
@@ -254,9 +258,11 @@ impl Protocol {
             if !is_possible || ballot.replica() != Some(peer) || self.heard.insert(peer, round) == Some(round) {
                 return;
             }
-            // Also one that lacks a majority at the moment: where it goes on leading, nobody needs to be quick.
+            // Count even a leader that currently lacks a quorum: while it keeps leading, fast elections are
+            // unnecessary.
             self.liveness.hear(peer, ballot == leader);
-            // It hears of a leader alone: so it can say that there is one, and never knows of a majority that would make it lead.
+            // An abstaining replica sees only the leader's replies. It can thus report a leader, but never sees a
+            // quorum that would elect it.
             if self.candidacy == Candidacy::Abstains && !(is_happy && ballot == leader) {
                 return;
             }
@@ -265,7 +271,7 @@ impl Protocol {
         self.with_object(|object| object.handle_incoming(message));
     }
 
-    /// Asks for what holds this replica up.
+    /// Requests the payloads and checkpoints that block this replica.
     pub(super) fn ask(&mut self) {
         let mut needs = Vec::new();
         let urgent;
@@ -307,8 +313,8 @@ impl Protocol {
     }
 }
 
-/// The first payloads that are missing. What has come meanwhile is taken out as far as this looks, not everywhere: a
-/// replica that was away for some seconds misses tens of thousands, and this is asked many times in each cycle.
+/// Returns the first `most` missing payloads. Entries whose payloads have arrived are removed only as far as the search
+/// goes: a few seconds of downtime leave tens of thousands missing, and this runs many times per cycle.
 fn first_incomplete(
     incomplete: &mut BTreeMap<Instance, BatchId>,
     most: usize,
@@ -338,7 +344,7 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn what_is_missing_is_found_without_a_look_at_all_of_it() {
+    fn finding_missing_payloads_avoids_full_scan() {
         let at = |number| Instance::new(number).unwrap();
         let id = |sequence| BatchId { proxy: 1, incarnation: 1, sequence };
         let many = 100_000;
@@ -355,7 +361,7 @@ mod tests {
         let (missing, looked) = first(10);
         assert_eq!((missing.first(), missing.len()), (Some(&(at(11), id(11))), MAX_INCOMPLETE));
         assert_eq!(looked, MAX_INCOMPLETE + 10);
-        assert_eq!(first(10), (missing, MAX_INCOMPLETE), "what has come is looked at once");
+        assert_eq!(first(10), (missing, MAX_INCOMPLETE), "each arrived payload is examined only once");
         assert!(first(many).0.is_empty());
         assert!(incomplete.is_empty());
     }

@@ -1,14 +1,14 @@
-//! The ordering state after a start: from the frames that the log has, and the newest checkpoint.
+//! Rebuilds the Paxos state at startup from the WAL's frames and the newest checkpoint.
 //!
-//! The log may have lost its old files. Those that are left hold every entry above the checkpoint, as
-//! [`Needed`](super::Needed) says which ones must stay.
+//! Old WAL files may have been removed. The remaining ones hold every entry above the checkpoint, as
+//! [`Needed`](super::Needed) guarantees.
 //!
 //! ```text
 //! skipped: before the checkpoint's configuration | its frames, up to a stop sign | frames of the next one | ...
 //! ```
 //!
-//! Frames of a configuration are written when everything before it was executed. So where there are some, all that the
-//! log has of the configuration before is decided, its stop sign included (rule 15).
+//! A configuration's frames are written only after everything before it has been executed. If such frames exist, all
+//! entries of the previous configuration in the WAL are therefore decided, including its stop sign (rule 15).
 
 use super::configuration::{Ballot, Configuration};
 use super::durability::CycleNumber;
@@ -23,27 +23,27 @@ use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// What a checkpoint's manifest says to the order.
+/// The consensus metadata in a checkpoint's manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointFacts {
-    /// The last instance that is in it.
+    /// The last instance that the checkpoint covers.
     pub instance: Instance,
     /// The promise of the replica that took it, at its cut.
     pub promise: Ballot,
 }
 
-/// Why a state can't be put together. The log is damaged.
+/// The reason the state cannot be rebuilt. Every variant means that the WAL is corrupt.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum RecoveryError {
-    /// A frame of a configuration that isn't this one.
-    #[error("a frame of configuration {found} follows one of {expected}, which does not end with it")]
+    /// A frame belongs to an unexpected configuration.
+    #[error("a frame of configuration {found} follows configuration {expected} without a matching stop sign")]
     Configuration {
-        /// That of the frame.
+        /// The frame's configuration.
         found: u32,
-        /// That of the log.
+        /// The log's configuration.
         expected: u32,
     },
-    /// A frame that can't follow those before it.
+    /// A frame's entries leave a gap after the preceding ones.
     #[error("entries after {after} follow a log that ends at {end}")]
     Gap {
         /// Where the frame's entries start.
@@ -54,17 +54,17 @@ pub enum RecoveryError {
     /// R2: the log must cover every instance after the checkpoint.
     #[error("the log starts after {start}, the newest checkpoint is at {checkpoint}")]
     Uncovered {
-        /// Before the first entry.
+        /// The instance before the log's first entry.
         start: Instance,
         /// The checkpoint.
         checkpoint: Instance,
     },
-    /// An instance that no log of this configuration has.
-    #[error("instance {0} is none of this configuration")]
+    /// An instance is out of range for this configuration.
+    #[error("instance {0} is out of range for this configuration")]
     Impossible(Instance),
 }
 
-/// The state of a configuration, as far as its frames were read.
+/// The state of one configuration, as far as its frames have been replayed.
 #[derive(Debug)]
 struct Recovered {
     state: DurableState,
@@ -72,14 +72,14 @@ struct Recovered {
     start: Option<usize>,
 }
 
-/// Puts the state together, frame by frame.
+/// Rebuilds the state by replaying frames.
 #[derive(Debug)]
 pub struct Recovery {
-    /// The configuration that the checkpoint is of.
+    /// The checkpoint's configuration id.
     first: u32,
-    /// The last instance that is in it.
+    /// The last instance that the checkpoint covers.
     checkpoint: Instance,
-    /// Configurations that are over.
+    /// Configurations that have ended.
     ended: Vec<Recovered>,
     state: DurableState,
     start: Option<usize>,
@@ -87,7 +87,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Of a log without frames, with a checkpoint of this configuration at this instance.
+    /// Starts a replay from a checkpoint of `configuration` at the given instance.
     pub fn new(configuration: Configuration, checkpoint: Instance, rules: Rules) -> Recovery {
         let (first, state) = (configuration.id(), DurableState::empty(configuration));
         Recovery { first, checkpoint, ended: Vec::new(), state, start: None, rules }
@@ -97,10 +97,10 @@ impl Recovery {
         self.state.configuration.len_at(instance).ok_or(RecoveryError::Impossible(instance))
     }
 
-    /// The next frame. Answers with the number that its cycle has from now on.
+    /// Replays the next frame and returns the cycle number assigned to it.
     ///
     /// # Errors
-    /// It can't be the next frame.
+    /// The frame is inconsistent with the preceding ones.
     pub fn replay(&mut self, frame: OrderingFrame) -> Result<CycleNumber, RecoveryError> {
         if frame.configuration < self.first {
             return Ok(self.state.last_cycle);
@@ -120,7 +120,7 @@ impl Recovery {
                 return Err(RecoveryError::Gap { after: suffix.after, end });
             }
             if after > end || after < start {
-                // A checkpoint took the place of the log, or the frames that held what is before are gone.
+                // A checkpoint replaced the log, or the frames with the earlier entries were removed.
                 self.state.entries.clear();
                 self.start = Some(after);
             } else {
@@ -130,7 +130,7 @@ impl Recovery {
             self.state.entries.extend(suffix.entries.into_iter().map(|entry| (entry, cycle)));
         }
         if self.start.is_some_and(|start| start + self.state.entries.len() < base) {
-            // A checkpoint took the place of the log, and a crash came before the frame that says so.
+            // A checkpoint replaced the log, and the process crashed before writing the frame that records it.
             self.state.entries.clear();
             self.start = Some(base);
         }
@@ -146,8 +146,9 @@ impl Recovery {
         Ok(cycle)
     }
 
-    /// The instance before the first entry that was read, if there is one, all up to there is decided, and the members stay: a
-    /// checkpoint there would make these frames a whole log.
+    /// Returns the instance before the first replayed entry, provided there is such an entry, everything before it is
+    /// decided, and the membership does not change. A checkpoint at that instance would make these frames a complete
+    /// log.
     pub fn decided_start(&self) -> Option<Instance> {
         let DurableState { base, decided, entries, stop_sign, configuration, .. } = &self.state;
         let is_plain = self.ended.is_empty() && stop_sign.is_none() && !entries.is_empty();
@@ -156,7 +157,8 @@ impl Recovery {
             .map(|start| configuration.instance(start))
     }
 
-    /// Every accepted entry above the checkpoint, decided or not, in order; `None` stands for a barrier or a stop sign. The caller checks for gaps.
+    /// Returns every accepted entry above the checkpoint, decided or not, in order; `None` stands for a barrier or a
+    /// stop sign. The caller checks for gaps.
     pub fn into_accepted(self) -> Vec<(Instance, Option<Arc<Header>>)> {
         let Recovery { checkpoint, ended, state, start, .. } = self;
         let mut accepted = Vec::new();
@@ -174,12 +176,12 @@ impl Recovery {
         accepted
     }
 
-    /// The next configuration begins.
+    /// Switches to the next configuration.
     fn succeed(&mut self, found: u32) -> Result<(), RecoveryError> {
         let state = &self.state;
         let error = RecoveryError::Configuration { found, expected: state.configuration.id() };
         let stop_sign = state.stop_sign.as_ref().filter(|stop_sign| stop_sign.configuration == found);
-        // Where no frame had an entry, all of them are in the checkpoint. The base may be further back, for the sake of peers.
+        // If no frame had entries, the checkpoint covers them all. The base may be lower, to serve lagging peers.
         let start = self.start.or_else(|| state.configuration.len_at(self.checkpoint)).unwrap_or_default();
         let at = state.configuration.instance(start + state.entries.len() + 1);
         let next = stop_sign.and_then(|stop_sign| Configuration::after(stop_sign, at)).ok_or(error)?;
@@ -190,10 +192,10 @@ impl Recovery {
         Ok(())
     }
 
-    /// The state, with the newest checkpoint and what is left of the log.
+    /// Combines the replayed frames with the newest checkpoint. `log_start` is the start of the remaining WAL.
     ///
     /// # Errors
-    /// R2: the log doesn't cover what is after the checkpoint.
+    /// The log does not cover everything after the checkpoint (R2).
     pub fn finish(
         self,
         checkpoint: Option<CheckpointFacts>,
@@ -225,13 +227,14 @@ impl Recovered {
         rules: Rules,
     ) -> Result<DurableState, RecoveryError> {
         let first = self.state.configuration.start();
-        // A replica that was added has a checkpoint from before its configuration, an empty one, until it gets another.
+        // A newly added replica has an empty checkpoint that predates its configuration until it receives another.
         let checkpoint = checkpoint.filter(|checkpoint| checkpoint.instance >= first);
         let checkpoint = checkpoint.unwrap_or(CheckpointFacts { instance: first, promise: Ballot::NONE });
         let below = self.len_at(checkpoint.instance)?;
         let Recovered { mut state, start } = self;
         let start = start.unwrap_or(below);
-        // Whoever is alone drops only what is decided: what the log still has of that makes up for a damaged checkpoint.
+        // A standalone replica truncates only decided entries, so those still in the WAL can substitute for a corrupt
+        // checkpoint.
         let is_alone = state.configuration.members().len() == 1;
         let lowest = if is_alone { start } else { start.max(state.base) };
         if lowest > below {
@@ -239,11 +242,11 @@ impl Recovered {
             return Err(RecoveryError::Uncovered { start, checkpoint: checkpoint.instance });
         }
         let end = start + state.entries.len();
-        // What the log itself knows to be decided may stay below the checkpoint, for replicas that are a little behind.
-        // Where a donor's checkpoint is ahead of that, the entries below may be those of a leader that lost.
+        // Entries below the checkpoint are kept for lagging replicas only if the log itself marks them decided. If a
+        // donor's checkpoint is ahead of the decided index, they may come from a deposed leader.
         let base = if state.decided >= below && !is_alone { lowest } else { below };
         if end < base {
-            // The checkpoint was installed, and the frame that says so did not become durable.
+            // The checkpoint was installed, but the frame that records it never became durable.
             state.entries.clear();
             state.stop_sign = None;
         } else {
@@ -265,7 +268,7 @@ impl Recovered {
 }
 
 impl DurableState {
-    /// The entries above the checkpoint, and the stop sign, all of them decided.
+    /// Converts the entries above the checkpoint and the stop sign, all of which must be decided.
     fn into_delivered(self) -> Vec<Delivered> {
         let DurableState { configuration, base, decided, checkpoint, stop_sign, entries, payloads, last_cycle, .. } =
             self;

@@ -1,6 +1,6 @@
-//! The rules of `docs/ordering.md` as switches: tests turn one off to see that it is missed.
+//! The rules of `docs/ordering.md` as switches, so that tests can disable one and show that it is necessary.
 //!
-//! A build without the feature `testing` has no switches; every rule is on there.
+//! Without the `testing` feature there are no switches, and every rule is enabled.
 
 macro_rules! rules {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -11,14 +11,14 @@ macro_rules! rules {
         }
 
         impl Rule {
-            /// All of them.
+            /// Every rule.
             pub const ALL: &'static [Rule] = &[$(Rule::$name),*];
         }
     };
 }
 
 rules! {
-    /// 1: what is asked for from below the base begins with a gap.
+    /// 1: a suffix requested from below the base starts with a gap.
     MarkGap,
     /// 2: entries, promise, accepted round and decided index of a cycle are one frame.
     OneFrame,
@@ -28,17 +28,17 @@ rules! {
     KeepRound,
     /// 3: an installed checkpoint keeps the accepted entries above it.
     KeepTail,
-    /// 3: after an installed checkpoint all sessions start anew.
+    /// 3: all sessions restart after a checkpoint is installed.
     NewSessions,
-    /// 3: who led when it had to install a checkpoint takes a new ballot.
+    /// 3: a leader that had to install a checkpoint takes a new ballot.
     TakeBallotAfterInstall,
     /// 4: an AcceptSync with a gap waits for a checkpoint.
     GapInSync,
     /// 4: a Promise with a gap waits for a checkpoint.
     GapInPromise,
-    /// 4: a Promise with a gap is handed over when the majority came without it.
+    /// 4: a Promise with a gap is released once a quorum has formed without it.
     ReleaseGap,
-    /// 5: an AcceptSync that starts below the decided index is cut.
+    /// 5: an AcceptSync that starts below the decided index is trimmed.
     CutOverlap,
     /// 6: an AcceptDecide waits for its payloads.
     PayloadsBeforeAccept,
@@ -46,25 +46,25 @@ rules! {
     PayloadsBeforeSync,
     /// 6: a Promise waits for its payloads at a preparing leader.
     PayloadsBeforePromise,
-    /// 6: what the object would ignore doesn't wait.
+    /// 6: a message that OmniPaxos would ignore does not wait.
     PassStale,
-    /// 6: a Prepare overtakes what waits.
+    /// 6: a Prepare overtakes waiting messages.
     PrepareOvertakes,
-    /// 6: what the same sender sent later waits behind.
+    /// 6: later messages from the same sender queue behind a waiting one.
     WaitInOrder,
-    /// 6: who asks for a payload that is gone gets a checkpoint.
+    /// 6: a request for a removed payload is answered with a checkpoint.
     CheckpointForGone,
-    /// 6: payloads that the log names above the checkpoint are kept.
+    /// 6: payloads of entries above the checkpoint are retained.
     KeepPayloads,
     /// 6: while preparing, no payload is dropped.
     PinWhilePreparing,
-    /// 7: a message leaves when the log is durable up to its cycle.
+    /// 7: a message is sent only once the WAL is durable up to its cycle.
     DurableBeforeSend,
-    /// 7: an AcceptDecide or a Decide leaves early only with a durable decided index.
+    /// 7: an AcceptDecide or a Decide is sent early only if its decided index is durable.
     EagerBound,
-    /// 7: what is delivered is durable.
+    /// 7: only durable entries are delivered.
     DeliverDurable,
-    /// 7: only a follower whose promise is durable learns ahead of its disk.
+    /// 7: only a follower whose promise is durable delivers ahead of local durability.
     LearnAsFollower,
     /// 7: the durable length falls when a suffix is overwritten.
     DurableFalls,
@@ -72,31 +72,31 @@ rules! {
     OnePromise,
     /// 9: the leader proposes only headers whose payload it has.
     ProposeOwn,
-    /// 10: no more is proposed while so much is undecided.
+    /// 10: the amount of undecided data is capped.
     CapUndecided,
-    /// 10: what the object says is taken before more is proposed, where it began anew with a follower.
+    /// 10: after OmniPaxos resynchronizes a follower, its messages are collected before the next proposal.
     TakeBetween,
     /// 11: a leader answers a PrepareReq above its ballot with a higher ballot.
     OutbidRequest,
     /// 11: a leader answers a NotAccepted above its ballot with a higher ballot.
     OutbidRefusal,
-    /// 11: a leader outbids one whom it can't talk to only now and then.
+    /// 11: pre-empting an unreachable rival is rate-limited.
     OutbidSeldom,
-    /// 11: a leader that stays unable to accept asks its peers again.
+    /// 11: a leader stuck in the prepare phase contacts its peers again.
     AskAgain,
     /// 12: messages of old sessions are dropped.
     DropStale,
-    /// 12: a new session is made known to both ends' objects.
+    /// 12: OmniPaxos is notified of a new session at both ends.
     Reconnected,
-    /// 12: an idle leader says how far it is.
+    /// 12: an idle leader sends its log position.
     Probe,
-    /// 13: a replica whose log writes stall sends no heartbeats.
+    /// 13: a replica whose WAL writes stall sends no heartbeats.
     SilentWhenStalled,
     /// 14: a replica that lost its disk waits for a barrier.
     Barrier,
-    /// 14: a candidate that hears of a barrier does not count the promise of the disk before it.
+    /// 14: a candidate that learns of a barrier ignores promises from the incarnation that it replaced.
     VoidPromise,
-    /// 15: the instances of a configuration go on from the stop sign before it.
+    /// 15: a configuration's instances continue from the preceding stop sign.
     ContinueInstances,
     /// Reads: leadership is confirmed after the read arrived.
     ConfirmLeadership,
@@ -104,7 +104,7 @@ rules! {
     IndexFromStart,
 }
 
-/// Which rules hold.
+/// The set of enabled rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rules {
     #[cfg(any(test, feature = "testing"))]
@@ -112,19 +112,19 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// All but these.
+    /// Enables every rule except `rules`.
     #[cfg(any(test, feature = "testing"))]
     pub fn without(rules: &[Rule]) -> Rules {
         Rules { off: rules.iter().fold(0, |off, rule| off | 1 << *rule as u64) }
     }
 
-    /// Whether a rule holds.
+    /// Returns whether a rule is enabled.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn hold(self, rule: Rule) -> bool {
         self.off & 1 << rule as u64 == 0
     }
 
-    /// Whether a rule holds.
+    /// Returns whether a rule is enabled.
     #[cfg(not(any(test, feature = "testing")))]
     pub(crate) fn hold(self, _: Rule) -> bool {
         true

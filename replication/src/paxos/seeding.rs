@@ -1,17 +1,20 @@
-//! Lost disks (rule 14; O4): a replica that has forgotten its votes takes no part until they can't matter.
+//! Rejoining after disk loss (rule 14; O4): a replica that has lost its votes stays silent until they can no longer
+//! matter.
 //!
 //! ```text
 //! lost replica: silent ---- SeedRequest ----> leader: takes a new ballot, proposes a barrier
-//!                                             majority without the lost one: decides it
+//!                                             quorum without the lost replica: decides it
 //!               promises that ballot <- Seed - leader
 //! ```
 //!
-//! Whatever the lost disk had voted for is then in the log of a majority without it, in a ballot that is at least the
-//! one it promises now. It has no accepted round, so that its log counts least; entries come with the next sync.
+//! Everything that the lost disk voted for is then in the logs of a quorum that excludes it, in a ballot no lower than
+//! the one it now promises. The replica has no accepted round, so its log ranks lowest; it receives the entries with
+//! the next sync.
 //!
-//! But among five, that majority can leave out a candidate with a higher ballot, to which the lost disk has promised. Any
-//! majority of that candidate has a member with the barrier in its log, or one that has lost that log since, and has a disk that is new
-//! to the candidate. In the first case the promise is void; in the second, the candidate asks all again, with a new ballot.
+//! With five replicas, however, that quorum can exclude a candidate with a higher ballot to which the lost disk had
+//! promised. Any quorum of that candidate includes a member that either has the barrier in its log, or has since lost
+//! that log and has an incarnation new to the candidate. In the first case the old promise is void. In the second, the
+//! candidate restarts the prepare phase with a new ballot.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::{Barrier, Entry};
@@ -24,25 +27,25 @@ use super::sessions::SessionNumber;
 use crate::formation::FOUNDERS_INCARNATION;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A barrier on its way.
+/// A requested barrier that is not yet decided.
 #[derive(Debug)]
 struct Asked {
     incarnation: u64,
-    /// The ballot that was taken for it.
+    /// The ballot taken for this barrier.
     ballot: Ballot,
-    /// The ballot in which it was proposed last.
+    /// The ballot in which it was last proposed.
     proposed: Option<Ballot>,
 }
 
-/// What a candidate knows of the disks that promise, in one ballot.
+/// A candidate's view of the incarnations behind the promises for one ballot.
 #[derive(Debug)]
 struct Promises {
     ballot: Ballot,
-    /// The incarnations whose promises the object counts.
+    /// The incarnations whose promises OmniPaxos has counted.
     counted: BTreeMap<ReplicaId, u64>,
-    /// The highest incarnations that barriers in the promised logs name.
+    /// The highest incarnation of each replica among the barriers in the promised logs.
     barriers: BTreeMap<ReplicaId, u64>,
-    /// Whose logs have one against the candidate's own disk.
+    /// Peers whose logs have a barrier that supersedes the candidate's own incarnation.
     against_own: BTreeSet<ReplicaId>,
 }
 
@@ -52,10 +55,10 @@ impl Promises {
     }
 }
 
-/// Who waits for a barrier.
+/// Tracks the replicas that are waiting for a barrier.
 #[derive(Debug)]
 pub(super) struct Seeding {
-    /// This replica does, to come back with this incarnation.
+    /// This replica's new incarnation, while it waits for a barrier.
     awaits: Option<u64>,
     age: u64,
     asked: BTreeMap<ReplicaId, Asked>,
@@ -69,12 +72,12 @@ impl Seeding {
 }
 
 impl Protocol {
-    /// Whether this replica is silent: sessions say so of it.
+    /// Returns whether this replica is waiting to be seeded, and so takes no part in consensus.
     pub fn is_silent(&self) -> bool {
         self.seeding.awaits.is_some()
     }
 
-    /// Whether a session with a peer may go on: its disk is not one that came back from before a barrier.
+    /// Returns whether a peer's session may continue, that is, whether no barrier has superseded its incarnation.
     pub(super) fn is_admitted(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64) -> bool {
         let known = self.log.lock().incarnation(peer);
         match known.filter(|known| *known > incarnation && self.options.rules.hold(Rule::Barrier)) {
@@ -87,21 +90,22 @@ impl Protocol {
         }
     }
 
-    /// Who leads ends the session with a peer if the log has a barrier for a later disk of it, which others may know to be decided. Whether it did.
+    /// On the leader, ends a peer's session if the log has a barrier for a later incarnation of it, which other
+    /// replicas may know to be decided. Returns whether the session was ended.
     pub(super) fn ends_before_barrier(&mut self, peer: ReplicaId) -> bool {
         let Some(incarnation) = self.sessions.get(peer).map(|session| session.incarnation) else { return false };
         let is_later =
             |entry: &Entry| matches!(entry, Entry::Barrier(it) if it.replica == peer && it.incarnation > incarnation);
         let is_old = self.role.leads && self.log.lock().entries_from(self.delivered).any(is_later);
         if is_old {
-            self.restart_session(peer, "a later disk of it has asked for a vote");
+            self.restart_session(peer, "a newer incarnation of the peer has asked to rejoin");
         }
         is_old
     }
 
-    /// A peer speaks as one who has a vote. A replica that lost its disk does not before it is seeded: so this disk is
-    /// the one that counts, even if the barrier was not delivered here yet. Only what comes in a session says so: a late
-    /// heartbeat may be one of the old disk's.
+    /// Records the incarnation of a peer that sent a consensus message. A replica that lost its disk sends none before
+    /// it is seeded, so this incarnation is current even if the barrier has not been delivered here. Only session
+    /// messages prove this: a delayed heartbeat may come from the old incarnation.
     pub(super) fn hear(&mut self, peer: ReplicaId) {
         let Some(incarnation) = self.sessions.get(peer).map(|session| session.incarnation) else { return };
         let known = self.log.lock().incarnation(peer);
@@ -109,7 +113,7 @@ impl Protocol {
             return;
         }
         self.log.lock().set_incarnation(peer, incarnation);
-        // The disk before it may have been the one that knew of a barrier.
+        // The peer's previous incarnation may have been the one that knew of a barrier.
         let is_new = incarnation > FOUNDERS_INCARNATION && self.options.rules.hold(Rule::VoidPromise);
         if is_new && self.role.leads && !self.role.accepts {
             self.with_object(Object::try_become_leader);
@@ -134,9 +138,10 @@ impl Protocol {
 
     // ---- at a candidate ----
 
-    /// Whether a promise to this candidate counts. Those that the barriers in its log make void are taken back from the object.
+    /// Returns whether a promise to this candidate counts. Earlier promises that barriers in its sync make void are
+    /// withdrawn from OmniPaxos.
     ///
-    /// One in the candidate's own log has [ended the session](Protocol::ends_before_barrier).
+    /// A barrier in the candidate's own log has already [ended the session](Protocol::ends_before_barrier).
     pub(super) fn counts_promise(&mut self, peer: ReplicaId, sync: Option<&Sync>) -> bool {
         let (ballot, promises) = (self.role.promise, &mut self.seeding.promises);
         if promises.ballot != ballot {
@@ -148,7 +153,8 @@ impl Protocol {
                 *highest = incarnation.max(*highest);
             }
         }
-        // This disk may be such a one itself: it leads only with a majority that knows nothing of a later one.
+        // The candidate itself may be superseded. It may lead only with a quorum that knows of no later incarnation of
+        // it.
         let own = self.log.lock().incarnation(self.own);
         let is_own =
             |entry: &Entry| matches!(entry, Entry::Barrier(it) if it.replica == self.own && Some(it.incarnation) > own);
@@ -162,14 +168,15 @@ impl Protocol {
         let void: Vec<ReplicaId> = counted.iter().filter(|(it, of)| is_void(it, of)).map(|(it, _)| *it).collect();
         counted.retain(|replica, _| !void.contains(replica));
         for replica in void {
-            // The object forgets the promise of whoever asks for a Prepare, and sends it one.
+            // A PrepareRequest makes OmniPaxos forget the sender's promise and send it a new Prepare.
             let request = object::to_object(Message::PrepareRequest { ballot }, replica, self.own, &self.configuration);
             self.with_object(|object| request.into_iter().for_each(|request| object.handle_incoming(request)));
         }
         incarnation.is_some()
     }
 
-    /// Whether it is a candidate that can talk to somebody with a barrier against its own disk. Others must not wait for it to lead.
+    /// Returns whether this candidate is connected to a peer with a barrier that supersedes its incarnation. Other
+    /// replicas must not wait for it to lead.
     pub(super) fn stands_in_vain(&self) -> bool {
         let Promises { ballot, against_own, .. } = &self.seeding.promises;
         let is_replaced = || against_own.iter().any(|peer| self.sessions.get(*peer).is_some());
@@ -194,21 +201,21 @@ impl Protocol {
         if self.seeding.asked.get(&peer).is_some_and(|asked| asked.incarnation == incarnation) {
             return;
         }
-        // What the old disk promised or accepted may be counted in the present ballot.
+        // The current ballot may have counted promises or votes from the lost disk.
         self.with_object(Object::try_become_leader);
         self.seeding.asked.insert(peer, Asked { incarnation, ballot: self.role.promise, proposed: None });
     }
 
-    /// Proposes the barriers that were asked for.
+    /// Proposes the requested barriers.
     pub(super) fn seed(&mut self) {
         if self.seeding.asked.is_empty() {
             return;
         }
         if !self.role.leads {
-            // Whoever leads now is asked, too.
+            // The new leader receives the same requests.
             return self.seeding.asked.clear();
         }
-        // The disk before it has come back, and its vote must not decide this.
+        // Drop a request if the peer's old incarnation has reconnected: its vote must not decide the barrier.
         let sessions = &self.sessions;
         self.seeding
             .asked
@@ -226,7 +233,7 @@ impl Protocol {
         }
     }
 
-    /// A barrier is decided, and durable here.
+    /// Handles a barrier that is decided and locally durable.
     pub(super) fn barrier_delivered(&mut self, barrier: Barrier) {
         let Barrier { replica, incarnation } = barrier;
         if self.log.lock().incarnation(replica) >= Some(incarnation) {
@@ -235,7 +242,7 @@ impl Protocol {
         self.log.lock().set_incarnation(replica, incarnation);
         self.seeding.asked.remove(&replica);
         if self.sessions.get(replica).is_some_and(|session| session.incarnation < incarnation) {
-            self.restart_session(replica, "its disk is an old one");
+            self.restart_session(replica, "the peer's incarnation is stale");
         }
         if self.role.leads && self.role.accepts {
             self.seed_requested(replica, incarnation);
@@ -251,7 +258,7 @@ impl Protocol {
         self.seeding.awaits = None;
         self.log.lock().set_promise(ballot);
         self.rebuild();
-        // What was said to it before was not heard.
+        // Messages received while silent were dropped.
         for peer in self.sessions.peers() {
             self.with_object(|object| object.reconnected(peer.pid()));
         }

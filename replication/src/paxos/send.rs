@@ -1,4 +1,4 @@
-//! From the object to sessions: the departure gate at work, and the end of a cycle.
+//! The outbound path from OmniPaxos to sessions: the departure gate and the end of a cycle.
 
 use super::configuration::ReplicaId;
 use super::departure::{Departing, Durable};
@@ -11,7 +11,7 @@ use super::rules::Rule;
 use super::succession::Candidacy;
 
 impl Protocol {
-    /// Takes what the object wants to send. It relies on the state as it is now.
+    /// Collects OmniPaxos's outgoing messages. They depend on the current state, so they wait for the current cycle.
     pub(super) fn collect(&mut self) {
         let mut outgoing = Vec::new();
         if let Some(object) = &mut self.object {
@@ -21,7 +21,7 @@ impl Protocol {
             return;
         }
         let needs = self.log.lock().present_cycle();
-        // Rule 13: who can't write can't lead, and must not look as if it could.
+        // Rule 13: a replica that cannot write cannot lead, and must not appear able to.
         let is_stalled =
             self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled);
         let is_in_vain = self.stands_in_vain();
@@ -32,9 +32,9 @@ impl Protocol {
                 self.round = round;
             }
             match outgoing {
-                // Who gets one takes its sender for a leader again.
+                // A Prepare would make its recipient treat this replica as leader again.
                 Some((_, Outgoing::Ordered(Message::Prepare { .. }))) if is_in_vain => {}
-                // Nor is it of use to one whose promise waits here: that would come again, with its sync.
+                // Skip a peer whose promise is already queued here: it would only resend the promise and its sync.
                 Some((peer, Outgoing::Ordered(Message::Prepare { ballot, .. })))
                     if self.sessions.get(peer).is_some_and(|session| session.has_waiting_promise(ballot)) => {}
                 Some((peer, Outgoing::Ordered(message))) => self.say_after(peer, message, needs),
@@ -49,18 +49,18 @@ impl Protocol {
 
     pub(super) fn say_after(&mut self, peer: ReplicaId, message: Message, needs: CycleNumber) {
         let (rules, max_held) = (self.options.rules, self.options.max_held);
-        // Without a session nothing is said: the object starts again with the next one.
+        // Without a session the message is dropped; OmniPaxos resynchronizes on the next one.
         let Some(session) = self.sessions.get_mut(peer) else { return };
         if !session.is_new_promise(&message, rules) {
             return;
         }
         session.say(Departing { needs, message });
         if session.outbound_weight > max_held {
-            self.restart_session(peer, "too much waits for the log");
+            self.restart_session(peer, "too many messages are waiting for the WAL");
         }
     }
 
-    /// Says something beside the gates.
+    /// Sends a message immediately, bypassing the gates.
     pub(super) fn say_aside(&mut self, peer: ReplicaId, message: Message) {
         let configuration = self.configuration.id();
         if let Some(session) = self.sessions.get(peer) {
@@ -76,7 +76,7 @@ impl Protocol {
         }
     }
 
-    /// Rule 2: one frame for all that the cycle changed.
+    /// Emits one frame with all changes of the cycle (rule 2).
     pub(super) fn close_cycle(&mut self) {
         let closed = self.log.lock().close_cycle();
         if let Some((cycle, frames)) = closed {
@@ -84,7 +84,7 @@ impl Protocol {
         }
     }
 
-    /// Lets go what may leave.
+    /// Sends the messages that the departure gate allows.
     pub(super) fn release(&mut self) {
         let (rules, gate, configuration) = (self.options.rules, self.options.gate, self.configuration.id());
         let facts = *self.log.lock().durability().durable();
@@ -99,9 +99,9 @@ impl Protocol {
         }
     }
 
-    /// Rule 12: tells those to whom nothing was said for a while how far this leader is.
+    /// Sends this leader's log position on idle sessions (rule 12).
     pub(super) fn probe(&mut self) {
-        // What the object has to say goes first, and makes the probe needless.
+        // Pending OmniPaxos messages go first and make the probe unnecessary.
         self.collect();
         let probe = Message::Probe { ballot: self.role.promise, accepted: self.accepted(), decided: self.decided() };
         for peer in self.sessions.peers() {

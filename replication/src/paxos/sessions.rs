@@ -1,7 +1,7 @@
-//! Sessions: what is said between two connections of the same pair of replicas (rule 12).
+//! Sessions: the message stream between two replicas for the lifetime of one connection (rule 12).
 //!
-//! Messages of a session arrive in their order or not at all; what it held goes with it. A session ends at both ends
-//! when its connection does, and the object hears of every new one.
+//! A session's messages arrive in order or not at all, and its queues are dropped with it. It ends on both sides when
+//! its connection does, and OmniPaxos is notified of every new session.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::departure::Departing;
@@ -9,17 +9,17 @@ use super::message::Message;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The number of a session. Of two of the same pair, the later one has the higher number.
+/// A session's number. Later sessions between the same pair of replicas have higher numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct SessionNumber(u64);
 
 impl SessionNumber {
-    /// The session with this number.
+    /// Creates a session number.
     pub fn new(number: u64) -> SessionNumber {
         SessionNumber(number)
     }
 
-    /// Its number.
+    /// Returns the number.
     pub fn get(self) -> u64 {
         self.0
     }
@@ -29,19 +29,19 @@ impl SessionNumber {
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) number: SessionNumber,
-    /// What the peer's disk is known by.
+    /// The peer's incarnation.
     pub(super) incarnation: u64,
-    /// The ballot of the last Promise in it (rule 8).
+    /// The ballot of the last Promise sent in this session (rule 8).
     pub(super) promised: Option<Ballot>,
-    /// What waits for payloads or a checkpoint, and what came after it.
+    /// Messages waiting for payloads or a checkpoint, and those queued behind them.
     pub(super) inbound: VecDeque<Message>,
     pub(super) inbound_weight: usize,
-    /// What waits for the log.
+    /// Messages waiting for the WAL to become durable.
     pub(super) outbound: VecDeque<Departing>,
     pub(super) outbound_weight: usize,
-    /// Nothing was sent since the last look.
+    /// Whether nothing was sent since the last probe interval.
     pub(super) is_idle: bool,
-    /// It was asked to end: nothing more is sent or received in it.
+    /// Whether a restart was requested. Nothing more is sent or received.
     pub(super) is_ending: bool,
 }
 
@@ -71,12 +71,12 @@ impl Session {
         Some(message)
     }
 
-    /// Whether the peer's promise of a ballot waits here.
+    /// Returns whether the peer's promise for this ballot is queued.
     pub(super) fn has_waiting_promise(&self, of: Ballot) -> bool {
         self.inbound.iter().any(|message| matches!(message, Message::Promise { ballot, .. } if *ballot == of))
     }
 
-    /// Drops what it held, and takes nothing more.
+    /// Drops the queues and accepts no more messages.
     pub(super) fn end(&mut self) {
         let Session { number, incarnation, .. } = *self;
         *self = Session { is_ending: true, ..Session::new(number, incarnation) };
@@ -90,7 +90,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// Opens a session; the peer's earlier one is over. False for one that is older than that.
+    /// Opens a session that replaces the peer's current one. Returns `false` unless its number is higher.
     pub(super) fn open(&mut self, peer: ReplicaId, number: SessionNumber, incarnation: u64) -> bool {
         if self.open.get(&peer).is_some_and(|session| session.number >= number) {
             return false;
@@ -99,24 +99,24 @@ impl Sessions {
         true
     }
 
-    /// Forgets a session, if it is the peer's present one.
+    /// Removes a session if it is the peer's current one.
     pub(super) fn close(&mut self, peer: ReplicaId, number: SessionNumber) {
         if self.open.get(&peer).is_some_and(|session| session.number == number) {
             self.open.remove(&peer);
         }
     }
 
-    /// The session with a peer in which something can be said.
+    /// Returns the active session with a peer.
     pub(super) fn get_mut(&mut self, peer: ReplicaId) -> Option<&mut Session> {
         self.open.get_mut(&peer).filter(|session| !session.is_ending)
     }
 
-    /// The session with a peer in which something can be said.
+    /// Returns the active session with a peer.
     pub(super) fn get(&self, peer: ReplicaId) -> Option<&Session> {
         self.open.get(&peer).filter(|session| !session.is_ending)
     }
 
-    /// Who can be reached, ascending.
+    /// Returns the peers with an active session, in ascending order.
     pub(super) fn peers(&self) -> Vec<ReplicaId> {
         self.open.iter().filter(|(_, session)| !session.is_ending).map(|(peer, _)| *peer).collect()
     }
@@ -127,7 +127,7 @@ mod tests {
     use super::{ReplicaId, SessionNumber, Sessions};
 
     #[test]
-    fn a_later_session_takes_the_place_of_an_earlier_one_only() {
+    fn only_newer_session_replaces_current_one() {
         let peer = ReplicaId::new(2).unwrap();
         let number = SessionNumber::new;
         let mut sessions = Sessions::default();
@@ -141,6 +141,6 @@ mod tests {
         assert!(sessions.get(peer).is_none() && sessions.peers().is_empty());
         assert!(!sessions.open(peer, number(6), 1), "it stays known until it is closed");
         sessions.close(peer, number(6));
-        assert!(sessions.open(peer, number(1), 1), "numbers are compared among open ones alone");
+        assert!(sessions.open(peer, number(1), 1), "numbers are compared only with an open session");
     }
 }

@@ -1,12 +1,12 @@
-//! The ordering state in memory: the kept part of the log, promise, accepted round, decided index, payloads.
+//! The in-memory Paxos state: the retained log, promise, accepted round, decided index and payload positions.
 //!
 //! ```text
 //! 1 ............ base | kept ........ decided ........ len
-//!   (checkpoint)        (payloads here may be missing | here never: O1)
+//!   (checkpoint)        (payloads may be missing | payloads present: O1)
 //! ```
 //!
-//! Changes gather in the open cycle until it is closed with a frame for the log. Lengths count from the
-//! configuration's start; the prefix below `base` is in this replica's own checkpoint (rule 1).
+//! Changes accumulate in the open cycle until it is closed with a WAL frame. Lengths count from the start of the
+//! configuration. The prefix below `base` is covered by this replica's checkpoint (rule 1).
 
 mod durable;
 
@@ -22,7 +22,7 @@ use rustc_hash::FxHashMap;
 use skink_engine::position::LogPosition;
 use std::collections::{BTreeMap, VecDeque};
 
-/// An entry, in which cycle's frame it is, and the length of the payloads and the number of keys of the kept log up to it.
+/// A retained entry, the cycle whose frame holds it, and running totals of payload bytes and keys up to it.
 #[derive(Debug, Clone)]
 struct Kept {
     entry: Entry,
@@ -31,16 +31,16 @@ struct Kept {
     keys: u64,
 }
 
-/// What the open cycle changed.
+/// The changes of the open cycle.
 #[derive(Debug, Default)]
 struct OpenCycle {
     is_dirty: bool,
-    /// The shortest length that the log had.
+    /// The minimum log length during the cycle.
     shortest: Option<usize>,
     payloads: Vec<(BatchId, LogPosition)>,
 }
 
-/// Where entries are that were cut off: a start finds them until the frame that says so is durable.
+/// WAL locations of truncated entries. A restart still finds them until the truncating frame is durable.
 #[derive(Debug)]
 struct Replaced {
     by: CycleNumber,
@@ -53,10 +53,10 @@ pub(super) struct LogState {
     configuration: Configuration,
     rules: Rules,
     base: usize,
-    /// The same in frames: not what memory alone has forgotten.
+    /// The base written to frames. Unlike `base`, it ignores entries dropped only from memory.
     written_base: usize,
     kept: VecDeque<Kept>,
-    /// What the last checkpoint took the place of, until it is freed.
+    /// Entries truncated by the last checkpoint, freed incrementally.
     dropped: VecDeque<Kept>,
     decided: usize,
     promise: Ballot,
@@ -64,12 +64,13 @@ pub(super) struct LogState {
     stop_sign: Option<StopSign>,
     incarnations: BTreeMap<ReplicaId, u64>,
     payloads: FxHashMap<BatchId, LogPosition>,
-    /// A start reads the log from here on. Payloads before are not found again: nothing more is accepted on their word.
+    /// A restart reads the WAL from here on. It would not find earlier payloads, so they cannot back newly accepted
+    /// entries.
     read_from: LogPosition,
     open: OpenCycle,
     replaced: Vec<Replaced>,
     durability: Durability,
-    /// The small state of the last frame, for tests that split frames.
+    /// The last frame without its entries and payload positions, for tests that split frames.
     last_frame: OrderingFrame,
 }
 
@@ -124,12 +125,12 @@ impl LogState {
         self.base
     }
 
-    /// Length of the log, without a stop sign, as the object counts.
+    /// Returns the log length excluding a stop sign, as OmniPaxos counts it.
     pub(super) fn entries_len(&self) -> usize {
         self.base + self.kept.len()
     }
 
-    /// Length of the log.
+    /// Returns the log length including a stop sign.
     pub(super) fn len(&self) -> usize {
         self.entries_len() + usize::from(self.stop_sign.is_some())
     }
@@ -162,13 +163,13 @@ impl LogState {
         &self.durability
     }
 
-    /// The entry at this position from 0, if it is kept, and the cycle whose frame holds it.
+    /// Returns the entry at a zero-based position, if retained, and the cycle whose frame holds it.
     pub(super) fn entry(&self, at: usize) -> Option<(&Entry, CycleNumber)> {
         let kept = self.kept.get(at.checked_sub(self.base)?)?;
         Some((&kept.entry, kept.cycle))
     }
 
-    /// The kept entries from this position on.
+    /// Iterates over the retained entries from position `from`.
     pub(super) fn entries_from(&self, from: usize) -> impl Iterator<Item = &Entry> {
         self.kept.iter().skip(from.saturating_sub(self.base)).map(|kept| &kept.entry)
     }
@@ -177,17 +178,17 @@ impl LogState {
         self.payloads.get(id).copied()
     }
 
-    /// Whether a payload is in the part of the log that a start reads.
+    /// Returns whether a payload is in the part of the WAL that a restart reads.
     pub(super) fn has_payload(&self, id: &BatchId) -> bool {
         self.payloads.get(id).is_some_and(|position| *position >= self.read_from)
     }
 
-    /// Whether everything that the entry needs is in the log.
+    /// Returns whether the entry's payload, if it has one, is in the WAL.
     pub(super) fn is_complete(&self, entry: &Entry) -> bool {
         entry.payload().is_none_or(|id| self.has_payload(&id))
     }
 
-    /// Bytes of the payloads of entries that are not decided.
+    /// Returns the total payload bytes of undecided entries.
     pub(super) fn undecided_bytes(&self) -> u64 {
         let until = |len: usize| {
             len.checked_sub(self.base + 1).and_then(|at| self.kept.get(at)).map_or(0, |kept| kept.payload_bytes)
@@ -197,7 +198,7 @@ impl LogState {
         all - until(self.decided.min(self.entries_len())).max(dropped)
     }
 
-    /// Bytes that the kept entries from this position on take in a message, at most; without a look at each of them.
+    /// Returns, in constant time, an upper bound on the encoded bytes of the retained entries from position `from`.
     pub(super) fn max_encoded_len(&self, from: usize) -> u64 {
         let at = from.saturating_sub(self.base);
         let (Some(first), Some(last)) = (self.kept.get(at), self.kept.back()) else { return 0 };
@@ -205,13 +206,13 @@ impl LogState {
         4 * keys + Entry::MAX_FIXED_LEN * (self.kept.len() - at) as u64
     }
 
-    /// Where the entries begin that the open cycle has accepted.
+    /// Returns the position of the first entry accepted in the open cycle.
     pub(super) fn open_from(&self) -> usize {
         self.open.shortest.unwrap_or(self.entries_len())
     }
 
-    /// Up to here entries may be executed, served and answered (rule 7): the decided index may count a vote of this
-    /// replica's own that isn't durable yet.
+    /// Returns the length up to which entries may be executed, served and answered (rule 7). It can be below the
+    /// decided index, which may count this replica's not-yet-durable vote.
     pub(super) fn deliverable(&self) -> usize {
         match self.rules.hold(Rule::DeliverDurable) {
             true => self.decided.min(self.durability.durable().len),
@@ -219,13 +220,15 @@ impl LogState {
         }
     }
 
-    /// The earliest cycle whose frame must stay in the log: that of the first kept entry from here on, or the last one.
+    /// Returns the earliest cycle whose frame the WAL must retain: that of the first retained entry from position
+    /// `from`, or else the last durable one.
     pub(super) fn needed_cycle(&self, from: usize) -> CycleNumber {
         let first = self.kept.get(from.saturating_sub(self.base)).map(|kept| kept.cycle);
         self.replaced.iter().map(|replaced| replaced.cycle).chain(first).fold(self.durability.durable().cycle, Ord::min)
     }
 
-    /// The earliest payload that must stay in the log, of entries from here on; if everything is pinned, also of all that a start reads.
+    /// Returns the earliest payload that the WAL must retain for the entries from position `from`. With `is_pinned`,
+    /// every payload that a restart reads also counts.
     pub(super) fn needed_payload(&self, from: usize, is_pinned: bool) -> Option<LogPosition> {
         let pinned = is_pinned.then(|| self.payloads.values().copied().filter(|at| *at >= self.read_from).min());
         let named = self.entries_from(from).filter_map(Entry::payload);
@@ -244,7 +247,7 @@ impl LogState {
         }
         self.cut(self.entries_len());
         let cycle = self.durability.last_closed().next();
-        // However fast entries come, no more are held for being freed late.
+        // Free as many entries as are appended, so that deferred freeing never increases memory use.
         self.free_dropped(entries.len());
         self.kept.reserve(entries.len());
         for entry in entries {
@@ -254,7 +257,7 @@ impl LogState {
                     at < self.decided,
                     "O1: a header is accepted only with its payload in the log ({entry:?} at {at})"
                 );
-                // A copy that a cut left behind goes with its file, maybe before the entry is executed.
+                // A copy from before the last cut is removed with its file, possibly before the entry is executed.
                 self.payloads.remove(&id);
             }
             self.push(entry, cycle);
@@ -271,9 +274,9 @@ impl LogState {
         self.rules
     }
 
-    /// Drops what is after this length.
+    /// Truncates the log to `len` entries.
     pub(super) fn cut(&mut self, len: usize) {
-        assert!((self.base..=self.entries_len()).contains(&len), "the log is cut where it is kept");
+        assert!((self.base..=self.entries_len()).contains(&len), "truncation outside the retained log");
         if len < self.len() && self.rules.hold(Rule::DurableFalls) {
             self.durability.cut(len);
         }
@@ -299,17 +302,17 @@ impl LogState {
 
     pub(super) fn set_decided(&mut self, decided: usize) {
         assert!(decided >= self.decided, "the decided index only rises");
-        // No reason for a frame of its own: a majority's log has what is decided, and a start learns it again. The next
-        // frame says it.
+        // This does not need its own frame: a quorum holds the decided entries, and a restart relearns the index. The
+        // next frame records it.
         self.decided = decided;
     }
 
-    /// Whether the last frame says less than is decided.
+    /// Returns whether the decided index is ahead of the last frame.
     pub(super) fn is_decided_unwritten(&self) -> bool {
         self.last_frame.decided < self.configuration.instance(self.decided)
     }
 
-    /// The open cycle gets a frame.
+    /// Forces the open cycle to write a frame.
     pub(super) fn write_decided(&mut self) {
         self.open.is_dirty = true;
     }
@@ -322,7 +325,7 @@ impl LogState {
         self.stop_sign = stop_sign;
     }
 
-    /// This replica's own: its label has it already, so that no frame is needed for it.
+    /// Sets this replica's own incarnation. The data directory's label already stores it, so no frame is needed.
     pub(super) fn note_incarnation(&mut self, own: ReplicaId, incarnation: u64) {
         self.incarnations.insert(own, incarnation);
     }
@@ -332,7 +335,7 @@ impl LogState {
     }
 
     pub(super) fn add_payload(&mut self, id: BatchId, position: LogPosition) {
-        // A second copy doesn't count: the first may be durable already, and accepted entries rely on it.
+        // Ignore a second copy: the first may already be durable, and accepted entries rely on it.
         if !self.has_payload(&id) {
             self.payloads.insert(id, position);
             self.open.is_dirty = true;
@@ -340,7 +343,7 @@ impl LogState {
         }
     }
 
-    /// What the log holds there is not what was written.
+    /// Forgets a payload whose copy in the WAL is corrupt.
     pub(super) fn lose_payload(&mut self, id: &BatchId) {
         self.payloads.remove(id);
     }
@@ -349,18 +352,18 @@ impl LogState {
         std::mem::take(&mut self.payloads)
     }
 
-    /// A cut was taken after whose checkpoint a start reads the log from here on.
+    /// Records the position from which a restart will read the WAL once the latest cut's checkpoint is durable.
     pub(super) fn set_read_from(&mut self, position: LogPosition) {
         self.read_from = self.read_from.max(position);
     }
 
-    /// The log's files before this position are gone, and with them their payloads.
+    /// Forgets the payloads in the removed WAL files before this position.
     pub(super) fn forget_payloads(&mut self, before: LogPosition) {
         self.payloads.retain(|_, position| *position >= before);
         self.open.payloads.retain(|(_, position)| *position >= before);
     }
 
-    /// How many of the last entries below a length are at most so many, and have at most so many keys.
+    /// Returns how many of the last entries below `len` fit within `most` entries and `most_keys` keys.
     pub(super) fn tail(&self, len: usize, most: usize, most_keys: usize) -> usize {
         let end = len.saturating_sub(self.base).min(self.kept.len());
         let mut keys = 0;
@@ -371,11 +374,11 @@ impl LogState {
         self.kept.range(..end).rev().take(most).take_while(is_within).count()
     }
 
-    /// The prefix of this length is in an own checkpoint.
+    /// Truncates the prefix of length `len`, which a local checkpoint covers.
     pub(super) fn drop_below(&mut self, len: usize) {
-        assert!(len <= self.deliverable().min(self.entries_len()), "only what was executed is dropped");
+        assert!(len <= self.deliverable().min(self.entries_len()), "only executed entries are dropped");
         if len > self.written_base {
-            // What stays is moved, as that is less.
+            // Move the retained entries, since they are fewer.
             self.dropped.clear();
             self.dropped.extend(self.kept.drain(len.saturating_sub(self.base)..));
             std::mem::swap(&mut self.kept, &mut self.dropped);
@@ -385,14 +388,15 @@ impl LogState {
         }
     }
 
-    /// Frees so many of the entries that were dropped; whether there were any.
+    /// Frees up to `count` truncated entries and returns whether there were any.
     pub(super) fn free_dropped(&mut self, count: usize) -> bool {
         self.dropped.drain(..count.min(self.dropped.len())).len() > 0
     }
 
-    /// What is up to this length is executed, and nobody will ask for it. The log's files keep it until a checkpoint has it.
+    /// Drops executed entries below `len`, which no peer will request, from memory only. The WAL keeps them until a
+    /// checkpoint covers them.
     pub(super) fn forget_below(&mut self, len: usize) {
-        assert!(len <= self.deliverable().min(self.entries_len()), "only what was executed is forgotten");
+        assert!(len <= self.deliverable().min(self.entries_len()), "only executed entries are forgotten");
         for kept in self.kept.drain(..len.saturating_sub(self.base)) {
             if let Some(id) = kept.entry.payload() {
                 self.payloads.remove(&id);
@@ -401,7 +405,7 @@ impl LogState {
         self.base = self.base.max(len);
     }
 
-    /// A donor's checkpoint takes the place of the prefix of this length (rule 3).
+    /// Replaces the prefix of length `len` with a donor's checkpoint (rule 3).
     pub(super) fn install(&mut self, len: usize, promise: Ballot) {
         if self.entries_len() < len || !self.rules.hold(Rule::KeepTail) {
             self.kept.clear();
@@ -426,13 +430,13 @@ impl LogState {
 
     // ---- cycles ----
 
-    /// The cycle that must be durable before what is said now may be relied on.
+    /// Returns the cycle that must be durable before a peer may rely on the current state.
     pub(super) fn present_cycle(&self) -> CycleNumber {
         let closed = self.durability.last_closed();
         if self.open.is_dirty { closed.next() } else { closed }
     }
 
-    /// Closes the open cycle, if anything changed: its frames, usually one, must go into the log together.
+    /// Closes the open cycle if anything changed. Its frames (normally one) must be appended to the WAL together.
     pub(super) fn close_cycle(&mut self) -> Option<(CycleNumber, Vec<OrderingFrame>)> {
         if !self.open.is_dirty {
             return None;
@@ -456,7 +460,7 @@ impl LogState {
             payloads: Vec::new(),
         };
         let len = self.len();
-        assert!(self.decided <= len, "the decided part of the log is there");
+        assert!(self.decided <= len, "the log contains all decided entries");
         let facts = Facts { cycle, promise: self.promise, accepted_round: self.accepted_round, written: len, len };
         self.durability.close(facts);
         let frame = OrderingFrame { suffix, payloads, ..small.clone() };

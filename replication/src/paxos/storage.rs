@@ -1,4 +1,4 @@
-//! The object's storage: the ordering state, in memory, with a virtual prefix (rule 1).
+//! The OmniPaxos storage backend: the in-memory Paxos state with a virtual prefix (rule 1).
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
 use super::entry::{Entry, Slot};
@@ -11,7 +11,7 @@ use omnipaxos::storage::{NoSnapshot, StopSign as ObjectStopSign, Storage, Storag
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
-/// A handle to the state. The object owns one, and lets nobody see it; the machine has the other.
+/// A shared handle to the state. OmniPaxos owns one and does not expose it, so the protocol keeps another.
 #[derive(Debug, Clone)]
 pub(super) struct LogHandle {
     state: Arc<Mutex<LogState>>,
@@ -24,23 +24,23 @@ impl LogHandle {
         LogHandle { state: Arc::new(Mutex::new(state)), configuration, max_sync_bytes }
     }
 
-    /// The state. Never held while the object is called, which locks it itself.
+    /// Locks the state. Never hold the guard while calling OmniPaxos, which takes the same lock.
     pub(super) fn lock(&self) -> MutexGuard<'_, LogState> {
         self.state.lock()
     }
 }
 
-/// Entries to be accepted. Gaps stop at the receive gate (rule 4).
+/// Unwraps entries for acceptance. The receive gate has already held back any gaps (rule 4).
 fn accepted(slots: Vec<Slot>) -> Vec<Entry> {
     let entry = |slot| match slot {
         Slot::Entry(entry) => entry,
-        Slot::Gap(len) => panic!("a gap up to {len} is no entry"),
+        Slot::Gap(len) => panic!("cannot accept a gap up to {len} as an entry"),
     };
     slots.into_iter().map(entry).collect()
 }
 
-/// Where a sync begins that is to have the entries from a position on, and only so many bytes of them. For the decided ones that it leaves
-/// out its receiver asks for a checkpoint, as for those that are not kept.
+/// Returns where a sync of the entries from `from` must start to fit in `max_bytes`. Only decided entries are left out;
+/// the receiver requests a checkpoint for them, as it does for truncated ones.
 fn sync_start(state: &LogState, from: usize, max_bytes: usize) -> usize {
     if state.max_encoded_len(from) <= max_bytes as u64 {
         return from;
@@ -57,12 +57,12 @@ fn sync_start(state: &LogState, from: usize, max_bytes: usize) -> usize {
 }
 
 fn unused<T>(what: &str) -> StorageResult<T> {
-    Err(format!("{what}: checkpoints take the place of old entries").into())
+    Err(format!("{what} is not supported: checkpoints replace old entries").into())
 }
 
 pub(super) fn stop_sign_from_object(stop_sign: &ObjectStopSign) -> StopSign {
     let members = stop_sign.next_config.nodes.iter().filter_map(|pid| ReplicaId::from_pid(*pid)).collect();
-    // What is stored was checked when it came; a stop sign without hints is one, too.
+    // The stop sign was validated on arrival, and it is valid without address hints.
     let addresses = stop_sign.metadata.as_deref().and_then(|bytes| postcard::from_bytes(bytes).ok());
     let addresses = addresses.unwrap_or_default();
     StopSign { configuration: stop_sign.next_config.configuration_id, members, addresses }
@@ -108,7 +108,7 @@ impl Storage<Slot> for LogHandle {
 
     fn append_on_prefix(&mut self, from: usize, slots: Vec<Slot>) -> StorageResult<()> {
         let mut state = self.lock();
-        // To the object an accepted stop sign is a part of the prefix, and no entry.
+        // OmniPaxos counts an accepted stop sign in the prefix length, although it is not an entry.
         let from = from.min(state.entries_len());
         state.cut(from);
         state.append(accepted(slots));

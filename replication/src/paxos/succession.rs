@@ -1,7 +1,8 @@
-//! From one configuration to the next (rule 15): what a member begins it with, and who tries to lead first.
+//! Configuration transitions (rule 15): the state with which a member starts the next configuration, and its role in
+//! elections.
 //!
-//! In a new configuration nothing was promised or accepted. What goes on are the numbers of cycles, as the log does,
-//! and what is known of the members' disks. A replica that is no member has a machine, too, which says nothing.
+//! A new configuration starts with no promises or accepted entries. Cycle numbers carry over, because the WAL
+//! continues, and so do the members' known incarnations. A non-member also runs the state machine, but sends nothing.
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
 use super::durability::CycleNumber;
@@ -18,22 +19,23 @@ use skink_engine::position::Instance;
 use skink_engine::position::LogPosition;
 use std::collections::BTreeMap;
 
-/// What part a replica takes in elections.
+/// A replica's role in elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Candidacy {
-    /// It leads if it comes to that.
+    /// Campaigns when needed.
     #[default]
     Stands,
-    /// It answers those who stand, as they may need it for a majority, and leaves it to them.
+    /// Answers candidates' heartbeats, since they may need it for a quorum, but does not campaign.
     Abstains,
-    /// It says nothing, and counts for nobody.
+    /// Sends no heartbeats and counts towards no candidate's election.
     Silent,
 }
 
 impl DurableState {
-    /// That of the member of a configuration in which it took no part yet.
+    /// Returns the initial state for a configuration in which this member has not yet participated.
     ///
-    /// A checkpoint of it takes the place of the log up to there, and raises the promise as one that is installed does.
+    /// A checkpoint of that configuration replaces the log up to its instance and raises the promise, as an installed
+    /// checkpoint does.
     pub(super) fn successor(
         configuration: Configuration,
         checkpoint: Option<CheckpointFacts>,
@@ -53,7 +55,7 @@ impl DurableState {
         }
     }
 
-    /// The latest start of a process whose batches are in it, 0 for none.
+    /// Returns the highest proxy incarnation among the batches in this state, or 0 if there are none.
     pub fn last_incarnation(&self) -> u64 {
         let earlier = self.earlier.iter().filter_map(|delivered| match &delivered.content {
             DeliveredContent::Header { header, .. } => Some(header),
@@ -66,14 +68,15 @@ impl DurableState {
         entries.chain(earlier).map(|header| header.id.incarnation).max().unwrap_or(0)
     }
 
-    /// What a start found of configurations before: it is to be delivered first.
+    /// Takes the recovered entries of earlier configurations, which must be delivered first.
     pub(super) fn take_earlier(&mut self) -> Vec<Delivered> {
         std::mem::take(&mut self.earlier)
     }
 }
 
-/// What is known of the disks of those who stay. One that went, and comes again, must come with another disk: whoever
-/// was away when it went has not heard of what was decided meanwhile.
+/// Returns the incarnations for the next configuration. A removed member's incarnation is incremented, so it can rejoin
+/// only with a new data directory: a replica that was offline during the removal has not learned what was decided
+/// since.
 pub(super) fn incarnations_after(
     mut incarnations: BTreeMap<ReplicaId, u64>,
     before: &Configuration,
@@ -88,47 +91,47 @@ pub(super) fn incarnations_after(
 }
 
 impl Protocol {
-    /// The state with which the next configuration begins here, when everything up to its start was executed, or when a
-    /// checkpoint of it was installed.
+    /// Returns the initial state for the next configuration. Call this once everything up to its start has been
+    /// executed, or a checkpoint of it has been installed.
     pub fn successor(&self, next: Configuration, checkpoint: Option<CheckpointFacts>) -> DurableState {
         let state = self.log.lock();
         let incarnations = incarnations_after(state.incarnations().clone(), &self.configuration, &next);
         DurableState::successor(next, checkpoint, incarnations, state.durability().last_closed())
     }
 
-    /// Whether this replica is a member.
+    /// Returns whether this replica is a member.
     pub fn is_member(&self) -> bool {
         self.configuration.has_member(self.own)
     }
 
-    /// The configuration's last entry, if it is in the log here.
+    /// Returns the accepted stop sign, if any.
     pub fn stop_sign(&self) -> Option<StopSign> {
         self.log.lock().stop_sign().cloned()
     }
 
-    /// Where payloads are in the log: a successor has none of them.
+    /// Takes the payloads' WAL positions, which a successor state does not include.
     pub fn take_payloads(&mut self) -> FxHashMap<BatchId, LogPosition> {
         self.log.lock().take_payloads()
     }
 
-    /// What part this replica takes in elections from now on. It votes in any case.
+    /// Sets this replica's role in elections. It votes on proposals regardless.
     pub fn set_candidacy(&mut self, candidacy: Candidacy) {
         self.candidacy = candidacy;
     }
 
-    /// What is delivered up to here is never executed, and its payloads are not asked for.
+    /// Stops fetching payloads up to `upto`, because those entries will never be executed.
     pub fn skip_payloads(&mut self, upto: Instance) {
         self.skipped = self.skipped.max(upto);
         self.incomplete = self.incomplete.split_off(&upto.next());
     }
 
-    /// How many payloads of what is delivered are not here, at most.
+    /// Returns an upper bound on the number of delivered entries whose payloads are missing.
     pub fn missing_payloads(&self) -> usize {
         self.incomplete.len()
     }
 
-    /// From now on these are asked for, and of the others only the oldest: with that one it is found out when the peers' logs no longer reach back. With none,
-    /// all are in their order. Whether that is news.
+    /// Prioritizes fetching `payloads`. Of the others, only the oldest is requested, to detect when the peers' logs no
+    /// longer reach back far enough. An empty list restores log order. Returns whether the list changed.
     pub fn fetch_first(&mut self, payloads: &[(Instance, BatchId)]) -> bool {
         let is_new = self.preferred != payloads;
         if is_new {
@@ -137,13 +140,13 @@ impl Protocol {
         is_new
     }
 
-    /// These are needed after all.
+    /// Cancels skipping and adds `payloads` to those being fetched.
     pub fn need_payloads(&mut self, payloads: impl Iterator<Item = (Instance, BatchId)>) {
         self.skipped = Instance::ZERO;
         self.incomplete.extend(payloads);
     }
 
-    /// Tries to lead, without an election.
+    /// Tries to become leader immediately, without waiting for an election.
     pub fn campaign(&mut self) {
         self.with_object(Object::try_become_leader);
     }

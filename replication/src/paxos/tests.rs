@@ -1,4 +1,4 @@
-//! Tests of the rules, each on a small cluster whose messages and log writes are moved by hand.
+//! Tests of the rules, each on a small cluster whose messages and WAL writes are driven by hand.
 
 mod alone;
 mod checkpoints;

@@ -1,8 +1,8 @@
-//! What peers have said to be durable, so that a disk that forgets is found.
+//! Peers' durable high-water marks, used to detect a disk that has lost acknowledged writes.
 //!
-//! A peer's promise only rises, and so does its log, by the round of its accepted entries and then by its length. Who says less than
-//! before has a disk that was put back to an older copy, or that loses what it says it has written. A majority that counted on it may be none, until it
-//! has got from the leader what it lacks.
+//! A peer's promise only increases, and so does its log, ordered by accepted round and then by length. A peer that
+//! reports less than before was restored from an older copy or has lost synced writes. A quorum that counted on it may
+//! be invalid until the leader has resynchronized it.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::message::Message;
@@ -10,11 +10,11 @@ use super::sessions::{Session, SessionNumber};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
-/// What a peer said that it has.
+/// The highest state that a peer has reported.
 #[derive(Debug, Clone, Copy, Default)]
 struct Word {
     promise: Ballot,
-    /// The round of its accepted entries, and the last of them.
+    /// The accepted round and the last accepted instance.
     log: (Ballot, Instance),
 }
 
@@ -22,20 +22,20 @@ struct Word {
 struct Memory {
     incarnation: u64,
     session: SessionNumber,
-    /// In this session. What comes late in it is no news.
+    /// The mark for the current session, within which a delayed message is not a regression.
     now: Word,
-    /// In those before.
+    /// The mark for earlier sessions.
     before: Word,
 }
 
-/// What each peer has said, as far as this replica heard it.
+/// The high-water mark of each peer, as observed by this replica.
 #[derive(Debug, Default)]
 pub(super) struct Vouched {
     peers: BTreeMap<ReplicaId, Memory>,
 }
 
 impl Vouched {
-    /// Takes note of what a peer says; whether all that it said in earlier sessions still holds. That it doesn't is said once.
+    /// Records a peer's message. Returns `false`, once per regression, if it reports less than in earlier sessions.
     pub(super) fn holds(&mut self, peer: ReplicaId, session: &Session, message: &Message) -> bool {
         let (promise, log) = match message {
             Message::PrepareRequest { ballot } | Message::NotAccepted { ballot } => (*ballot, None),
@@ -68,7 +68,7 @@ mod tests {
     use super::{Ballot, Instance, Message, ReplicaId, SessionNumber, Vouched};
 
     #[test]
-    fn from_session_to_session_promises_and_logs_only_rise() {
+    fn regression_across_sessions_is_detected() {
         let ballot = |number| Ballot::new(number, ReplicaId::new(1).unwrap());
         let at = |number| Instance::new(number).unwrap();
         let accepted = |round, last| Message::Accepted { ballot: ballot(round), accepted: at(last) };
@@ -88,7 +88,7 @@ mod tests {
         assert!(holds(3, 1, 1, accepted(2, 9)), "a late one");
         assert!(holds(3, 2, 1, request(2)) && holds(3, 2, 1, promise(2, 2, 10)));
         assert!(!holds(3, 3, 1, accepted(2, 9)), "a shorter log");
-        assert!(holds(3, 3, 1, accepted(2, 9)), "it is said once");
+        assert!(holds(3, 3, 1, accepted(2, 9)), "reported only once");
         assert!(holds(3, 4, 1, promise(3, 2, 10)));
         assert!(!holds(3, 5, 1, promise(4, 1, 20)), "a longer log of an older round");
         assert!(!holds(3, 6, 1, request(2)), "an older promise");

@@ -1,13 +1,12 @@
-//! A replica that is alone: whoever has work for it can do that.
+//! The event loop of a standalone replica, which any thread that submits a batch can run.
 //!
 //! ```text
-//! batch --> queue --> is anybody at work? --no---> whoever handed it in takes a turn: log write, execution, replies
-//!                                  '-----yes--> the replica's thread takes the next turn
+//! batch --> queue --> is the loop running? --no---> the caller runs one turn: WAL write, execution, replies
+//!                                     '------yes--> the replica thread runs the next turn
 //! ```
 //!
-//! There are no sockets to wait for, so the replica's thread waits outside of the lock. To be woken by it, and to wake it, costs
-//! a client that is alone as much as the log write that it waits for
-//! ([decision 0023](../../../docs/decisions/0023-turns-of-a-single-server.md)).
+//! There are no sockets to poll, so the replica thread sleeps without holding the lock. Callers run turns themselves
+//! because, for a single client, waking the replica thread and being woken by it costs as much as the WAL write.
 
 use super::Shared;
 use super::cluster::Runner;
@@ -19,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// What a replica's thread has, for whoever takes a turn.
+/// The event loop state, shared by all threads that can run a turn.
 pub(super) struct Alone {
     shared: Arc<Shared>,
     /// `None` when the replica has stopped, or is about to.
@@ -28,19 +27,19 @@ pub(super) struct Alone {
 
 struct Turn {
     runner: Runner,
-    /// What ended the last turn: there is no next one.
+    /// The fault that ended the last turn; no further turn runs.
     fault: Option<Fault>,
 }
 
 impl Turn {
-    /// Does what there is to do.
+    /// Runs one turn of the event loop.
     fn take(&mut self) {
         let runner = &mut self.runner;
         let result = catch_unwind(AssertUnwindSafe(|| runner.take_in().and_then(|()| runner.turn())));
         self.fault = result.unwrap_or_else(|_| Err(super::broken_invariant())).err();
     }
 
-    /// Whether it was the last one.
+    /// Returns whether the event loop has finished.
     fn is_last(&self) -> bool {
         self.fault.is_some() || self.runner.is_done()
     }
@@ -51,7 +50,7 @@ impl Alone {
         Arc::new(Alone { shared, turn: Mutex::new(Some(Turn { runner, fault: None })) })
     }
 
-    /// What the replica's thread does.
+    /// Runs the replica thread's main loop.
     pub(super) fn run(&self, background_thread: JoinHandle<Result<(), Fault>>) -> Result<(), Fault> {
         self.shared.sleeps_in(std::thread::current());
         while let Some(patience) = self.take_turn() {
@@ -64,7 +63,7 @@ impl Alone {
         runner.end(result, background_thread)
     }
 
-    /// Takes a turn; answers how long nothing has to be done, or with nothing after the last one.
+    /// Runs one turn. Returns how long the thread may sleep, or `None` after the last turn.
     fn take_turn(&self) -> Option<Duration> {
         let mut turn = self.turn.lock();
         let turn = turn.as_mut().filter(|turn| !turn.is_last())?;
@@ -72,14 +71,15 @@ impl Alone {
         (!turn.is_last()).then(|| turn.runner.patience())
     }
 
-    /// Takes a turn, if nobody else is at work and there are no old commands; else the replica's thread does.
+    /// Runs one turn on the calling thread if the loop is free and replay is complete; otherwise wakes the replica
+    /// thread.
     pub(super) fn help(&self) {
         if self.shared.is_current.load(Ordering::Acquire)
             && let Some(mut turn) = self.turn.try_lock()
             && let Some(turn) = turn.as_mut().filter(|turn| !turn.is_last())
         {
             turn.take();
-            // That thread knows how long it may sleep where nothing is under way.
+            // With nothing in flight, the replica thread's sleep deadline is still valid.
             if !turn.is_last() && turn.runner.is_idle() && !turn.runner.patience().is_zero() {
                 return;
             }

@@ -1,12 +1,15 @@
-//! The time that a replica goes by. Expiry times are relative to the time of the order, which never goes back: one batch from a replica whose clock is an hour ahead
-//! would take what others keep for less than that, and then nothing would expire for an hour. So who is far from most others goes by theirs.
+//! The replica's clock, corrected for skew.
+//!
+//! Expiry is evaluated against the ordered time, which never goes back. One batch from a replica whose clock is an hour
+//! ahead would expire every key with less than an hour to live, and then no key would expire for an hour. A replica
+//! whose clock is far from the majority's therefore follows the majority.
 
 use skink_engine::env::Clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// The machine's clock, and what is added to it.
+/// The system clock plus a correction.
 pub(super) struct AgreedClock {
     machine: Arc<dyn Clock>,
     ahead_ms: AtomicI64,
@@ -22,14 +25,15 @@ impl AgreedClock {
         self.machine.now_ms()
     }
 
-    /// So much is added from now on.
+    /// Sets the correction, in milliseconds.
     pub(super) fn shift(&self, ms: i64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
         match ms {
-            0 => tracing::info!("this machine's clock is like those of most other replicas again"),
+            0 => tracing::info!("the system clock agrees with the majority of replicas again"),
             _ => tracing::warn!(
                 ms,
-                "this machine's clock is far from those of most other replicas: it goes by theirs; let all follow the same time server"
+                "the system clock is far from the majority of replicas, so this replica follows their time; \
+                 synchronize all machines with the same time server"
             ),
         }
     }
@@ -52,7 +56,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn the_time_is_shifted_and_what_passes_is_the_machines() {
+    fn shift_affects_wall_time_not_elapsed_time() {
         let machine = SimClock::default();
         machine.advance(1000);
         let clock = AgreedClock::new(Arc::new(machine.clone()));

@@ -1,12 +1,12 @@
-//! The thread of a replica: its sockets, its node, its ticks.
+//! The replica thread's event loop, which drives the sockets, the node and the ticks.
 //!
 //! ```text
 //! poll: sockets, jobs, time -> node -> begin_cycle -> send -> answer_decided -> answer -> write -> end_cycle -> send, answer
 //! ```
 //!
-//! One thread reads and writes the sockets of the other replicas, orders, logs and executes: on small machines each
-//! hop between threads costs more than what it would do there. While the log is written the sockets gather what the next
-//! cycle works on.
+//! One thread handles the peer sockets, consensus, the WAL and execution, because on small machines a hop between
+//! threads costs more than the work that it would offload. During a WAL write, the socket buffers collect the input for
+//! the next cycle.
 
 use super::joining::transport_fault;
 use super::members::Roster;
@@ -33,35 +33,35 @@ use std::time::{Duration, Instant};
 
 /// Time between two ticks.
 pub(super) const TICK: Duration = Duration::from_millis(10);
-/// Writes of the log that a start reads before it asks for a donor: more than are undecided at a time.
+/// Number of WAL writes read at startup before asking for a donor. More than can be undecided at once.
 pub(super) const TAIL_WRITES: usize = 64;
-/// Ticks that are made at once where there is nobody else, and nothing to do.
+/// Ticks processed together on an idle standalone server.
 const IDLE_TICKS: u32 = 10;
-/// Who does nothing for so long is given up by the others: they have a new leader by then, or nearly.
+/// A pause this long counts as a stall: by then the peers have elected a new leader, or are about to.
 const STANDSTILL: Duration = Duration::from_millis(500);
-/// Where a leader says nothing more, it is two to three election timeouts to a new one. A checkpoint may keep a replica from
-/// answering for some tens of milliseconds.
+/// Replacing a silent leader takes two to three election timeouts. The timeouts allow for a checkpoint delaying a
+/// replica's responses by tens of milliseconds.
 const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stall: 40 };
-/// Bytes of a checkpoint that may wait to be sent to a peer.
+/// Maximum checkpoint bytes queued for one peer.
 const DONATION_BACKLOG: usize = 1 << 20;
-/// Bytes of a log write that takes the disk much longer than it takes to wake a thread.
+/// Size in bytes from which a WAL write takes much longer than waking a thread.
 const LONG_WRITE: usize = 128 << 10;
-/// Cycles between two looks at how all stand.
+/// Interval between health checks and status updates.
 const STATUS_STEP: Duration = Duration::from_millis(50);
-/// Time for what clients have asked to be answered when the replica stops.
+/// Time allowed for pending requests to finish during shutdown.
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
-/// How long clients of a replica that is alone wait for room on a full disk.
+/// How long clients of a standalone server wait for space on a full disk.
 const FULL_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the order does in a server whose log has files of this length.
+/// Returns the node's options for a server with WAL files of `log_file_len` bytes.
 pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeOptions {
     let order = paxos::Options { ticks: TICKS, ..paxos::Options::default() };
-    // Nobody else is a little behind.
+    // A standalone server has no lagging peers to keep entries for.
     let kept_entries = if options.cluster.is_some() { order.kept_entries } else { 0 };
-    // A key is 4 bytes: an eighth of a sync.
+    // At 4 bytes per key, the kept keys fill an eighth of a sync message.
     let kept_keys = (max_sync_len(log_file_len) / 32) as usize;
     let max_cycle_bytes = max_sync_len(log_file_len) / 16;
-    // The rest is for what else a frame has.
+    // Leave an eighth for the rest of the frame.
     let max_sync_bytes = (max_sync_len(log_file_len) / 8 * 7) as usize;
     NodeOptions {
         order: paxos::Options { kept_entries, kept_keys, max_sync_bytes, max_cycle_bytes, ..order },
@@ -79,7 +79,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
     }
 }
 
-/// The thread's state.
+/// The state of the event loop.
 pub(super) struct Runner {
     pub(super) shared: Arc<Shared>,
     pub(super) node: Node,
@@ -87,13 +87,14 @@ pub(super) struct Runner {
     pub(super) background: Handle,
     pub(super) log_preparation: Option<LogPreparation>,
     pub(super) sessions: BTreeMap<ReplicaId, (SessionNumber, WireVersion)>,
-    /// Peers that were refused for an old disk, and what their later one is known by: they come again and again, and it is said once.
+    /// Peers rejected for a stale data directory, with their current incarnation. They keep reconnecting, so the error
+    /// is logged only once.
     refused: BTreeMap<ReplicaId, u64>,
     events: Vec<TransportEvent>,
     next_tick: Instant,
     status_due: Instant,
     is_stopping: Option<Instant>,
-    /// Whom it talks to, if there is anybody else.
+    /// The membership state; `None` on a standalone server.
     pub(super) roster: Option<Roster>,
     watch: Watch,
 }
@@ -124,7 +125,7 @@ impl Runner {
             is_stopping: None,
             roster,
         };
-        // Who asks as soon as it is there finds something.
+        // Publish now, so that a report is available as soon as the replica has started.
         runner.publish_recovery();
         runner
     }
@@ -136,24 +137,24 @@ impl Runner {
         self.end(result, background_thread)
     }
 
-    /// What follows the last turn.
+    /// Closes the sessions and joins the other threads after the last turn.
     pub(super) fn end(
         mut self,
         result: Result<(), Fault>,
         background_thread: JoinHandle<Result<(), Fault>>,
     ) -> Result<(), Fault> {
         if let Err(fault) = &result {
-            // The others need not find out by themselves, while a checkpoint is waited for here.
+            // Tell the peers now, so that they need not time out while this thread waits for a checkpoint.
             self.end_sessions(&format!("it stops: {fault}"));
         }
         if result.is_ok() {
-            // Where connections end, the others look for a new leader at once; the last checkpoint may take seconds.
+            // Closing the connections triggers an election immediately; the final checkpoint may take seconds.
             drop(self.transport);
         }
         self.shared.end(&result, &self.background);
         let background = background_thread
             .join()
-            .unwrap_or_else(|_| Err(Fault::Refused("a broken invariant stopped the background thread".into())));
+            .unwrap_or_else(|_| Err(Fault::Refused("the background thread panicked on a broken invariant".into())));
         let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
         result.and(background).and(log_preparation)
     }
@@ -164,14 +165,14 @@ impl Runner {
             self.gather()?;
             self.turn()?;
             if was_unread {
-                // To read a long log is no standstill.
+                // Time spent scanning a long WAL does not count as a stall.
                 self.next_tick = self.next_tick.max(Instant::now());
             }
         }
         self.leave_last_checkpoint()
     }
 
-    /// Does what has gathered.
+    /// Processes the input gathered so far.
     pub(super) fn turn(&mut self) -> Result<(), Fault> {
         self.cycle()?;
         self.donate()?;
@@ -180,10 +181,10 @@ impl Runner {
         Ok(())
     }
 
-    /// After a stop in order.
+    /// Queues the final checkpoint of a graceful shutdown.
     ///
     /// # Errors
-    /// There can be none, as the disk is full.
+    /// No checkpoint is possible because the disk is full.
     pub(super) fn leave_last_checkpoint(&mut self) -> Result<(), Fault> {
         if self.shared.must_stop.load(Ordering::Acquire) {
             return Ok(());
@@ -197,23 +198,24 @@ impl Runner {
         self.node.shut_down();
         self.send();
         self.shared.close();
-        let why = "the disk is full: commands that were accepted wait for room, and are in no checkpoint; free some space, and start again";
+        let why = "the disk is full: accepted commands are waiting for space and are not in any checkpoint; free \
+                   some space, and start again";
         if waits { Err(Fault::Refused(why.into())) } else { Ok(()) }
     }
 
     pub(super) fn is_done(&self) -> bool {
-        // Alone, all that clients have sent is executed, unless there is no room for it.
+        // A standalone server finishes all submitted batches, unless the disk is full.
         let is_patient = self.shared.options.cluster.is_none() && !self.node.lacks_room();
         let is_late = |asked: Instant| self.node.outstanding() == 0 || !is_patient && asked.elapsed() >= STOP_PATIENCE;
         self.shared.must_stop.load(Ordering::Acquire) || self.is_stopping.is_some_and(is_late)
     }
 
-    /// Alone and without anything to do, nothing hangs on one tick.
+    /// Returns whether the replica is standalone and has nothing in flight, so that ticks can be coalesced.
     pub(super) fn is_idle(&self) -> bool {
         self.shared.is_current.load(Ordering::Relaxed) && self.node.outstanding() == 0
     }
 
-    /// How long nothing has to be done, if nothing happens.
+    /// Returns how long the loop may sleep if no event arrives.
     pub(super) fn patience(&self) -> Duration {
         let has_work = self.node.has_work() || !self.events.is_empty() || !self.shared.queue.lock().jobs.is_empty();
         if has_work || self.is_done() {
@@ -223,22 +225,22 @@ impl Runner {
         next.saturating_duration_since(Instant::now())
     }
 
-    /// Waits for something to happen, and tells the node.
+    /// Waits for events and passes them to the node.
     fn gather(&mut self) -> Result<(), Fault> {
         let patience = self.patience();
         self.transport.poll(patience, &mut self.events).map_err(transport_fault)?;
         self.take_in()
     }
 
-    /// Tells the node what happened, what others ask for, and how time passes.
+    /// Passes transport events, queued jobs and elapsed ticks to the node.
     pub(super) fn take_in(&mut self) -> Result<(), Fault> {
-        // One look at the clock: a pause between two would be hidden by the tick below.
+        // Read the clock once: a pause between two reads would be hidden by the tick below.
         let now = Instant::now();
-        // Before anything that came meanwhile, as others may have said who leads now.
+        // Handle a stall before the buffered messages, which may announce a new leader.
         let standstill = now.saturating_duration_since(self.next_tick);
         if standstill >= STANDSTILL && self.shared.options.cluster.is_some() {
             let seconds = standstill.as_secs_f64();
-            tracing::warn!(seconds, "this replica stood still: its disk did not answer, or the process was stopped");
+            tracing::warn!(seconds, "replica stalled: its disk was unresponsive or the process was paused");
             self.node.stood_still();
             self.shared.expiry_guard.require_confirmation();
         }
@@ -259,7 +261,7 @@ impl Runner {
             let missed = (now - self.next_tick).as_millis() / TICK.as_millis();
             let ticks = if is_idle { 1 + missed.min(u128::from(IDLE_TICKS) - 1) as u32 } else { 1 };
             (0..ticks).try_for_each(|_| self.node.tick())?;
-            // What was missed while the disk or another process took its time is not made up for.
+            // Ticks missed because of a slow disk or a busy CPU are skipped.
             self.next_tick = (self.next_tick + ticks * TICK).max(now);
             if self.background.wants_checkpoint() {
                 self.node.free_space();
@@ -355,7 +357,7 @@ impl Runner {
                 Output::Heartbeat { peer, heartbeat } => {
                     if let Some((session, version)) = self.sessions.get(&peer) {
                         let bytes = heartbeat.encode(*version);
-                        // A late one is worth nothing.
+                        // A late heartbeat is useless, so a failed send is not retried.
                         let _ = self.transport.send(peer, *session, Channel::Heartbeat, &bytes, &Bytes::new());
                     }
                 }
@@ -364,8 +366,8 @@ impl Runner {
                 }
                 Output::RefusePeer { peer, known } => {
                     let text = format!(
-                        "replica {peer} comes with a disk from before it lost one (known is {known}): \
-                         start it with an empty data directory"
+                        "rejected replica {peer}: stale data directory (current incarnation is {known}); start it \
+                         with an empty data directory"
                     );
                     if self.refused.insert(peer, known) != Some(known) {
                         tracing::error!("{text}");
@@ -375,8 +377,9 @@ impl Runner {
                     }
                 }
                 Output::Forgot { peer } => tracing::error!(
-                    "replica {peer} no longer has what it had said to be durable: its data directory was put back to an older copy, or its disk \
-                     loses what is written; start it with an empty directory, on a disk that does not"
+                    "replica {peer} has lost data that it reported as durable: its data directory was rolled back to \
+                     an older copy, or its disk loses synced writes; start it with an empty directory on a reliable \
+                     disk"
                 ),
                 Output::Diverged { peer, instance } => tracing::error!(
                     "the log of replica {peer} differs from this replica's at instance {instance}: a data directory was \
@@ -402,7 +405,7 @@ impl Runner {
                 Output::RemoveIncoming(checked) => self.background.push(BackgroundJob::RemoveIncoming(checked)),
                 Output::LeadershipChanged(leadership) => {
                     if self.roster.is_some() {
-                        tracing::info!(?leadership, "who leads has changed");
+                        tracing::info!(?leadership, "leader changed");
                     }
                     *self.shared.cluster_status.lock() = Told::now(self.node.status());
                 }
@@ -411,7 +414,7 @@ impl Runner {
                     *self.shared.cluster_status.lock() = Told::now(self.node.status());
                 }
                 Output::AnswerChange(reply, result) => {
-                    // Who hears of it may ask at once how the members stand.
+                    // Publish first: the client may query the membership as soon as it has the reply.
                     *self.shared.cluster_status.lock() = Told::now(self.node.status());
                     reply(result);
                 }
@@ -434,7 +437,7 @@ impl Runner {
         Ok(())
     }
 
-    /// What reads and people must know before anybody is answered.
+    /// Publishes the progress that readers and statistics must see before any reply is sent.
     fn publish_progress(&self) {
         let shared = &self.shared;
         shared.time_ms.store(self.node.read_time_ms(), Ordering::Release);
@@ -467,7 +470,7 @@ impl Runner {
         }
     }
 
-    /// Tells of the recovery, as long as it goes on.
+    /// Publishes the recovery report if it has changed.
     fn publish_recovery(&mut self) {
         if let Some(report) = self.watch.look(&mut self.node) {
             *self.shared.recovery.lock() = Some(report);

@@ -1,4 +1,4 @@
-//! What the replica's thread is asked for, and the queue in which that waits.
+//! Jobs for the replica thread, and their queue.
 
 use crate::batch::{BatchOutcome, LocalBatch, Refusal};
 use crate::node::{ChangeReply, Passes, Question};
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
 
-/// What is said to whoever asks for a checkpoint, or another membership, of a replica that stops.
+/// The error for a checkpoint request to a replica that is shutting down.
 pub(super) const SHUTTING_DOWN: &str = "the server is shutting down";
 
-/// Receives what became of a batch.
+/// Receives the outcome of a batch.
 pub type BatchReply = Box<dyn FnOnce(BatchOutcome) + Send>;
-/// Receives what became of a checkpoint.
+/// Receives the outcome of a checkpoint.
 pub type CheckpointReply = Box<dyn FnOnce(Result<CheckpointInfo, String>) + Send>;
 
 #[derive(Default)]
@@ -25,21 +25,21 @@ pub(crate) enum Job {
     Batch(Box<LocalBatch>, BatchReply),
     Pin(Box<dyn FnOnce(PinnedCut) + Send>),
     Checkpoint(CheckpointReply),
-    /// The checkpoint that was under way is done, or failed.
+    /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).
     CheckpointDone(Option<CheckpointInfo>),
-    /// Reads of these keys wait until the state is current.
+    /// A linearizable read barrier for a batch of reads.
     Current(Question),
-    /// A checkpoint from another replica was checked.
+    /// A checkpoint received from another replica has been verified.
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
     Sweep(Vec<Bytes>),
-    /// Somebody has met a damaged record.
+    /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),
     Stop,
 }
 
 impl Job {
-    /// For one that the replica does not get to: nothing of it has happened, or will.
+    /// Fails a job that the replica will not run. The job has had no effect and never will.
     pub(super) fn refuse(self) {
         match self {
             Job::Batch(_, reply) => reply(Err(Refusal::ShuttingDown.into())),

@@ -1,5 +1,5 @@
-//! Before a replica can run: which cluster its data directory belongs to, or is going to. One that is alone is a cluster of
-//! one, which nobody else hears of.
+//! Determines at startup which cluster a data directory belongs to, or will join. A standalone server is a cluster of
+//! one without peers.
 
 use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
@@ -18,31 +18,31 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often others are asked what they are.
+/// Interval between discovery requests to the peers.
 const ASK_STEP: Duration = Duration::from_millis(200);
-/// How often it is said who is missing.
+/// Interval between log lines that list the missing peers.
 const SAY_STEP: Duration = Duration::from_secs(10);
-/// Longest value in a cluster, in bytes: with its key, and what else is in the message, it is to fit one.
+/// Maximum value length in a cluster, in bytes. A value must fit in one message with its key and the framing.
 const MAX_VALUE_LEN: u32 = 63 << 20;
 
 /// A replica that knows its cluster.
 pub(super) struct Joined {
     pub(super) membership: Membership,
-    /// What its data directory is made with.
+    /// The options for creating the data directory.
     pub(super) engine: EngineOptions,
-    /// `None` where there is nobody else.
+    /// `None` on a standalone server.
     pub(super) company: Option<Company>,
 }
 
-/// What a replica among others knows of itself.
+/// The identity of a replica within its cluster.
 pub(super) struct Company {
     pub(super) founding: Founding,
-    /// What it tells others about itself.
+    /// The announcement sent to peers during discovery.
     pub(super) announcement: Announcement,
     pub(super) label: Label,
 }
 
-/// A replica that is alone, with a transport that has nobody to talk to.
+/// Sets up a standalone replica, with a transport that has no peers.
 ///
 /// # Errors
 /// The directory belongs to a replica of a cluster.
@@ -51,7 +51,7 @@ pub(super) fn alone(
     root: &Path,
     options: &ReplicaOptions,
 ) -> Result<(Joined, Transport), Fault> {
-    // One that was about to begin a cluster with what it holds, and did not, can still go on alone.
+    // A directory that was about to seed a cluster, but never did, can still run standalone.
     let label = label_of(environment, root)?;
     let is_made = Directory::at(root).has_format(environment)?;
     let is_of_no_cluster =
@@ -59,8 +59,8 @@ pub(super) fn alone(
     if is_of_no_cluster && !is_made {
         drop(Directory::take(environment, root)?);
         return Err(Fault::Refused(format!(
-            "a replica was started on {}, and has not met the others yet: start it with --replica and --cluster; or, as it holds no data, \
-             remove the folder and begin anew",
+            "{} belongs to a replica that has not joined its cluster yet: start it with --replica and --cluster, or \
+             remove the folder, which holds no data",
             root.display()
         )));
     }
@@ -79,25 +79,25 @@ pub(super) fn alone(
     Ok((Joined { membership, engine: options.engine, company: None }, transport.map_err(transport_fault)?))
 }
 
-/// Finds out which cluster a data directory belongs to, and listens for the others. With an empty one, it waits for the other
-/// members.
+/// Determines the cluster of a data directory and starts listening for peers. For an empty directory, blocks until the
+/// other members respond.
 ///
 /// # Errors
-/// The directory belongs to something else, or the settings can't be used.
+/// The directory belongs to another replica or cluster, or the settings are invalid.
 pub(super) fn join(
     environment: &Environment,
     root: &Path,
     options: &ReplicaOptions,
     cluster: &ClusterOptions,
 ) -> Result<(Joined, Transport), Fault> {
-    // The wait for the others can take days. What is found here now must be what the cluster is founded on then.
+    // Lock the directory: the wait can take days, and the cluster must be founded on the contents read now.
     let _held = (!is_of_a_cluster(environment, root)).then(|| Directory::take(environment, root)).transpose()?;
     let (mut label, restored) = read_label(environment, root, cluster)?;
     let max_value_len = restored.map_or(options.engine.max_value_len, |restored| restored.wish.max_value_len);
     if let Some(restored) = restored.filter(|restored| restored.wish.max_value_len > MAX_VALUE_LEN) {
         return Err(Fault::Refused(format!(
-            "{} is of a server that takes values of up to {} MiB; replicas send each other values whole, of up to {} MiB: start it \
-             without --cluster, and copy its keys to a new cluster",
+            "{} comes from a server that accepts values of up to {} MiB, but a cluster supports at most {} MiB: \
+             start it without --cluster, and copy its keys to a new cluster",
             root.display(),
             restored.wish.max_value_len >> 20,
             MAX_VALUE_LEN >> 20
@@ -105,7 +105,7 @@ pub(super) fn join(
     }
     if label.founding.is_none() && max_value_len > MAX_VALUE_LEN {
         return Err(Fault::Refused(format!(
-            "replicas send each other values whole, of up to {} MiB: make the longest value shorter (--max-value-mb)",
+            "a cluster supports values of up to {} MiB: lower --max-value-mb",
             MAX_VALUE_LEN >> 20
         )));
     }
@@ -118,7 +118,7 @@ pub(super) fn join(
         }
         let found = form(root, cluster, formation, &mut transport)?;
         let incarnation = found.next_incarnation(environment.clock.now_ms(), (environment.random)() as u32);
-        // The first one's settings are those of the cluster for good, as soon as its label has them.
+        // Validate the founder's settings now, because they become permanent once the label is written.
         if found.log_file_len.is_none() && restored.is_none() {
             options.engine.check()?;
         }
@@ -128,9 +128,9 @@ pub(super) fn join(
         label.founding = Some(founding);
         if is_other || restored.is_some() && !label.is_founder() {
             return Err(Fault::Refused(format!(
-                "{} was restored, and the other replicas are of a cluster that has begun without that: to come into that one, start \
-                 with an empty folder; to begin a new one, restore the backup for all replicas, and start none of them on its old \
-                 folder",
+                "{} holds a restored backup, but the other replicas belong to a cluster that started without it: to \
+                 join that cluster, start with an empty folder; to create a new one, restore the backup for all \
+                 replicas, and start none of them on its old folder",
                 root.display()
             )));
         }
@@ -141,11 +141,11 @@ pub(super) fn join(
         label.joined = (!label.is_founder() || !begins_at_once).then_some(configuration);
         label::write(environment, root, &label.encode())?;
     }
-    let Some(founding) = label.founding.clone() else { unreachable!("it was just found out") };
+    let Some(founding) = label.founding.clone() else { unreachable!("the founding was set above") };
     let Some(configuration) = label.first_configuration() else {
-        return Err(Fault::Refused("the cluster was founded with members that can't be".into()));
+        return Err(Fault::Refused("the cluster was founded with an invalid member list".into()));
     };
-    // What is wrong with a directory is told by who opens it.
+    // Ignore errors here; the engine reports them when it opens the directory.
     let made = Directory::at(root).read_format(environment).ok().filter(|format| format.stage == Stage::Complete);
     let log_file_len =
         made.map(|format| format.log_file_len).or(label.log_file_len).unwrap_or(options.engine.log_file_len);
@@ -173,7 +173,7 @@ pub(super) fn join(
 }
 
 impl Company {
-    /// The data directory was made: from now on its parts are missed where they are not there.
+    /// Records that the data directory has been created. From then on, missing files are an error.
     pub(super) fn is_made(&mut self, environment: &Environment, root: &Path) -> Result<(), Fault> {
         if self.label.is_made {
             return Ok(());
@@ -190,13 +190,13 @@ fn members(cluster: &ClusterOptions) -> Vec<ReplicaId> {
     members
 }
 
-/// Whether it is known which cluster a data directory is of. If not, a start waits for the others.
+/// Returns whether a data directory already belongs to a cluster. If not, startup waits for the peers.
 pub(super) fn is_of_a_cluster(environment: &Environment, root: &Path) -> bool {
     let label = label::read(environment, root).ok().flatten();
     label.and_then(|label| Label::decode(&label).ok()).is_some_and(|label| label.founding.is_some())
 }
 
-/// A directory's label. Where it can't be read as the directory can't be used at all, the fault says that.
+/// Reads a directory's label. If that fails because the whole directory is unusable, returns that fault instead.
 fn label_of(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, Fault> {
     match label::read(environment, root) {
         Err(fault @ Fault::Corrupt { .. }) => Err(fault),
@@ -208,7 +208,8 @@ fn label_of(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, F
     }
 }
 
-/// A directory's label, and what was restored there if it is not part of a cluster yet: then it must be held.
+/// Reads or creates a directory's label. If the directory has no cluster yet, also returns its restored state; the
+/// caller must then hold the directory lock.
 fn read_label(
     environment: &Environment,
     root: &Path,
@@ -234,21 +235,22 @@ fn read_label(
     let label = Label::decode(&bytes).map_err(|what| Fault::Refused(format!("{shown}: {what}")))?;
     if label.own != cluster.own && label.founding.is_none() {
         return Err(Fault::Refused(format!(
-            "{shown} was last started as replica {}, and now as replica {}: correct --replica; or, as it is of no cluster yet, remove \
-             the folder and begin anew",
+            "{shown} was last started as replica {}, and now as replica {}: correct --replica, or remove the folder, \
+             which has not joined a cluster yet",
             label.own, cluster.own
         )));
     }
     if label.own != cluster.own {
         return Err(Fault::Refused(format!(
-            "{shown} holds the data of replica {}, and this one was started as replica {}: name the right folder or --replica",
+            "{shown} holds the data of replica {}, and this one was started as replica {}: correct the data \
+             directory or --replica",
             label.own, cluster.own
         )));
     }
     if label.is_made && !is_made {
         return Err(Fault::Refused(format!(
-            "{shown}/FORMAT is missing: the data directory was deleted in part; remove all of the folder, and this \
-             replica gets the state from the others"
+            "{shown}/FORMAT is missing: the data directory was partly deleted; remove the whole folder, and this \
+             replica will recover the state from its peers"
         )));
     }
     let is_restored = label.founding.is_none() && is_made;
@@ -256,7 +258,7 @@ fn read_label(
     Ok((label, restored))
 }
 
-/// The settings of the transport to the other replicas.
+/// Returns the options for the peer transport.
 pub(super) fn transport_options(
     environment: &Environment,
     cluster: &ClusterOptions,
@@ -275,19 +277,19 @@ pub(super) fn transport_options(
     })
 }
 
-/// A fault of the transport as a whole.
+/// Converts an error of the whole transport into a fault.
 pub(super) fn transport_fault(error: TransportError) -> Fault {
-    Fault::Refused(format!("the connections to other replicas: {error}"))
+    Fault::Refused(format!("peer transport failed: {error}"))
 }
 
-/// What an empty cluster is founded as.
+/// Returns the parameters for founding an empty cluster.
 fn wish(environment: &Environment, options: &ReplicaOptions) -> Wish {
     let random = || (environment.random)();
     let EngineOptions { segments, max_value_len, .. } = options.engine;
     Wish { cluster: random(), seed: random(), segments, max_value_len }
 }
 
-/// Waits for the other members, until it is known which cluster this is.
+/// Exchanges announcements with the other members until this replica's cluster is known.
 fn form(
     root: &Path,
     cluster: &ClusterOptions,
@@ -299,7 +301,7 @@ fn form(
     let mut troubles: BTreeMap<ReplicaId, String> = BTreeMap::new();
     let mut answered = BTreeSet::new();
     let mut events = Vec::new();
-    tracing::info!(data = %root.display(), "the data directory is of no cluster yet: waiting for the other replicas");
+    tracing::info!(data = %root.display(), "the data directory has no cluster yet: waiting for the other replicas");
     loop {
         if asked.is_none_or(|asked| asked.elapsed() >= ASK_STEP) {
             asked = Some(Instant::now());
@@ -334,7 +336,8 @@ fn form(
     }
 }
 
-/// Why the wait goes on, by who has answered since that was last said, and what was wrong with their answers.
+/// Explains why bootstrap is still waiting, given the peers that answered since the last report and the problems with
+/// their answers.
 fn what_is_awaited(
     members: &[ReplicaId],
     own: ReplicaId,
@@ -348,12 +351,12 @@ fn what_is_awaited(
     let missing: Vec<String> = missing.map(ToString::to_string).collect();
     let why = match missing.is_empty() {
         true => format!(
-            "all answer here, and replica {} must reach them, too: see its log",
+            "all are reachable from here, but replica {} must reach them too: see its log",
             members.first().unwrap_or(&own)
         ),
         false => format!("missing: {}", missing.join(", ")),
     };
-    format!("a new cluster begins when all of its replicas are there; {why}")
+    format!("a new cluster starts once all of its replicas are up; {why}")
 }
 
 #[cfg(test)]
@@ -361,7 +364,7 @@ mod tests {
     use super::{BTreeMap, ReplicaId, what_is_awaited};
 
     #[test]
-    fn who_waits_says_what_for() {
+    fn waiting_message_names_the_cause() {
         let members @ [one, two, three] = [1, 2, 3].map(|number| ReplicaId::new(number).unwrap());
         let troubles = BTreeMap::from([(one, "add it".to_string())]);
         let says = |answered: &[ReplicaId], troubles| {
@@ -371,6 +374,6 @@ mod tests {
         assert!(says(&[], &none).ends_with("missing: 1, 3"));
         assert!(says(&[one, three], &none).contains("replica 1 must reach them"));
         assert_eq!(says(&[one, three], &troubles), "still waiting: add it");
-        assert!(says(&[three], &troubles).ends_with("missing: 1"), "what it said before it went counts no more");
+        assert!(says(&[three], &troubles).ends_with("missing: 1"), "a silent peer's old problem is ignored");
     }
 }

@@ -1,4 +1,5 @@
-//! While a replica reads its disk, sessions with the others are opened: both take about as long.
+//! Opens peer sessions on a separate thread while the replica opens its data directory. The two take about equally
+//! long.
 
 use super::joining::transport_fault;
 use super::spawn;
@@ -9,28 +10,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Events that are kept until somebody takes them. Then it waits, and so do those that send.
+/// Maximum buffered events. At the limit the thread stops polling, which applies backpressure to the senders.
 const MAX_EVENTS: usize = 1024;
-/// The same, for the bytes of their bodies.
+/// Maximum total bytes of buffered message bodies.
 const MAX_BYTES: usize = 64 << 20;
-/// How long one poll waits; it is interrupted when the disk has been read.
+/// Poll timeout. The poll is interrupted once the data directory is open.
 const STEP: Duration = Duration::from_millis(100);
 
-/// A transport, and what has happened at it.
+/// A transport and its buffered events.
 type Met = (Transport, Vec<TransportEvent>);
 
-/// A thread that polls a transport.
+/// The thread that polls the transport during startup.
 pub(super) struct Meeting {
     is_over: Arc<AtomicBool>,
     waker: Waker,
     thread: Option<JoinHandle<Result<Met, TransportError>>>,
 }
 
-/// Where the disk can't be read, nobody takes what happened.
+/// Stops the thread, including when opening the data directory fails and `end` is never called.
 impl Drop for Meeting {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Release);
-        // Else it ends with the next step.
+        // If the wake-up fails, the thread exits after its poll times out.
         let _ = self.waker.wake();
     }
 }
@@ -58,16 +59,16 @@ impl Meeting {
         Ok(Meeting { is_over, waker, thread: Some(thread) })
     }
 
-    /// The transport, and what has happened meanwhile.
+    /// Stops the thread and returns the transport with its buffered events.
     ///
     /// # Errors
-    /// Those of the transport.
+    /// The transport failed.
     pub(super) fn end(mut self) -> Result<Met, Fault> {
         let thread = self.thread.take();
         drop(self);
         let met = thread.and_then(|thread| thread.join().ok());
         let met =
-            met.ok_or_else(|| Fault::Refused("a broken invariant stopped the thread that meets the others".into()))?;
+            met.ok_or_else(|| Fault::Refused("the startup connection thread panicked on a broken invariant".into()))?;
         met.map_err(transport_fault)
     }
 }

@@ -1,10 +1,10 @@
-//! Members as the thread of a replica sees them: whom to talk to, what to tell others, whom to ask who they are.
+//! Membership handling on the replica thread: which peers to connect to, what to announce, and when to run discovery.
 //!
 //! ```text
-//! the node goes over -> new members are talked to at once, those who went for a moment longer: they must hear of it
-//! nobody leads       -> others are asked which members there are; a replica without a vote goes over by that alone,
-//!                       and one that has a vote talks to them, too: it needs a checkpoint of theirs
-//! one has no session -> it is asked, and so hears who the members are
+//! new configuration    -> connect to new members at once; keep removed ones briefly, so that they learn of it
+//! no leader            -> ask peers for their configuration; a non-voting replica adopts it directly, and a voting
+//!                         one connects to its members too, because it needs a checkpoint from them
+//! peer without session -> run discovery with it, which also tells it the configuration
 //! ```
 
 use super::cluster::Runner;
@@ -21,21 +21,21 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long those who are no members any more are talked to.
+/// How long connections to removed members are kept.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How often others are asked which members there are, where nobody leads or they have no session.
+/// Interval between discovery requests while there is no leader or a peer has no session.
 const ASK_STEP: Duration = Duration::from_secs(1);
 
-/// What is known of the members.
+/// The replica thread's view of the membership.
 pub(super) struct Roster {
     announcement: Announcement,
     label: Label,
-    /// The latest members that others have told of, of which this replica is one.
+    /// The newest configuration announced by a peer that includes this replica.
     told: Option<Configuration>,
-    /// Until when those who went are talked to; whom to talk to is looked at then.
+    /// When to recompute the peer list and drop removed members.
     farewell: Option<Instant>,
     asked: Instant,
-    /// An addition that waits for the check of its new replica.
+    /// An addition that is waiting for the probe of the new replica.
     addition: Option<(Probe, MembershipChange, ChangeReply)>,
 }
 
@@ -47,11 +47,12 @@ impl Roster {
 }
 
 impl Replica {
-    /// Changes the members; `reply` is called when that is in force here, or with why it is not.
+    /// Changes the membership. `reply` is called once the change is in force on this replica, or with the reason that
+    /// it is not.
     pub fn change_members(&self, change: MembershipChange, reply: ChangeReply) {
         if !self.is_among_others() {
             return reply(Err(WriteError::rejected(
-                "a single replica has no members: a cluster begins with --replica and --cluster",
+                "a single replica has no members: start a cluster with --replica and --cluster",
             )));
         }
         if let Err(Job::ChangeMembers(_, reply)) = self.shared.push(Job::ChangeMembers(change, reply)) {
@@ -61,7 +62,8 @@ impl Replica {
 }
 
 impl Runner {
-    /// How this replica reaches the members: where it was told, and by the hint of whoever added them elsewhere.
+    /// Returns each member's address: from the local settings if present, otherwise from the request that added the
+    /// member.
     fn addresses(&self) -> BTreeMap<ReplicaId, String> {
         self.addresses_of(self.node.configuration())
     }
@@ -74,33 +76,35 @@ impl Runner {
         configuration.members().iter().map(|member| (*member, address(*member))).collect()
     }
 
-    /// The same of members that this replica has yet to go over to: those that it knows may all be gone.
+    /// Returns the addresses in a newer configuration that this replica has not switched to yet. All members of its
+    /// current one may be gone.
     fn later_addresses(&self, roster: &Roster) -> BTreeMap<ReplicaId, String> {
         let later = roster.told.as_ref().filter(|told| told.id() > self.node.configuration().id());
         later.map(|later| self.addresses_of(later)).unwrap_or_default()
     }
 
-    /// Where the settings have a replica.
+    /// Returns a replica's address from the local settings.
     fn told_address(&self, replica: ReplicaId) -> Option<&String> {
         self.shared.options.cluster.as_ref()?.peers.get(&replica)
     }
 
-    /// A replica that comes in is one of those that a majority is counted of at once, so a slip of the pen must not make one that nobody can start.
+    /// Validates and starts a membership change. A new member counts toward the quorum immediately, so a typo must not
+    /// add one that cannot be started.
     pub(super) fn change_members(&mut self, change: MembershipChange, reply: ChangeReply) {
         if let MembershipChange::Add { replica, address } = &change
             && let Some((taken, _)) =
                 self.addresses().iter().find(|(other, known)| *other != replica && *known == address)
         {
             return reply(Err(WriteError::rejected(format!(
-                "{address} is the address of replica {taken}: name the one where replica {replica} listens"
+                "{address} is the address of replica {taken}: use the address that replica {replica} listens on"
             ))));
         }
         if let MembershipChange::Add { replica, address } = &change
             && let Some(told) = self.told_address(*replica).filter(|told| *told != address)
         {
             return reply(Err(WriteError::rejected(format!(
-                "this replica was started with {replica}={told} in --cluster, and would look for replica {replica} there: start the \
-                 replicas again with the new address, one after the other, or give the new one a number that is not in their lists"
+                "this replica was started with {replica}={told} in --cluster, and would look for replica {replica} \
+                 there: restart the replicas one at a time with the new address, or give the new replica an unused id"
             ))));
         }
         let (MembershipChange::Add { replica, address }, Some(roster), Some(cluster)) =
@@ -121,26 +125,27 @@ impl Runner {
         }
     }
 
-    /// The members have changed, or this replica has just started.
+    /// Updates the announcement and the peer list after a membership change or at startup.
     pub(super) fn members_changed(&mut self, configuration: &Configuration) {
         let Some(roster) = &mut self.roster else { return };
         self.shared.statistics.is_removed.store(self.node.is_removed(), Ordering::Relaxed);
         roster.announcement.configuration = Some(configuration.clone());
         self.transport.set_discovery(roster.announcement.encode());
         roster.farewell = Some(Instant::now() + FAREWELL);
-        // What was said to those who went is still on its way.
+        // Keep removed members for now, because messages to them are still in flight.
         let mut addresses = self.transport.peers();
         addresses.extend(self.addresses());
         let own = self.shared.options.cluster.as_ref().map(|cluster| cluster.own);
         for (member, _) in self.addresses().iter().filter(|(it, address)| address.is_empty() && Some(**it) != own) {
             tracing::error!(
-                "replica {member} is a member, and its address is not known here: start this one with {member}=HOST:PORT in --cluster"
+                "replica {member} is a member, but its address is unknown: restart this replica with \
+                 {member}=HOST:PORT in --cluster"
             );
         }
         self.transport.set_peers(addresses);
     }
 
-    /// Looks at the time.
+    /// Runs the periodic membership work: finished probes, peer list updates and discovery.
     pub(super) fn tick_roster(&mut self) {
         let now = Instant::now();
         let Some(mut roster) = self.roster.take() else { return };
@@ -159,7 +164,7 @@ impl Runner {
             addresses.extend(self.addresses());
             addresses.retain(|peer, _| !self.node.is_removed() || awaited.contains(peer));
             self.transport.set_peers(addresses);
-            // After a start it knows only later whether it can be of help.
+            // Keep checking: a removed replica that has just started learns only later whether peers still need it.
             roster.farewell = self.node.is_removed().then(|| now + FAREWELL);
         }
         let incarnations = self.node.known_incarnations();
@@ -179,13 +184,14 @@ impl Runner {
         self.roster = Some(roster);
     }
 
-    /// Another replica told about itself.
+    /// Handles a peer's announcement.
     pub(super) fn discovered(&mut self, peer: ReplicaId, blob: &[u8]) -> Result<(), Fault> {
         let (Ok(announcement), Some(roster)) = (Announcement::decode(blob), &mut self.roster) else { return Ok(()) };
         let is_same = announcement.founding.is_some() && announcement.founding == roster.announcement.founding;
         let Some(configuration) = announcement.configuration.filter(|_| is_same) else { return Ok(()) };
         if self.node.discovered(peer, &configuration) {
-            // The next start must not go back to what is over: it would find frames of members that it doesn't know.
+            // Persist the configuration. A restart with the old one would find WAL frames of members that it does not
+            // know.
             roster.label.joined = Some(configuration.clone());
             let engine = &self.shared.engine;
             label::write(engine.environment(), engine.directory().root(), &roster.label.encode())?;

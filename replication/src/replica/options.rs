@@ -1,4 +1,4 @@
-//! How a replica works, and its place among others.
+//! Replica and cluster settings.
 
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
@@ -10,43 +10,44 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How a replica works.
+/// The settings of a replica.
 #[derive(Debug, Clone)]
 pub struct ReplicaOptions {
-    /// What a new data directory is made with.
+    /// The options for creating a new data directory.
     pub engine: EngineOptions,
-    /// Bytes of log after which a checkpoint is taken.
+    /// WAL bytes after which a checkpoint is taken.
     pub checkpoint_log_bytes: u64,
     /// Time after which a checkpoint is taken if anything was written.
     pub checkpoint_interval: Duration,
-    /// How commands that don't conflict are found.
+    /// The parallelizer, which finds commands that do not conflict.
     pub scheduler: Kind,
-    /// How many threads execute them, the one that orders them among these; with none or one, that one does it alone, in order.
+    /// The number of executing threads, including the replica thread. With 0 or 1, the replica thread executes
+    /// sequentially.
     pub workers: usize,
-    /// Whether each of these threads stays on one processor.
+    /// Whether to pin each worker to one CPU.
     pub pin_workers: bool,
-    /// How it comes back.
+    /// The recovery mode.
     pub recovery: RecoveryMode,
-    /// Bytes a second that the scrubber reads; 0 for none.
+    /// The scrubber's read rate in bytes per second; 0 disables it.
     pub scrub_bytes_per_second: u64,
-    /// The other replicas; `None` for one that is alone.
+    /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterOptions>,
 }
 
-/// A replica's place among others.
+/// The settings of a cluster member.
 #[derive(Clone)]
 pub struct ClusterOptions {
-    /// Which one it is.
+    /// This replica's id.
     pub own: ReplicaId,
-    /// Where it listens for the others.
+    /// The address to listen on for peers.
     pub listen: SocketAddr,
-    /// How it reaches the others, as `HOST:PORT`; who they are is the membership of a new cluster.
+    /// The peers' addresses, as `HOST:PORT`. For a new cluster, this also defines the membership.
     pub peers: BTreeMap<ReplicaId, String>,
-    /// What members prove to each other that they know. Without one, they talk on loopback addresses alone.
+    /// The shared secret that authenticates members. Without one, only loopback addresses are allowed.
     pub secret: Option<Vec<u8>>,
-    /// How long a client waits for a majority before it gets an error.
+    /// How long a client waits for a quorum before it gets an error.
     pub request_timeout: Duration,
-    /// What it speaks with the others: [`WireVersions::OWN`], but in tests.
+    /// The supported wire versions: [`WireVersions::OWN`], except in tests.
     pub versions: WireVersions,
 }
 

@@ -1,4 +1,5 @@
-//! What a data directory holds that is not part of a cluster yet: with the state of a backup it can become one.
+//! Inspects a data directory that has not joined a cluster yet. One that holds a restored backup can seed a new
+//! cluster.
 
 use super::joining::is_of_a_cluster;
 use crate::encoding::extend;
@@ -11,10 +12,10 @@ use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
 use std::path::Path;
 
-/// Whether a directory is as a restore left it: it has joined no cluster, and nothing was written to it.
+/// Returns whether a directory is as a restore left it: it has joined no cluster, and nothing was written to it.
 ///
 /// # Errors
-/// It is corrupt; IO errors.
+/// The directory is corrupt, or an IO operation failed.
 pub(crate) fn is_unused_restore(environment: &Environment, directory: &Directory) -> Result<bool, Fault> {
     let manifest = newest_checkpoint(environment, directory)?;
     Ok(manifest.instance > Instance::ZERO
@@ -23,10 +24,10 @@ pub(crate) fn is_unused_restore(environment: &Environment, directory: &Directory
         && DependencyLog::read(environment, directory.root())?.batches.is_empty())
 }
 
-/// The state in a directory that was restored, and that nobody has used since.
+/// Describes the state in a restored directory that has not been used since.
 ///
 /// # Errors
-/// Somebody has, or it is half restored; faults of the disk.
+/// The directory has been used or is only partly restored, or an IO operation failed.
 pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Restored, Fault> {
     let directory = Directory::at(root);
     if directory.read_format(environment)?.stage != Stage::Complete {

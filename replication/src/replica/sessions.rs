@@ -1,4 +1,4 @@
-//! The sessions with others, as the thread of a replica looks after them.
+//! Peer session handling on the replica thread.
 
 use super::cluster::Runner;
 use crate::node::Channel as NodeChannel;
@@ -19,16 +19,17 @@ impl Runner {
             NodeChannel::Control => Channel::Control,
             NodeChannel::Payload => Channel::Payload,
         };
-        // On a slow line a payload is asked for while it comes. Each copy would make the next one later, and be asked for longer.
+        // On a slow link, a peer requests a payload again while it is still in transit. Each duplicate would delay the
+        // next payload and cause more requests.
         if wire == Channel::Payload && self.transport.is_sending(peer, wire, body) {
             return;
         }
         match (self.transport.send(peer, session, wire, head, body), channel) {
             (Sent::Buffered | Sent::NoSession, _) => {}
-            // A payload that is missing is asked for.
+            // The peer requests any payload that it is missing.
             (Sent::Full, NodeChannel::Payload) => {}
             (Sent::Full, NodeChannel::Control) => {
-                self.transport.give_up_session(peer, session, "it takes too long to take what is sent to it");
+                self.transport.give_up_session(peer, session, "the send queue is full: the peer reads too slowly");
             }
             (Sent::TooLong, _) => {
                 tracing::error!(%peer, len = head.len() + body.len(), "a message is too long to be sent")
@@ -36,11 +37,11 @@ impl Runner {
         }
     }
 
-    /// A replica that can write nothing takes part in nothing: the others must see that.
+    /// Ends all sessions if the replica cannot write, so that its peers see that it is not participating.
     pub(super) fn leave_others_alone_if_stalled(&mut self) {
         if self.node.is_stalled() {
             let own = self.shared.options.cluster.as_ref().map_or(ReplicaId::FIRST, |cluster| cluster.own);
-            self.end_sessions(&format!("the disk of replica {own} is full: it takes part again when there is room"));
+            self.end_sessions(&format!("the disk of replica {own} is full: it rejoins when space is available"));
         }
     }
 
@@ -50,7 +51,8 @@ impl Runner {
         }
     }
 
-    /// Nothing is asked for again, and no donor given up, while it is coming: on a slow line a large value takes a while.
+    /// Tells the node about transfers in progress, so that it neither repeats requests nor abandons a donor while a
+    /// large value crosses a slow link.
     pub(super) fn look_at_lines(&mut self) {
         for peer in self.sessions.keys() {
             if self.transport.take_is_busy(*peer, Channel::Payload) {

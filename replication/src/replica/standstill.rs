@@ -1,11 +1,11 @@
-//! Whether the thread that works for a replica gets on. It writes the log itself, so a disk that does not answer holds it up, and nobody is left to tell its clients:
-//! those who talk to them look here.
+//! Stall detection for the replica thread. The thread writes the WAL itself, so an unresponsive disk blocks it and it
+//! cannot fail its own requests. The threads that serve clients check for a stall here.
 
 use super::{Replica, Shared};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// When the thread took its last turn, in milliseconds of a clock that only goes on; 0 before the first.
+/// When the thread last ran a turn, in milliseconds of a monotonic clock; 0 before the first turn.
 #[derive(Default)]
 pub(super) struct Pulse(AtomicU64);
 
@@ -14,14 +14,15 @@ impl Shared {
         self.engine.environment().clock.elapsed().as_millis() as u64
     }
 
-    /// The thread takes a turn.
+    /// Records that the thread is running a turn.
     pub(super) fn beats(&self) {
         self.pulse.0.store(self.elapsed_ms().max(1), Ordering::Relaxed);
     }
 }
 
 impl Replica {
-    /// For how long a replica among others has done nothing. It is some milliseconds, unless its disk does not answer, or the process was stopped.
+    /// Returns the time since a cluster member's event loop last ran. This is a few milliseconds unless the disk is
+    /// unresponsive or the process was paused.
     pub fn stands_still_for(&self) -> Duration {
         match self.shared.pulse.0.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -29,13 +30,13 @@ impl Replica {
         }
     }
 
-    /// The same, if it is longer than its clients are to wait.
+    /// Returns the duration of the current stall if it exceeds the request timeout.
     pub fn keeps_clients_waiting(&self) -> Option<Duration> {
         let patience = self.request_timeout()?;
         Some(self.stands_still_for()).filter(|duration| *duration > patience)
     }
 
-    /// How long clients are to wait; a single server lets them wait as long as it takes.
+    /// Returns the request timeout; `None` on a standalone server, whose clients wait indefinitely.
     pub fn request_timeout(&self) -> Option<Duration> {
         Some(self.shared.options.cluster.as_ref()?.request_timeout)
     }

@@ -1,4 +1,5 @@
-//! How a recovery goes on, for people: what was missed, how much of it is executed, when the first request was answered.
+//! Tracks recovery progress for operators: what was missed, how much of it is executed, and when the first request was
+//! answered.
 
 use crate::node::{Node, SMALL_BACKLOG};
 use crate::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
@@ -7,17 +8,18 @@ use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Between two looks at how fast it goes.
+/// Interval between rate samples.
 const STEP: Duration = Duration::from_millis(250);
-/// Looks that the time left goes by: a replay's pace differs by a factor of three from one to the next.
+/// Samples used to estimate the time left. The replay rate varies by a factor of three between samples.
 const LOOKS: usize = 16;
 
-/// How the backlog went of late: when, and how many batches waited. What is decided meanwhile is in it, so that it falls by what is gained.
+/// Recent backlog samples: the time and the number of pending batches. Newly decided batches count too, so the backlog
+/// falls at the net catch-up rate.
 #[derive(Default)]
 struct Backlog(VecDeque<(Duration, u64)>);
 
 impl Backlog {
-    /// Notes how it stands; the time until little is left, unless it has hardly fallen.
+    /// Records a sample and returns the estimated time until the backlog is small, or `None` if it has barely fallen.
     fn time_left(&mut self, now: Duration, batches: u64) -> Option<Duration> {
         if self.0.len() == LOOKS {
             self.0.pop_front();
@@ -29,19 +31,19 @@ impl Backlog {
     }
 }
 
-/// Watches a replica from the start of its process until it is up to date, and again whenever it is far behind.
+/// Tracks a replica from process start until it is up to date, and again whenever it falls far behind.
 pub(super) struct Watch {
     began: Instant,
     report: RecoveryReport,
-    /// What must be executed; known once a leader is.
+    /// The last old instance; known once there is a leader.
     target: Option<Instance>,
     from: Instance,
-    /// When it was last looked how fast it goes; how many batches were executed then, and how many bytes had come.
+    /// The last rate sample: its time, the batches executed and the bytes received.
     looked: (Instant, u64, u64),
     backlog: Backlog,
     /// When the hand-off of this cut began.
     handing: Option<(Instance, Instant)>,
-    /// The first answer, as far as it was told of.
+    /// The value of `first_answer` in the last published report.
     told_answer: Option<Duration>,
 }
 
@@ -62,16 +64,16 @@ impl Watch {
         }
     }
 
-    /// A request was answered.
+    /// Records that a request was answered.
     pub(super) fn answered(&mut self) {
         if self.report.first_answer.is_none() {
             let elapsed = self.began.elapsed();
             self.report.first_answer = Some(elapsed);
-            tracing::info!(ms = elapsed.as_millis() as u64, "the first request since the start is answered");
+            tracing::info!(ms = elapsed.as_millis() as u64, "first request answered");
         }
     }
 
-    /// Looks at the node; what is to be told, if that is something new.
+    /// Samples the node and returns a report if there is anything new to publish.
     pub(super) fn look(&mut self, node: &mut Node) -> Option<RecoveryReport> {
         let handoff = node.handoff().filter(|it| !it.is_done || it.instance > self.from);
         let transfer = node.transfer().filter(|it| it.installation.is_none() || self.report.transfer.is_some());
@@ -95,18 +97,19 @@ impl Watch {
             self.target = Some(target);
             self.report.old_batches = old;
             self.report.state = RecoveryState::CatchingUp;
-            // Until now nobody could say what there is to do.
+            // Start measuring the rate now that the target is known.
             (self.looked.0, self.looked.1) = (now, executed);
             let ms = self.began.elapsed().as_millis() as u64;
             if old > 0 {
-                tracing::info!(old_batches = old, ms, "it is known what the checkpoint does not have");
+                tracing::info!(old_batches = old, ms, "dependency log loaded");
             }
         }
         self.report.since_start = now - self.began;
         (self.report.handoff, self.report.transfer) = (handoff, transfer);
         self.report.fallback = node.fallback();
         if let Some(target) = self.target {
-            // Some of what was executed from the end may be behind it.
+            // Newest-first replay may have counted batches beyond the target, so at least one is left until it is
+            // settled.
             let left = target.get().saturating_sub(executed).max(u64::from(node.settled() < target));
             let (here, all) = handoff.filter(|it| !it.is_done).map_or((0, 1), |it| it.segments);
             self.report.left_batches = (left * all.saturating_sub(here)).div_ceil(all);
@@ -119,7 +122,7 @@ impl Watch {
                 let download =
                     transfer.filter(|it| it.installation.is_none()).and_then(|it| left_of(it.download, it.bytes));
                 self.report.time_left = if gets_state {
-                    // The leap that it makes then says nothing of how the rest goes.
+                    // The jump at the end of a state transfer says nothing about the replay rate.
                     self.backlog = Backlog::default();
                     download.or_else(|| self.handoff_left(now))
                 } else {
@@ -144,7 +147,7 @@ impl Watch {
         Some(self.report.clone())
     }
 
-    /// How long the hand-off will take that goes on, by the segments that are here and the time that it took.
+    /// Estimates the time left in the current hand-off from the segments received and the time elapsed.
     fn handoff_left(&mut self, now: Instant) -> Option<Duration> {
         let handoff = self.report.handoff.filter(|handoff| !handoff.is_done)?;
         let began = match self.handing {
@@ -155,12 +158,12 @@ impl Watch {
     }
 }
 
-/// How far a node has got, for counting batches.
+/// Returns the instance from which the node's backlog is counted.
 fn progress_of(node: &Node) -> Instance {
     backlog_start(node.settled(), node.configuration().start())
 }
 
-/// The time that is left of something of which so many parts of all are done after a time.
+/// Extrapolates the time left for a task that completed `done` of `all` parts in `elapsed`.
 fn left_of(elapsed: Duration, (done, all): (u64, u64)) -> Option<Duration> {
     (done > 0).then(|| elapsed.mul_f64(all.saturating_sub(done) as f64 / done as f64))
 }
@@ -171,14 +174,14 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_time_left_goes_by_what_is_done() {
+    fn time_left_extrapolates_from_progress() {
         let after = Duration::from_secs(3);
         assert_eq!(left_of(after, (0, 256)), None);
         assert_eq!(left_of(after, (64, 256)), Some(Duration::from_secs(9)));
         assert_eq!(left_of(after, (256, 256)), Some(Duration::ZERO));
     }
 
-    /// What is said after each second, in seconds, of so many batches more than a small backlog.
+    /// Returns the estimate in seconds after each one-second sample. Samples are batches in excess of a small backlog.
     fn told(batches: impl IntoIterator<Item = u64>) -> Vec<Option<u64>> {
         let mut backlog = Backlog::default();
         let mut look = |(second, batches)| backlog.time_left(Duration::from_secs(second), SMALL_BACKLOG + batches);
@@ -186,15 +189,15 @@ mod tests {
     }
 
     #[test]
-    fn the_time_left_goes_by_what_is_gained_on_the_others() {
+    fn time_left_follows_net_catch_up_rate() {
         assert_eq!(told([9000, 10_000, 9000, 8000, 0]), [None, None, Some(9), Some(8), Some(0)]);
-        // One slow second is no reason to promise an hour.
+        // One slow second must not raise the estimate to an hour.
         assert_eq!(told([10_000, 8000, 6000, 5998])[3], Some(4));
         assert_eq!(told([50_000, 49_997, 50_100, 60_000]), [None; 4]);
     }
 
     #[test]
-    fn who_gains_no_more_promises_nothing() {
+    fn no_estimate_without_progress() {
         let told = told(std::iter::once(20_000).chain([10_000; LOOKS]));
         assert_eq!((told[1], told[LOOKS]), (Some(1), None));
     }

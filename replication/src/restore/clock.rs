@@ -129,7 +129,7 @@ mod tests {
     use super::shift;
 
     #[test]
-    fn a_shifted_deadline_never_becomes_permanent_or_overflows() {
+    fn shifted_deadline_never_becomes_permanent_or_overflows() {
         assert_eq!(shift(5000, -2000), 3000);
         assert_eq!((shift(5000, -5000), shift(5000, i64::MIN)), (1, 1));
         assert_eq!(shift(5000, i64::MAX), i64::MAX.cast_unsigned());

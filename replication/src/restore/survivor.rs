@@ -44,7 +44,7 @@ pub struct ReplayReport {
     pub batches: u64,
     /// Their commands.
     pub commands: u64,
-    /// Those of the batches that the survivor did not know to be decided.
+    /// The number of replayed batches that the survivor did not know to be decided.
     pub undecided: u64,
     /// Batches that were skipped as duplicates (O3).
     pub duplicates: u64,
@@ -72,7 +72,7 @@ pub struct Loss {
 pub enum LossCause {
     /// It was receiving the state from another replica.
     UnfinishedHandoff,
-    /// It has not got the next entry, or that entry's commands.
+    /// The next entry or its payload is missing.
     Gap,
     /// A file is corrupt or missing.
     Damage(Fault),
@@ -104,7 +104,7 @@ struct Batch {
 pub(super) struct Survivor {
     files: LogFiles,
     batches: Vec<Batch>,
-    /// Where execution stands after them.
+    /// The execution progress after the batches.
     progress: Progress,
     report: ReplayReport,
 }
@@ -196,7 +196,7 @@ impl Survivor {
         }
     }
 
-    /// Where execution stands after the replay.
+    /// Returns the execution progress after the replay.
     pub(super) fn progress(&self) -> Progress {
         self.progress.clone()
     }
@@ -247,7 +247,7 @@ impl AcceptedLog {
             configuration: configuration.id(),
             is_single_server: configuration.members().len() == 1,
             payloads: HashMap::new(),
-            // A replica that joined later members lacks everything before their start.
+            // A replica that joined a later configuration lacks everything before that configuration's start.
             decided: checkpoint.max(configuration.start()),
             highest: checkpoint,
             end: None,
@@ -269,7 +269,8 @@ impl AcceptedLog {
         }
         let last = frame.suffix.as_ref().map(|suffix| suffix.after.get().saturating_add(suffix.entries.len() as u64));
         self.highest = last.and_then(Instance::new).into_iter().fold(self.highest.max(frame.decided), Ord::max);
-        // Another replica's state took the place of entries that this one had not seen decided. That state is not in the checkpoint.
+        // A snapshot from another replica replaced entries that this one had not seen decided, and the checkpoint does
+        // not include it.
         if frame.configuration == self.configuration && frame.base > self.decided && !self.is_single_server {
             self.end.get_or_insert(LossCause::Gap);
         }
@@ -291,7 +292,8 @@ fn read_commands(
     batch::commands(header, &reader.read(payload)?.into()).map_err(|what| log::damaged(files, payload, what))
 }
 
-/// Tells lost data from data that this process merely can't get at: `--accept-data-loss` must not drop writes because of a permission or a limit.
+/// Distinguishes lost data from data that this process merely cannot access: `--accept-data-loss` must not drop writes
+/// because of a permission or a resource limit.
 fn as_damage(fault: Fault) -> Result<LossCause, Fault> {
     match &fault {
         Fault::Corrupt { .. } | Fault::Refused(_) => Ok(LossCause::Damage(fault)),
@@ -302,7 +304,7 @@ fn as_damage(fault: Fault) -> Result<LossCause, Fault> {
     }
 }
 
-/// The folder of the newest checkpoint with an intact manifest, and the newer ones with what is wrong with them.
+/// Returns the folder of the newest checkpoint with an intact manifest, and the newer checkpoints with their faults.
 fn newest_usable_checkpoint(
     environment: &Environment,
     directory: &Directory,

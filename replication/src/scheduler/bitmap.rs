@@ -1,32 +1,34 @@
-//! The paper's scheme (section IV): a bitmap of the keys for each batch, and for each worker a sequence of batches, `c_seq`,
-//! with the union of their bitmaps, `c_map`. O(workers x bits) for each batch.
+//! The paper's bitmap parallelizer (section IV, "Dependency handling in PSMR", and figure 3(d)). Each batch has a
+//! bitmap of its keys. Each worker has a queue of batches, `c_seq`, and the union of their bitmaps, `c_map`. Admitting
+//! a batch costs O(workers x bits).
 //!
-//! A batch that meets no worker's map goes to the worker with the least to do. One that meets some goes to the end of all
-//! of their sequences; when it has come to the head of each, one of them executes it, while the others stand still. A
-//! batch that is done leaves its sequences, and their maps are made again from what is left in them.
+//! A batch that intersects no worker's map goes to the least loaded worker. Otherwise it is appended to the queue of
+//! every worker whose map it intersects. When it reaches the head of all those queues, one of the workers executes it
+//! while the others wait. A completed batch is removed from its queues, and their maps are recomputed from the
+//! remaining batches.
 //!
-//! The map doesn't tell reads from writes, and two keys may have the same bit: some batches wait that needn't.
+//! Bitmaps do not distinguish reads from writes, and two keys can share a bit, so some batches wait unnecessarily.
 
 use super::{BatchNumber, Footprints, LastAdmitted, Scheduler, Unit};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Words that are compared before a look at the result: enough to use the processor's wide registers.
+/// Words compared between early-exit checks: enough for the compiler to use SIMD registers.
 const STRIDE: usize = 32;
 
-/// Which keys a batch touches: a bit for the digest's remainder.
+/// The keys that a batch accesses. Each key sets the bit at its digest modulo the bitmap size.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bitmap {
     words: Box<[u64]>,
 }
 
 impl Bitmap {
-    /// No keys, of `bits`, at least one.
+    /// Creates an empty bitmap of `bits` bits (at least one).
     pub fn empty(bits: u32) -> Bitmap {
         Bitmap { words: vec![0; (bits.max(1) as usize).div_ceil(64)].into() }
     }
 
-    /// The keys of a batch; all of them where a command is over everything.
+    /// Creates the bitmap of a batch. A global command sets every bit.
     pub fn of(footprints: &Footprints, bits: u32) -> Bitmap {
         let mut bitmap = Bitmap::empty(bits);
         if !footprints.everything().is_empty() {
@@ -39,7 +41,7 @@ impl Bitmap {
         bitmap
     }
 
-    /// Whether both have a bit, both of the same size.
+    /// Returns whether two bitmaps of the same size intersect.
     pub fn meets(&self, other: &Bitmap) -> bool {
         let strides = self.words.chunks(STRIDE).zip(other.words.chunks(STRIDE));
         strides
@@ -47,31 +49,31 @@ impl Bitmap {
             .any(|(left, right)| left.iter().zip(right).fold(0, |common, (left, right)| common | (left & right)) != 0)
     }
 
-    /// Adds the bits of another one of the same size.
+    /// Adds the bits of another bitmap of the same size.
     pub fn add(&mut self, other: &Bitmap) {
         self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word |= other);
     }
 }
 
-/// A batch that is not done.
+/// A pending batch.
 #[derive(Debug)]
 struct Entry {
     batch: BatchNumber,
     count: u32,
     bitmap: Arc<Bitmap>,
-    /// Workers that have it in their sequences.
+    /// The workers that have the batch in their queues.
     involved: Vec<u32>,
     has_begun: bool,
 }
 
-/// What a worker has to do.
+/// One worker's queue.
 #[derive(Debug)]
 struct Worker {
-    /// Places of batches, in the order in which it takes them: the paper's `c_seq`.
+    /// Indexes into `entries`, in execution order: the paper's `c_seq`.
     sequence: VecDeque<u32>,
     /// The union of their bitmaps: the paper's `c_map`.
     map: Bitmap,
-    /// Commands in them.
+    /// The number of commands in the queued batches.
     load: usize,
 }
 
@@ -87,7 +89,7 @@ pub struct BitmapScheduler {
 }
 
 impl BitmapScheduler {
-    /// For so many workers, with bitmaps of so many bits.
+    /// Creates a parallelizer for `workers` workers, with bitmaps of `bits` bits.
     pub fn new(workers: usize, bits: u32) -> BitmapScheduler {
         let worker = || Worker { sequence: VecDeque::new(), map: Bitmap::empty(bits), load: 0 };
         BitmapScheduler {
@@ -100,11 +102,11 @@ impl BitmapScheduler {
         }
     }
 
-    /// Like [`admit`](Scheduler::admit), for so many commands whose bitmap was made elsewhere: in the paper the proxy
-    /// makes it.
+    /// Like [`admit`](Scheduler::admit), for a batch of `count` commands with a precomputed bitmap. In the paper, the
+    /// proxy computes it.
     ///
     /// # Panics
-    /// If the batch's number is not above the one before, or the bitmap has another size.
+    /// If `batch` is not greater than the previous batch number, or the bitmap has a different size.
     pub fn admit_prepared(&mut self, batch: BatchNumber, count: usize, bitmap: Arc<Bitmap>) {
         self.last.admit(batch);
         if count == 0 {
@@ -112,7 +114,7 @@ impl BitmapScheduler {
         }
         assert!(self.workers.iter().all(|worker| worker.map.words.len() == bitmap.words.len()), "bitmaps of one size");
         let numbered = || (0_u32..).zip(&self.workers);
-        // The map of a worker that has nothing to do is empty.
+        // An idle worker's map is empty, so skip the comparison.
         let meets = |worker: &Worker| !worker.sequence.is_empty() && worker.map.meets(&bitmap);
         let mut involved: Vec<u32> = numbered().filter(|(_, worker)| meets(worker)).map(|(number, _)| number).collect();
         if involved.is_empty() {
@@ -151,11 +153,11 @@ impl Scheduler for BitmapScheduler {
 
     fn complete(&mut self, unit: Unit) {
         let Some(entry) = self.entries[unit.handle as usize].take() else {
-            panic!("E1: what has begun is completed");
+            panic!("E1: only a started unit is completed");
         };
         for number in &entry.involved {
             let worker = &mut self.workers[*number as usize];
-            assert_eq!(worker.sequence.pop_front(), Some(unit.handle), "E1: what has begun is at the head");
+            assert_eq!(worker.sequence.pop_front(), Some(unit.handle), "E1: a started batch is at the queue's head");
             worker.load -= unit.commands.count;
             worker.map.words.fill(0);
             for place in &worker.sequence {
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn bitmaps_meet_where_they_share_a_bit() {
+    fn bitmaps_intersect_on_shared_bit() {
         let bitmap = |digests: &[u32]| Bitmap::of(&writes(digests), 10_000);
         assert!(bitmap(&[1, 9_999]).meets(&bitmap(&[5, 9_999])) && bitmap(&[7]).meets(&bitmap(&[10_007])));
         assert!(!bitmap(&[1, 2]).meets(&bitmap(&[3, 66])));
@@ -213,9 +215,10 @@ mod tests {
         assert!(Bitmap::of(&everything, 10_000).meets(&bitmap(&[4_321])));
     }
 
-    /// The paper's figure 3(d): batches without conflicts are spread, one that meets two workers waits for both.
+    /// The paper's figure 3(d): independent batches are spread out, and one that conflicts with two workers waits for
+    /// both.
     #[test]
-    fn batches_go_where_the_paper_sends_them() {
+    fn assignment_matches_paper_figure_3d() {
         let mut scheduler = BitmapScheduler::new(3, 1_000);
         let mut admit = |number, digests: &[u32]| scheduler.admit(BatchNumber::new(number), &writes(digests));
         admit(1, &[1, 2]);
@@ -226,15 +229,15 @@ mod tests {
             scheduler.workers.iter().map(|worker| worker.sequence.iter().copied().collect()).collect();
         assert_eq!(sequences, [vec![0, 2], vec![1, 2], vec![3]]);
         let first = scheduler.next_ready(0, 1).unwrap();
-        assert!(scheduler.next_ready(0, 1).is_none(), "it has begun");
+        assert!(scheduler.next_ready(0, 1).is_none(), "the batch has already started");
         scheduler.complete(first);
-        assert!(scheduler.next_ready(0, 1).is_none(), "the other worker is not there yet");
-        assert!(!scheduler.workers[0].map.meets(&Bitmap::of(&writes(&[1]), 1_000)), "the map is made again");
+        assert!(scheduler.next_ready(0, 1).is_none(), "the other worker has not reached the batch");
+        assert!(!scheduler.workers[0].map.meets(&Bitmap::of(&writes(&[1]), 1_000)), "the map is recomputed");
         let second = scheduler.next_ready(1, 1).unwrap();
         scheduler.complete(second);
         let third = scheduler.next_ready(1, 1).unwrap();
         assert!(third.batch().get() == 3 && third.commands().eq(0..2));
-        assert!(scheduler.next_ready(0, 1).is_none(), "one of them executes it");
+        assert!(scheduler.next_ready(0, 1).is_none(), "only one worker executes the batch");
         scheduler.complete(third);
         assert_eq!(scheduler.next_ready(2, 1).map(|unit| unit.batch().get()), Some(4));
     }

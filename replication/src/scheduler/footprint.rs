@@ -1,40 +1,40 @@
-//! What the commands of a batch touch, in flat arrays that are filled again without allocating.
+//! The read/write sets of a batch's commands, in flat arrays that are reused without allocating.
 
 use super::table::Waits;
 use skink_engine::command::{Access, Command, Footprint};
 use skink_engine::key::KeyHash;
 
-/// A key that a command touches.
+/// One key access by a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Touch {
-    /// The low 32 bits of its hash.
+    /// The low 32 bits of the key's hash.
     pub digest: u32,
-    /// How.
+    /// Whether the key is read or written.
     pub access: Access,
 }
 
-/// What the commands of a batch touch, command by command.
+/// The read/write set of each command in a batch.
 #[derive(Debug, Clone, Default)]
 pub struct Footprints {
     touches: Vec<Touch>,
-    /// Of each touch, the place of its command.
+    /// For each access, the position of its command.
     places: Vec<u32>,
-    /// Places of commands over everything, which have no touches.
+    /// Positions of the global commands, which list no accesses.
     everything: Vec<u32>,
     commands: u32,
-    /// What a finder found.
+    /// The dependencies computed by a `Finder`.
     pub(super) waits: Waits,
 }
 
 impl Footprints {
-    /// What these commands touch.
+    /// Computes the read/write sets of `commands`.
     pub fn of<'c>(commands: impl IntoIterator<Item = &'c Command>, hash: impl Fn(&[u8]) -> KeyHash) -> Footprints {
         let mut footprints = Footprints::default();
         commands.into_iter().for_each(|command| footprints.push(command, &hash));
         footprints
     }
 
-    /// Forgets all commands and keeps the memory.
+    /// Removes all commands, keeping the allocations.
     pub fn clear(&mut self) {
         self.touches.clear();
         self.places.clear();
@@ -52,25 +52,25 @@ impl Footprints {
         self.end_command(begin, footprint == Footprint::Everything);
     }
 
-    /// Adds a command that touches these keys.
+    /// Adds a command with the given accesses.
     pub fn push_keys(&mut self, touches: impl IntoIterator<Item = Touch>) {
         let begin = self.touches.len();
         self.touches.extend(touches);
         self.end_command(begin, false);
     }
 
-    /// Adds a command over everything.
+    /// Adds a global command, which may access any key.
     pub fn push_everything(&mut self) {
         self.end_command(self.touches.len(), true);
     }
 
-    /// What the command touches is there from `begin` on: each digest stays once, with the strongest access.
+    /// Finishes the command whose accesses start at `begin`, keeping each digest once with its strongest access.
     fn end_command(&mut self, begin: usize, is_everything: bool) {
         if is_everything {
             self.touches.truncate(begin);
             self.everything.push(self.commands);
         } else if self.touches.len() > begin + 1 {
-            // Writes first among equal digests, so that the one that stays is the strongest.
+            // Sort writes first among equal digests, so that deduplication keeps the strongest access.
             self.touches[begin..].sort_unstable_by(|left, right| right.cmp(left));
             let mut kept = begin;
             for next in begin + 1..self.touches.len() {
@@ -85,17 +85,17 @@ impl Footprints {
         self.commands += 1;
     }
 
-    /// Number of commands.
+    /// Returns the number of commands.
     pub fn len(&self) -> usize {
         self.commands as usize
     }
 
-    /// Whether there are no commands.
+    /// Returns whether there are no commands.
     pub fn is_empty(&self) -> bool {
         self.commands == 0
     }
 
-    /// The commands in their order: the keys of each, each digest once, or `None` for one over everything.
+    /// Iterates over the commands in order, yielding each one's deduplicated accesses, or `None` for a global command.
     pub fn commands(&self) -> impl Iterator<Item = Option<&[Touch]>> {
         let mut begin = 0;
         let mut everything = self.everything.iter().peekable();
@@ -107,17 +107,17 @@ impl Footprints {
         })
     }
 
-    /// What all commands together touch, in their order.
+    /// Returns the accesses of all commands, in command order.
     pub fn touches(&self) -> &[Touch] {
         &self.touches
     }
 
-    /// The same, each with the place of its command.
+    /// Iterates over all accesses, each with the position of its command.
     pub fn touches_with_places(&self) -> impl Iterator<Item = (Touch, u32)> {
         self.touches.iter().copied().zip(self.places.iter().copied())
     }
 
-    /// The places of commands over everything.
+    /// Returns the positions of the global commands.
     pub fn everything(&self) -> &[u32] {
         &self.everything
     }
@@ -130,7 +130,7 @@ mod tests {
     use skink_engine::key::KeyHash;
 
     #[test]
-    fn commands_touch_each_digest_once_with_the_strongest_access() {
+    fn each_digest_appears_once_with_strongest_access() {
         let hash = |key: &[u8]| KeyHash::of(key, 3);
         let read = |key: &'static str| Command::Read { key: key.into() };
         let write = |key: &'static str| Command::Put(Put::new(PutMode::Upsert, key, "1"));

@@ -1,30 +1,30 @@
-//! The graph of CBASE (Kotla and Dahlin, DSN 2004; section III.B of the paper), of batches: each new batch is compared
-//! with every one that is not done. O(batches that are not done) for each.
+//! The CBASE dependency graph (Kotla and Dahlin, DSN 2004; section III.B of the paper), at batch granularity. Each new
+//! batch is compared with every pending batch, so admission costs O(pending batches).
 
 use super::{BatchNumber, Footprints, LastAdmitted, Scheduler, Touch, Unit};
 use skink_engine::command::Access;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-/// A batch that is not done.
+/// A pending batch.
 #[derive(Debug, Default)]
 struct Vertex {
     count: u32,
-    /// Its keys by their digest, each once, with the strongest access.
+    /// The batch's distinct keys, sorted by digest, each with its strongest access.
     keys: Vec<Touch>,
     is_everything: bool,
-    /// Earlier batches that it waits for.
+    /// The number of earlier batches that this one waits for.
     predecessors: usize,
-    /// Later ones that wait for it.
+    /// The later batches that wait for this one.
     successors: Vec<u32>,
 }
 
-/// Compares each new batch with all that are not done.
+/// A parallelizer that compares each new batch with all pending batches.
 #[derive(Debug, Default)]
 pub struct GraphScheduler {
     last: LastAdmitted,
     vertices: Vec<Vertex>,
-    /// Places among the vertices: of those that are not done, and of those that are free.
+    /// Indexes into `vertices`: the pending batches, and the free slots.
     pending: Vec<u32>,
     free: Vec<u32>,
     ready: BinaryHeap<Reverse<(BatchNumber, u32)>>,
@@ -32,7 +32,7 @@ pub struct GraphScheduler {
     outstanding: usize,
 }
 
-/// Whether two lists by digest share one that either writes.
+/// Returns whether two sorted access lists share a digest that either one writes.
 fn meet(left: &[Touch], right: &[Touch]) -> bool {
     let (mut at_left, mut at_right) = (0, 0);
     while let (Some(one), Some(other)) = (left.get(at_left), right.get(at_right)) {
@@ -57,7 +57,7 @@ impl Scheduler for GraphScheduler {
             self.numbers.push(batch);
             self.vertices.len() as u32 - 1
         });
-        // Vertices keep the memory of their lists.
+        // Reuse the slot's allocations.
         let mut vertex = std::mem::take(&mut self.vertices[place as usize]);
         vertex.count = footprints.len() as u32;
         vertex.is_everything = !footprints.everything().is_empty();
@@ -101,7 +101,7 @@ impl Scheduler for GraphScheduler {
         self.vertices[place as usize].successors = successors;
         match self.pending.iter().position(|pending| *pending == place) {
             Some(at) => self.pending.swap_remove(at),
-            None => panic!("E1: what has begun is completed"),
+            None => panic!("E1: only a started unit is completed"),
         };
         self.free.push(place);
     }

@@ -1,13 +1,13 @@
-//! One batch after the other: nothing runs beside anything.
+//! The sequential parallelizer, which runs nothing in parallel.
 
 use super::{BatchNumber, Footprints, LastAdmitted, Scheduler, Unit};
 use std::collections::VecDeque;
 
-/// Hands out one batch after the other.
+/// Hands out one batch at a time.
 #[derive(Debug, Default)]
 pub struct SequentialScheduler {
     last: LastAdmitted,
-    /// Those that are not complete: number, commands. The first one may have begun.
+    /// The number and command count of each pending batch. The first may have started.
     queue: VecDeque<(BatchNumber, u32)>,
     has_begun: bool,
     outstanding: usize,
@@ -36,7 +36,7 @@ impl Scheduler for SequentialScheduler {
         assert_eq!(
             (first, self.has_begun),
             (Some((unit.batch, unit.commands.count as u32)), true),
-            "E1: what has begun is completed"
+            "E1: only a started unit is completed"
         );
         self.has_begun = false;
         self.outstanding -= unit.commands.count;

@@ -1,19 +1,19 @@
-//! The last-toucher table: exact dependencies by command, O(its keys) for each.
+//! The last-accessor table: a parallelizer that finds exact per-command dependencies in O(keys) per command.
 //!
 //! ```text
-//! footprints -> finder -> who waits for whom -> window -> what may begin
-//!                 ^                                |
-//!                 +----------- watermark ----------+
+//! footprints -> finder -> dependency edges -> window -> ready commands
+//!                 ^                             |
+//!                 +--------- watermark ---------+
 //! ```
 //!
-//! The finder knows who touched each digest last: a new command waits for them, and takes their place. The window knows
-//! of each command whether it waits, has begun, is complete. Completing one touches nothing that the finder has: the watermark, the oldest
-//! command that is not complete, passes it, and what the finder knows of it means nothing any more.
+//! The finder records the last accessors of each digest; a new command depends on them and replaces them. The window
+//! records whether each command is waiting, started or complete. Completing a command does not modify the finder: its
+//! entries become dead once the watermark, the oldest incomplete command, passes the command.
 //!
-//! What may begin comes from two places. A cursor goes over the commands in their order and takes what waits for nothing;
-//! what it has passed over because it waited goes to a heap when it waits no more. So all in the heap is earlier
-//! than all from the cursor on. A command over everything is a fence: the cursor stops before it until all earlier
-//! commands are complete, and goes on when it is complete itself; it needs no entries.
+//! Ready commands come from two sources. A cursor scans the commands in order and takes those without dependencies. A
+//! command that the cursor skipped goes onto a heap when its dependencies complete, so everything in the heap precedes
+//! the cursor. A global command is a fence and needs no table entries: the cursor stops before it until all earlier
+//! commands are complete, and continues once the fence itself is complete.
 
 mod cells;
 mod finder;
@@ -34,56 +34,56 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use window::{ROW, Window};
 
-/// The lowest bits, so many; at least one.
+/// Returns a mask of the lowest `count` bits; `count` must be at least 1.
 fn first_bits(count: u64) -> u64 {
     u64::MAX >> (ROW - count)
 }
 
-/// A batch, some of whose commands are not complete.
+/// A batch with incomplete commands.
 #[derive(Debug)]
 struct Admitted {
     batch: BatchNumber,
     /// The number of its first command.
     first: u64,
-    /// The one after its last command's.
+    /// One past the number of its last command.
     end: u64,
 }
 
-/// Commands from the cursor on, some of which may begin; a bit for each.
+/// A run of commands starting at the cursor, some of them ready, with one bit per command.
 #[derive(Debug, Clone, Copy)]
 struct Stretch {
     ready: u64,
-    /// Others wait for them.
+    /// The commands that have dependents.
     wanted: u64,
-    /// How many there are; what the bits say of more means nothing.
+    /// The length of the run; higher bits are meaningless.
     count: u64,
 }
 
 impl Stretch {
-    /// Whether others wait for the first one that may begin.
+    /// Returns whether the first ready command has dependents.
     fn begins_awaited(self) -> bool {
         self.wanted >> self.ready.trailing_zeros() & 1 != 0
     }
 }
 
-/// Finds what waits for what by the last touchers of each key.
+/// A parallelizer that derives dependencies from the last accessors of each key.
 #[derive(Debug)]
 pub struct TableScheduler {
     last: LastAdmitted,
-    /// Unless who admits has it; with what it found of a batch, filled again for each.
+    /// The finder and its reusable output buffer, unless the caller has detached it.
     finder: Option<(Finder, Waits)>,
     window: Window,
     watermark: Watermark,
-    /// Lists of commands that wait for one.
+    /// The lists of each command's dependents.
     edges: Cells,
     batches: VecDeque<Admitted>,
-    /// Where the cursor stands: all before it have begun, or are in the heap, or waited when it came by.
+    /// Every command before the cursor has started, is in the heap, or was waiting when the cursor passed it.
     cursor: u64,
-    /// The place of the cursor's batch.
+    /// The index in `batches` of the cursor's batch.
     cursor_batch: usize,
-    /// Commands before the cursor that may begin.
+    /// Ready commands before the cursor.
     released: BinaryHeap<Reverse<u64>>,
-    /// Commands over everything that are not complete.
+    /// Incomplete global commands.
     fences: VecDeque<u64>,
     outstanding: usize,
 }
@@ -95,7 +95,7 @@ impl Default for TableScheduler {
 }
 
 impl TableScheduler {
-    /// One that numbers its commands from here on.
+    /// Creates a parallelizer whose first command gets this number.
     pub(super) fn starting_at(number: u64) -> TableScheduler {
         let watermark = Arc::new(AtomicU64::new(number));
         TableScheduler {
@@ -113,20 +113,21 @@ impl TableScheduler {
         }
     }
 
-    /// Begins a command that may, and those of its batch that wait for nothing but the one before them here, which nobody else
-    /// waits for: nobody could begin them earlier, so that a chain on a hot key is handed out once and not link by link.
+    /// Starts a ready command together with the chain that follows it in its batch, in which each command depends only
+    /// on the previous one and is its only dependent. No other worker could start those sooner, so a chain on a hot key
+    /// is handed out once instead of link by link.
     fn begin_chain(&mut self, batch: usize, first: u64, most: usize) -> Unit {
         let end = self.batches[batch].end.min(first + ROW).min(self.fence());
         let (commands, is_awaited) = self.window.begin_chain(first, end, most);
         self.unit(batch, first, commands, is_awaited)
     }
 
-    /// The first command over everything that is not complete.
+    /// Returns the first incomplete global command, or `u64::MAX`.
     fn fence(&self) -> u64 {
         self.fences.front().copied().unwrap_or(u64::MAX)
     }
 
-    /// Moves the cursor over commands none of which may begin. `None` if nothing else is before the fence.
+    /// Advances the cursor to the next run that has a ready command. Returns `None` if there is none before the fence.
     fn advance(&mut self) -> Option<Stretch> {
         let end = self.fence().min(self.window.span().end);
         while self.cursor < end {
@@ -144,8 +145,8 @@ impl TableScheduler {
         None
     }
 
-    /// Begins commands that nobody waits for, from the cursor on. Others that may begin go to the heap where the cursor passes them, so
-    /// that they come first when somebody asks again.
+    /// Starts ready commands without dependents, from the cursor on. Ready commands with dependents that the cursor
+    /// passes go onto the heap, so that the next request gets them first.
     fn begin_loose(&mut self, Stretch { ready, wanted, count }: Stretch, most: usize) -> Unit {
         let from = self.cursor;
         let loose = ready & !wanted;
@@ -168,16 +169,16 @@ impl TableScheduler {
         self.unit(self.cursor_batch, first, commands, false)
     }
 
-    /// Commands of a batch, a bit for each from `first` on.
+    /// Builds a unit from a bitmask of a batch's commands, where bit 0 is `first`.
     fn unit(&self, batch: usize, first: u64, commands: u64, is_awaited: bool) -> Unit {
         let Admitted { batch, first: batch_first, .. } = self.batches[batch];
         let commands = Places::new((first - batch_first) as usize, commands);
         Unit { batch, handle: tag(first), is_awaited, commands }
     }
 
-    /// The place of a command's batch.
+    /// Returns the index of the batch that holds `command`.
     fn batch_of(&self, command: u64) -> usize {
-        // Most batches are alike, so that its share of the commands tells where it is.
+        // Batches are usually of similar size, so try interpolation before a binary search.
         let first = self.batches[0].first;
         let share = (command - first) as usize * self.batches.len() / (self.window.span().end - first) as usize;
         let is_there = self.batches.get(share).is_some_and(|batch| (batch.first..batch.end).contains(&command));
@@ -199,7 +200,7 @@ impl Scheduler for TableScheduler {
             }
             None => &footprints.waits,
         };
-        assert_eq!(waits.first(), Some(first), "E1: whom a batch waits for is found right before it is admitted");
+        assert_eq!(waits.first(), Some(first), "E1: a batch's dependencies are found just before its admission");
         for (earlier, later) in waits.pairs() {
             self.window.wait_if_outstanding(*earlier, *later, &mut self.edges);
         }
@@ -236,7 +237,7 @@ impl Scheduler for TableScheduler {
     fn complete(&mut self, unit: Unit) {
         let (first, cursor) = (self.window.span().number(unit.handle), self.cursor);
         let release = |later| {
-            // The cursor finds what it has not passed.
+            // The cursor will find commands that it has not passed yet.
             if later < cursor {
                 self.released.push(Reverse(later));
             }
@@ -251,7 +252,7 @@ impl Scheduler for TableScheduler {
             self.batches.pop_front();
             self.cursor_batch = self.cursor_batch.saturating_sub(1);
         }
-        // A chain that the cursor had not passed may have been all that was left there.
+        // A chain ahead of the cursor may have completed everything that was left there.
         if self.cursor < self.window.span().first {
             (self.cursor, self.cursor_batch) = (self.window.span().first, 0);
         }

@@ -1,4 +1,4 @@
-//! All schedulers against a model: random commands, conflicts, workers and orders of completion.
+//! Tests all parallelizers against a model, with random commands, conflicts, workers and completion orders.
 
 mod model;
 
@@ -13,30 +13,30 @@ fn table(start: u64) -> Box<dyn Scheduler> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
-    /// Tags wrap at 2^30 and 2^31, and a few commands are enough to get there from a start nearby.
+    /// Tags wrap at 2^30 and 2^31, so the test starts a few commands before a wraparound.
     #[test]
-    fn the_table_is_exact(plan in model::plan(), before_wrap in 0_u64..40, wraps in 0_u64..3) {
+    fn table_is_exact(plan in model::plan(), before_wrap in 0_u64..40, wraps in 0_u64..3) {
         let start = ((wraps + 1) << 31) - before_wrap;
         Model::run(&plan, table(start), Exactness::Command)?;
     }
 
     #[test]
-    fn the_bitmap_keeps_the_order(plan in model::plan(), bits in prop_oneof![1_u32..12, Just(1_000)]) {
+    fn bitmap_preserves_conflict_order(plan in model::plan(), bits in prop_oneof![1_u32..12, Just(1_000)]) {
         Model::run(&plan, Box::new(BitmapScheduler::new(plan.workers, bits)), Exactness::Safe)?;
     }
 
     #[test]
-    fn the_graph_is_exact_by_batch(plan in model::plan()) {
+    fn graph_is_exact_per_batch(plan in model::plan()) {
         Model::run(&plan, Box::<GraphScheduler>::default(), Exactness::Batch)?;
     }
 
     #[test]
-    fn sequential_execution_keeps_the_order(plan in model::plan()) {
+    fn sequential_preserves_conflict_order(plan in model::plan()) {
         Model::run(&plan, Box::<SequentialScheduler>::default(), Exactness::Safe)?;
     }
 
     #[test]
-    fn what_is_built_by_name_keeps_the_order(plan in model::plan(), name in prop::sample::select(NAMES.to_vec())) {
+    fn named_parallelizers_preserve_order(plan in model::plan(), name in prop::sample::select(NAMES.to_vec())) {
         Model::run(&plan, build(name.parse().unwrap(), plan.workers), Exactness::Safe)?;
     }
 }
@@ -44,21 +44,21 @@ proptest! {
 const NAMES: [&str; 4] = ["table", "bitmap", "graph", "sequential"];
 
 #[test]
-fn names_are_read_and_written() {
+fn names_round_trip() {
     for name in NAMES {
         assert_eq!(name.parse::<Kind>().unwrap().to_string(), name);
     }
     let error = "tables".parse::<Kind>().unwrap_err().to_string();
-    assert_eq!(error, "there is no scheduler \"tables\": it is table, bitmap, graph or sequential");
+    assert_eq!(error, "unknown parallelizer \"tables\": expected table, bitmap, graph or sequential");
 }
 
-/// A plan that shows that the model sees what it is for: a scheduler without order, and one that strands.
+/// Checks that the model catches a parallelizer that ignores conflicts, and one that loses a batch.
 #[test]
-fn the_model_notices_what_is_wrong() {
+fn model_detects_faulty_parallelizers() {
     use super::{BatchNumber, Footprints, Unit};
     use model::Shape;
 
-    /// Hands out batches without looking; the second one only if it isn't lost.
+    /// Hands out batches regardless of conflicts, and drops the second batch if `loses` is set.
     struct Careless {
         queue: Vec<(BatchNumber, u32)>,
         loses: bool,

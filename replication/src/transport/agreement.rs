@@ -1,4 +1,4 @@
-//! What two replicas must agree on before they talk in sessions, and who may come in.
+//! The cluster compatibility fingerprint, and the admission checks for sessions.
 
 use super::handshake::{AgreementClaim, MAX_DESCRIPTION_LEN, readable};
 use super::negotiation::Applicant;
@@ -6,8 +6,8 @@ use crate::paxos::ReplicaId;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// What the replicas of a cluster have in common: which cluster it is, formats, versions, seeds. Only its hash is sent,
-/// along with a description for people.
+/// A fingerprint of what all replicas of a cluster must share: its identity, formats, versions and seeds. Only a hash
+/// is sent, together with a human-readable description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Agreement {
     hash: [u8; 32],
@@ -15,7 +15,7 @@ pub struct Agreement {
 }
 
 impl Agreement {
-    /// The agreement on these bytes. The description is cut to some 380 bytes.
+    /// Creates the fingerprint of `bytes`. The description is truncated to 384 bytes.
     pub fn new(bytes: &[u8], description: &str) -> Agreement {
         Agreement { hash: Sha256::digest(bytes).into(), description: readable(description, MAX_DESCRIPTION_LEN) }
     }
@@ -25,7 +25,7 @@ impl Agreement {
     }
 }
 
-/// Whether a replica that knows the secret may open a session, or why not.
+/// Checks whether an authenticated replica may open a session. The error is the reason for refusing it.
 pub(super) fn admit<Peer>(
     applicant: &Applicant,
     own: ReplicaId,
@@ -37,11 +37,11 @@ pub(super) fn admit<Peer>(
         return Err(format!("replica {own} opens no sessions yet: it is starting, or its cluster is not formed"));
     };
     let Some(claim) = &applicant.claim.agreement else {
-        return Err(format!("replica {from} does not say which cluster it is of"));
+        return Err(format!("replica {from} does not say which cluster it belongs to"));
     };
     if claim.hash != agreement.hash {
         return Err(format!(
-            "replica {from} has {}, replica {own} has {}: they are of different clusters, or must be made alike",
+            "replica {from} has {}, replica {own} has {}: they belong to different clusters, or their settings differ",
             readable(&claim.description, MAX_DESCRIPTION_LEN),
             agreement.description
         ));
@@ -49,7 +49,7 @@ pub(super) fn admit<Peer>(
     if !peers.contains_key(&from) {
         let members: Vec<String> = peers.keys().map(ToString::to_string).collect();
         let members = members.join(", ");
-        return Err(format!("replica {from} is no member: replica {own} knows of {members} beside itself"));
+        return Err(format!("replica {from} is not a member: replica {own} knows of {members} besides itself"));
     }
     if from < own {
         return Err(format!("replica {from} may not dial replica {own}: the one with the higher number dials"));
@@ -57,19 +57,19 @@ pub(super) fn admit<Peer>(
     Ok(())
 }
 
-/// Whether this is the replica that was meant, or why not.
+/// Checks that the dialer reached the replica that it intended to.
 pub(super) fn check_address(applicant: &Applicant, own: ReplicaId) -> Result<(), String> {
     let (from, to) = (applicant.hello.from, applicant.hello.to);
-    // First, as nobody dials its own number.
+    // Check this first: no replica dials its own id on purpose.
     if from == own {
         return Err(format!(
-            "two replicas have the number {own}: give each its own; or replica {own} has reached itself, and its address of replica \
-             {to} is wrong"
+            "two replicas have the number {own}: give each a unique number; or replica {own} dialed itself because \
+             its address for replica {to} is wrong"
         ));
     }
     if to != own {
         return Err(format!(
-            "this is replica {own}, not replica {to}: correct the address that replica {from} has of it"
+            "this is replica {own}, not replica {to}: correct the address that replica {from} has for it"
         ));
     }
     Ok(())
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_the_same_cluster_is_admitted() {
+    fn admits_only_members_of_same_cluster() {
         let peers = BTreeMap::from([(replica(1), ()), (replica(3), ())]);
         let ours = Agreement::new(b"ours", "cluster 7");
         let admit = |from, theirs: Option<&Agreement>, ours: Option<&Agreement>| {
@@ -100,13 +100,13 @@ mod tests {
         let theirs = Agreement::new(b"theirs", "cluster 8");
         let mismatch = text(admit(3, Some(&theirs), Some(&ours)));
         assert!(mismatch.contains("replica 3 has cluster 8, replica 2 has cluster 7"), "{mismatch}");
-        assert!(text(admit(4, Some(&ours), Some(&ours))).contains("replica 4 is no member: replica 2 knows of 1, 3"));
+        assert!(text(admit(4, Some(&ours), Some(&ours))).contains("4 is not a member: replica 2 knows of 1, 3"));
         assert!(text(admit(1, Some(&ours), Some(&ours))).contains("the one with the higher number dials"));
-        assert_ne!(Agreement::new(b"theirs", "cluster 7"), ours, "descriptions are for people");
+        assert_ne!(Agreement::new(b"theirs", "cluster 7"), ours, "equal descriptions are not enough");
     }
 
     #[test]
-    fn a_wrong_address_is_told() {
+    fn wrong_address_is_reported() {
         assert_eq!(check_address(&applicant(3, 2, None), replica(2)), Ok(()));
         let text = check_address(&applicant(3, 1, None), replica(2)).unwrap_err();
         assert!(text.contains("this is replica 2, not replica 1"), "{text}");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_fit_their_text() {
+    fn refusals_fit_length_limit() {
         let long = "d".repeat(2000);
         let (ours, theirs) = (Agreement::new(b"ours", &long), Agreement::new(b"theirs", &long));
         let applicant = applicant(3, 2, Some(theirs.claim()));

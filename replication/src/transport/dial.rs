@@ -1,4 +1,4 @@
-//! A connection that this end dialed, up to the end of its handshake; and how long to wait between two tries.
+//! An outgoing connection up to the end of its handshake, and the backoff between attempts.
 
 use super::handshake::{Claim, Hello, Purpose, Terms};
 use super::host::Host;
@@ -10,21 +10,21 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// Why a dial came to nothing.
+/// Why a dial failed.
 #[derive(Debug, Error)]
 pub(super) enum DialError {
-    /// The connection broke, or did not come about.
+    /// The connection broke or could not be established.
     #[error("{0}")]
     Stream(#[from] StreamError),
-    /// The other end isn't whom it should be, or refused.
+    /// The peer failed the handshake or refused the connection.
     #[error("{0}")]
     Failure(#[from] Failure),
-    /// Nothing came.
+    /// The handshake timed out.
     #[error("it did not answer in time")]
     Late,
 }
 
-/// A connection in its handshake.
+/// An outgoing connection during its handshake.
 #[derive(Debug)]
 pub(super) struct Dial {
     stream: Stream,
@@ -62,7 +62,7 @@ impl Dial {
         &mut self.stream
     }
 
-    /// Goes on with the handshake; answers with the other end's terms at its end, and what is spoken.
+    /// Advances the handshake. When it completes, returns the peer's terms and the negotiated version.
     pub(super) fn progress(
         &mut self,
         host: &mut Host,
@@ -88,7 +88,7 @@ impl Dial {
         })
     }
 
-    /// The connection, after the handshake.
+    /// Returns the connection after the handshake.
     pub(super) fn into_stream(self) -> Stream {
         self.stream
     }
@@ -97,7 +97,7 @@ impl Dial {
 const FIRST_WAIT: Duration = Duration::from_millis(20);
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// When to dial again.
+/// Exponential backoff between dials, with jitter.
 #[derive(Debug)]
 pub(super) struct Backoff {
     failures: u32,
@@ -105,29 +105,29 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Dials at once.
+    /// Creates a backoff that allows an immediate dial.
     pub(super) fn new(now: Instant) -> Backoff {
         Backoff { failures: 0, next: now }
     }
 
-    /// The earliest time of the next dial.
+    /// Returns the earliest time of the next dial.
     pub(super) fn next(&self) -> Instant {
         self.next
     }
 
-    /// It failed: the next one is later.
+    /// Records a failure and delays the next dial.
     pub(super) fn failed(&mut self, host: &Host, now: Instant) {
         let wait = FIRST_WAIT.saturating_mul(1 << self.failures.min(10)).min(LONGEST_WAIT);
         self.failures = self.failures.saturating_add(1);
         self.next = now + host.jittered(wait);
     }
 
-    /// It went well.
+    /// Resets the backoff after a success.
     pub(super) fn succeeded(&mut self) {
         self.failures = 0;
     }
 
-    /// The next one is not before this.
+    /// Delays the next dial until at least `time`.
     pub(super) fn wait_until(&mut self, time: Instant) {
         self.next = self.next.max(time);
     }

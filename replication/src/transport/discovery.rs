@@ -1,6 +1,7 @@
-//! Discovery: two replicas tell each other about themselves, before there are sessions or beside them.
+//! Discovery: two replicas exchange announcements, before or alongside their session.
 //!
-//! The connection is authenticated as all are. Then each end sends one frame, what it tells, and the connection is over.
+//! The connection is authenticated like any other. Each end then sends one frame with its announcement, and the
+//! connection closes.
 
 use super::dial::{Dial, DialError};
 use super::event::TransportEvent;
@@ -11,10 +12,10 @@ use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
 use std::time::Instant;
 
-/// Longest that a replica tells about itself, in bytes.
+/// Maximum length of an announcement, in bytes.
 pub const MAX_BLOB_LEN: usize = 64 << 10;
 
-/// Both ends are authenticated, and tell.
+/// An authenticated connection over which both ends send their announcements.
 #[derive(Debug)]
 pub(super) struct Exchange {
     peer: ReplicaId,
@@ -42,7 +43,7 @@ impl Exchange {
         &mut self.stream
     }
 
-    /// Goes on; answers with whether it is over.
+    /// Advances the exchange. Returns whether it has finished.
     pub(super) fn progress(&mut self, host: &mut Host, now: Instant) -> Result<bool, DialError> {
         self.stream.flush(usize::MAX)?;
         if !self.is_told
@@ -56,19 +57,19 @@ impl Exchange {
     }
 }
 
-/// A discovery that this end began.
+/// A discovery started by this replica.
 #[derive(Debug)]
 pub(super) enum Discovery {
-    /// The peer's address is being looked up.
+    /// The peer's address is being resolved.
     Wanted,
-    /// In its handshake.
+    /// The handshake is in progress.
     Dialing(Dial),
-    /// Both tell.
+    /// The announcements are being exchanged.
     Telling(Exchange),
 }
 
 impl Discovery {
-    /// Goes on; answers with whether it is over.
+    /// Advances the discovery. Returns whether it has finished.
     pub(super) fn progress(
         &mut self,
         peer: ReplicaId,

@@ -1,83 +1,84 @@
-//! What a transport says, and how sending goes.
+//! Transport events, channels and send results.
 
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use bytes::Bytes;
 
-/// A connection of a session. Bodies of one channel arrive in their order.
+/// One of a session's connections. Messages on a channel arrive in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Channel {
-    /// For election messages, before all others: a few bytes each.
+    /// Election messages, a few bytes each, with the highest priority.
     Heartbeat,
-    /// For messages of the order and what is urgent.
+    /// Consensus messages and other urgent traffic.
     Control,
-    /// For payloads and whatever is large.
+    /// Payloads and other bulk data.
     Payload,
 }
 
 impl Channel {
-    /// All, the most urgent first.
+    /// All channels, in order of priority.
     pub const ALL: [Channel; 3] = [Channel::Heartbeat, Channel::Control, Channel::Payload];
 }
 
-/// What happened.
+/// An event returned by a poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TransportEvent {
     /// A session with a peer is open: all its connections are authenticated.
     Connected {
         /// The peer.
         peer: ReplicaId,
-        /// The session's number, higher than that of any before between the two.
+        /// The session number, higher than that of any earlier session between the two replicas.
         session: SessionNumber,
-        /// What the peer's disk is known by.
+        /// Identifies the peer's data directory.
         incarnation: u64,
-        /// What is spoken in it.
+        /// The negotiated wire version.
         version: WireVersion,
     },
-    /// A session that was open is over. What was sent in it and did not arrive never will.
+    /// An open session has ended. Messages that have not arrived yet never will.
     Disconnected {
         /// The peer.
         peer: ReplicaId,
         /// The session.
         session: SessionNumber,
     },
-    /// A body came. Those of a session come between its Connected and its Disconnected.
+    /// A message arrived. A session's messages come between its `Connected` and `Disconnected` events.
     Received {
-        /// From whom.
+        /// The sender.
         peer: ReplicaId,
-        /// In which session.
+        /// The session that carried the message.
         session: SessionNumber,
-        /// Through which of its connections.
+        /// The channel that carried the message.
         channel: Channel,
-        /// What came.
+        /// The message body.
         body: Bytes,
     },
-    /// What a peer tells about itself, as it asked or was asked. It knows the secret.
+    /// An authenticated peer sent its announcement, in a discovery started by either end.
     Discovered {
         /// The peer.
         peer: ReplicaId,
-        /// What it tells.
+        /// The encoded announcement.
         blob: Bytes,
     },
-    /// Something is wrong that somebody should read of. Said once for each peer and text, until a session opens.
+    /// A warning for the operator. Each peer and text is reported once, until a session has been stable or ten minutes
+    /// have passed.
     Trouble {
-        /// With whom, if that is known.
+        /// The peer concerned, if known.
         peer: Option<ReplicaId>,
         /// What is wrong, and what to do.
         text: String,
     },
 }
 
-/// What became of a body that was to be sent.
+/// The result of sending a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Sent {
-    /// It waits to be written: it arrives if the session lives.
+    /// The message is queued, and arrives unless the session ends.
     Buffered,
-    /// The session is over, or none is open.
+    /// The session has ended, or none is open.
     NoSession,
-    /// So much waits already that it was not taken. Nothing of it was sent.
+    /// The send queue is full. No part of the message was sent.
     Full,
-    /// No peer would take it: it is longer than the channel's limit.
+    /// The message exceeds the channel's length limit.
     TooLong,
 }

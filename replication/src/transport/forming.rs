@@ -1,4 +1,4 @@
-//! A session that is not complete yet: its first connection gave it a number, the others are being dialed.
+//! A session being established: its first connection has assigned the number, and the other two are being dialed.
 
 use super::dial::Dial;
 use super::event::Channel;
@@ -7,18 +7,18 @@ use crate::paxos::SessionNumber;
 use crate::wire::WireVersion;
 use std::time::Instant;
 
-/// A session that is being formed. Nothing is read from its connections but handshakes.
+/// A partly established session. Only handshake messages are read from its connections.
 #[derive(Debug)]
 pub(super) struct Forming {
     pub(super) number: SessionNumber,
-    /// What the peer's disk is known by.
+    /// Identifies the peer's data directory.
     pub(super) incarnation: u64,
-    /// What is spoken in all its connections.
+    /// The wire version of all its connections.
     pub(super) version: WireVersion,
     pub(super) deadline: Instant,
-    /// By [`Channel::ALL`].
+    /// Indexed like [`Channel::ALL`].
     streams: [Option<Stream>; 3],
-    /// At the end that dials: those that are in their handshake.
+    /// At the dialing end, the connections that are still in their handshake.
     pub(super) dials: Vec<Dial>,
 }
 
@@ -27,17 +27,17 @@ impl Forming {
         Forming { number, incarnation, version, deadline, streams: [None, None, None], dials: Vec::new() }
     }
 
-    /// Whether a channel has no connection yet.
+    /// Returns whether a channel has no connection yet.
     pub(super) fn lacks(&self, channel: Channel) -> bool {
         self.streams[channel as usize].is_none()
     }
 
-    /// An authenticated connection.
+    /// Adds an authenticated connection.
     pub(super) fn add(&mut self, channel: Channel, stream: Stream) {
         self.streams[channel as usize] = Some(stream);
     }
 
-    /// All connections, once there are all.
+    /// Takes the connections once all three are present.
     pub(super) fn take_complete(&mut self) -> Option<[Stream; 3]> {
         match std::mem::take(&mut self.streams) {
             [Some(heartbeat), Some(control), Some(payload)] => Some([heartbeat, control, payload]),

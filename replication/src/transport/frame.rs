@@ -1,36 +1,37 @@
-//! Frames: how bodies are cut out of a stream of bytes.
+//! Framing: splits a byte stream into message bodies.
 //!
 //! | offset | bytes | field | |
 //! | --- | --- | --- | --- |
-//! | 0 | 4 | body_len | little-endian, as all numbers |
+//! | 0 | 4 | body_len | little-endian, like all integers |
 //! | 4 | 4 | crc | CRC-32 over `body_len` and the body |
 //! | 8 | | body | |
 //!
-//! The checksum covers the length, so that a stream of zeros is no stream of empty frames. What a peer says of a length
-//! takes no memory: a body's buffer grows as its bytes arrive, and a length beyond the limit ends the stream.
+//! The checksum covers the length, so a stream of zeros does not decode as empty frames. A claimed length does not
+//! determine an allocation: the buffer grows as bytes arrive, and a length over the limit ends the stream.
 
 use bytes::Bytes;
 use thiserror::Error;
 
-/// Bytes before a body.
+/// Length of a frame header, in bytes.
 pub(super) const HEAD_LEN: usize = 8;
-/// What a body's buffer begins with where the body does not come in one piece. The payload of a full batch of short commands fits.
+/// Initial buffer size for a body that arrives in pieces. It fits the payload of a full batch of short commands.
 const FIRST_PIECE: usize = 320 << 10;
-/// How many times as much room it gets when that is full. Each step is a copy to pages that are new, and only those that are touched take memory.
+/// Growth factor of that buffer. It is large because each step copies to fresh pages, and untouched pages use no
+/// memory.
 const GROWTH: usize = 8;
 
-/// Why what came is no frame.
+/// Why the input is not a valid frame.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum FrameError {
-    /// Too long.
-    #[error("a frame of {len} bytes came where at most {max} are taken")]
+    /// The body exceeds the length limit.
+    #[error("a frame of {len} bytes exceeds the limit of {max}")]
     TooLong {
-        /// What it says of its body.
+        /// The claimed body length.
         len: usize,
-        /// The most that is taken.
+        /// The limit.
         max: usize,
     },
-    /// Damaged, or not one of ours.
+    /// The frame is corrupt, or belongs to another protocol.
     #[error("a frame has a wrong checksum")]
     Checksum,
 }
@@ -42,10 +43,10 @@ fn checksum<'a>(len: [u8; 4], parts: impl Iterator<Item = &'a [u8]>) -> u32 {
     hasher.finalize()
 }
 
-/// The head of a frame whose body is these parts, in a row.
+/// Returns the header of a frame whose body is the concatenation of `parts`.
 ///
 /// # Panics
-/// If the body is longer than any limit allows.
+/// If the body is 4 GiB or longer, which no limit allows.
 pub(super) fn head(parts: &[&[u8]]) -> [u8; HEAD_LEN] {
     let len: usize = parts.iter().map(|part| part.len()).sum();
     let Ok(len) = u32::try_from(len) else { panic!("a body of {len} bytes: limits are below 4 GiB") };
@@ -54,7 +55,7 @@ pub(super) fn head(parts: &[&[u8]]) -> [u8; HEAD_LEN] {
     [len[0], len[1], len[2], len[3], crc[0], crc[1], crc[2], crc[3]]
 }
 
-/// Cuts frames out of a stream that comes in pieces.
+/// An incremental frame decoder.
 #[derive(Debug)]
 pub(super) struct FrameDecoder {
     max_body_len: usize,
@@ -64,12 +65,13 @@ pub(super) struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// For a stream whose bodies have at most so many bytes.
+    /// Creates a decoder for bodies of up to `max_body_len` bytes.
     pub(super) fn new(max_body_len: usize) -> FrameDecoder {
         FrameDecoder { max_body_len, head: [0; HEAD_LEN], head_len: 0, body: Vec::new() }
     }
 
-    /// The next body, if all of it is there. What was used is cut off the input; after an error the stream is of no use.
+    /// Returns the next body once it is complete, and advances `input` past the consumed bytes. After an error, the
+    /// stream is unusable.
     pub(super) fn decode(&mut self, input: &mut &[u8]) -> Result<Option<Bytes>, FrameError> {
         let missing = HEAD_LEN - self.head_len;
         if missing > 0 {
@@ -102,17 +104,18 @@ impl FrameDecoder {
         Ok(Some(body))
     }
 
-    /// How many bytes are certain to belong to the frame under way. Who reads no more than that never reads beyond it.
+    /// Returns how many more bytes are known to belong to the current frame. Reading at most that many never reads past
+    /// the frame.
     pub(super) fn missing(&self) -> usize {
         self.body_len().map_or(HEAD_LEN - self.head_len, |len| len - self.body.len())
     }
 
-    /// Whether a part of a frame is here whose body has more than so many bytes.
+    /// Returns whether a frame with a body longer than `len` bytes has been partly received.
     pub(super) fn is_within(&self, len: usize) -> bool {
         self.body_len().is_some_and(|body_len| body_len > len)
     }
 
-    /// From the next frame on, bodies may have so many bytes.
+    /// Sets the body length limit for subsequent frames.
     pub(super) fn set_max_body_len(&mut self, max_body_len: usize) {
         self.max_body_len = max_body_len;
     }
@@ -122,7 +125,8 @@ impl FrameDecoder {
         (self.head_len == HEAD_LEN).then_some(u32::from_le_bytes([l0, l1, l2, l3]) as usize)
     }
 
-    /// Makes room for more of a body of this length: no more than [`GROWTH`] times what has come, and in the end exactly its length.
+    /// Reserves space for `more` bytes of a body of `len` bytes. Beyond the initial size, the capacity is at most
+    /// [`GROWTH`] times the bytes received, and ends at exactly `len`.
     fn grow(&mut self, len: usize, more: usize) {
         let needed = self.body.len() + more;
         if needed > self.body.capacity() {
@@ -142,7 +146,7 @@ mod tests {
         [&head(&[body])[..], body].concat()
     }
 
-    /// All bodies in the bytes, in pieces that end at these places.
+    /// Decodes all bodies in `bytes`, fed to the decoder in pieces that end at `cuts`.
     fn decode(bytes: &[u8], mut cuts: Vec<usize>) -> (Vec<Bytes>, Option<FrameError>) {
         let (mut decoder, mut bodies, mut start) = (FrameDecoder::new(1 << 20), Vec::new(), 0);
         cuts.push(bytes.len());
@@ -157,14 +161,14 @@ mod tests {
                     Err(error) => return (bodies, Some(error)),
                 }
             }
-            assert!(piece.is_empty(), "what is no whole frame is kept");
+            assert!(piece.is_empty(), "the decoder buffers a partial frame");
         }
         (bodies, None)
     }
 
     proptest! {
         #[test]
-        fn bodies_come_out_whatever_the_pieces(
+        fn bodies_decode_under_any_fragmentation(
             bodies in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 0..20),
             cuts in proptest::collection::vec(any::<proptest::sample::Index>(), 0..30),
         ) {
@@ -176,7 +180,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_gives_the_same_whatever_the_pieces(
+        fn garbage_decodes_identically_under_any_fragmentation(
             bytes in proptest::collection::vec(any::<u8>(), 0..300),
             cuts in proptest::collection::vec(any::<proptest::sample::Index>(), 0..30),
         ) {
@@ -185,21 +189,21 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_seen(
+        fn flipped_bit_is_detected(
             body in proptest::collection::vec(any::<u8>(), 0..100),
             bit in any::<proptest::sample::Index>(),
         ) {
             let mut bytes = frame(&body);
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
-            // A length that grew waits for more; everything else is an error.
+            // An increased length makes the decoder wait for more bytes; any other flip is an error.
             let (found, error) = decode(&bytes, Vec::new());
             prop_assert!(found.is_empty() && (error.is_some() || bit < 32), "{:?} {:?}", found, error);
         }
     }
 
     #[test]
-    fn a_length_takes_no_memory() {
+    fn claimed_length_does_not_drive_allocation() {
         let mut decoder = FrameDecoder::new(1 << 30);
         let bytes = [&(1_u32 << 30).to_le_bytes()[..], &[0; 4], b"body"].concat();
         assert_eq!(decoder.decode(&mut &bytes[..]), Ok(None));
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_in_pieces_has_a_buffer_of_its_length() {
+    fn fragmented_body_gets_exact_buffer() {
         let body = vec![7; 3 * FIRST_PIECE + 1];
         let bytes = frame(&body);
         let mut decoder = FrameDecoder::new(body.len());

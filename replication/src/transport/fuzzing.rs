@@ -1,6 +1,6 @@
-//! Entrances for fuzzing and for golden tests: what may come from anybody, without sockets.
+//! Entry points for fuzzing and golden tests, which feed untrusted input to the transport without sockets.
 //!
-//! Checksums and proofs are put right first, as no fuzzer would guess them: what is tried is what lies behind.
+//! Checksums and proofs are fixed up first, because no fuzzer would guess them and the target is the code behind them.
 
 use super::agreement::{Agreement, admit, check_address};
 use super::frame::{self, FrameDecoder, FrameError};
@@ -21,7 +21,7 @@ fn replica(number: u8) -> ReplicaId {
     }
 }
 
-/// A frame around this body.
+/// Wraps `body` in a frame.
 pub fn frame(body: &[u8]) -> Vec<u8> {
     [&frame::head(&[body])[..], body].concat()
 }
@@ -30,7 +30,7 @@ fn decode<'d>(pieces: impl Iterator<Item = &'d [u8]>) -> (Vec<Bytes>, Option<Fra
     let (mut decoder, mut bodies) = (FrameDecoder::new(MAX_BODY_LEN), Vec::new());
     for mut piece in pieces {
         loop {
-            assert!(decoder.missing() > 0, "something is always missing before the next frame");
+            assert!(decoder.missing() > 0, "the next frame always needs more bytes");
             match decoder.decode(&mut piece) {
                 Ok(Some(body)) => bodies.push(body),
                 Ok(None) => break,
@@ -41,7 +41,8 @@ fn decode<'d>(pieces: impl Iterator<Item = &'d [u8]>) -> (Vec<Bytes>, Option<Fra
     (bodies, None)
 }
 
-/// The same bodies come out of a stream as a whole and in pieces; the first byte says how long those are. They go in again.
+/// Checks that a stream decodes identically whole and in pieces, and that its bodies re-encode to the same bytes. The
+/// first byte of `data` is the piece length.
 pub fn frames(data: &[u8]) {
     let Some((&step, bytes)) = data.split_first() else { return };
     let whole = decode(std::iter::once(bytes));
@@ -50,10 +51,10 @@ pub fn frames(data: &[u8]) {
     assert!(bytes.starts_with(&again), "there is one encoding of a body");
 }
 
-/// What both ends of the good handshake speak: its bytes are in a golden file.
+/// The versions used by both ends of the reference handshake, whose bytes are in a golden file.
 const SPOKEN: WireVersions = WireVersions::new(1, 1);
 
-/// The messages of a good handshake, in their order; the first and the third one come from the end that dialed.
+/// Returns the messages of a valid handshake, in order. The dialer sends the first and the third.
 pub fn conversation() -> [Vec<u8>; 4] {
     let hello = Hello { purpose: Purpose::Control, from: replica(2), to: replica(1), nonce: [0xd1; 32] };
     let agreement = Some(agreement().claim());
@@ -74,13 +75,12 @@ pub fn conversation() -> [Vec<u8>; 4] {
     [hello, challenge, claim, welcome]
 }
 
-/// A refusal with this text.
+/// Encodes a refusal with the given text.
 pub fn refusal(text: &str) -> Vec<u8> {
     Answer::Refusal(text.to_owned()).encode()
 }
 
-/// Whether an accepting end takes these two messages as those of a good handshake, where it drew the nonce of
-/// [`conversation`].
+/// Returns whether an acceptor that uses the nonce of [`conversation`] accepts these two messages as a valid handshake.
 pub fn is_taken(hello: &[u8], claim: &[u8]) -> bool {
     let mut acceptor = Acceptor::Waiting;
     acceptor.receive(hello, SPOKEN, secret().as_ref(), || [0xac; 32]).is_ok()
@@ -99,8 +99,8 @@ fn terms() -> Terms {
     Terms { incarnation: 7, session: SessionNumber::new((1 << 50) + 1) }
 }
 
-/// Two messages, the first one of the length that the first byte says, at either end of a connection: as they are, and with
-/// checksums and proofs that are right.
+/// Feeds two messages to both ends of a handshake, as they are and with valid proofs. The first byte of `data` is the
+/// length of the first message.
 pub fn handshake(data: &[u8]) {
     let Some((&len, rest)) = data.split_first() else { return };
     let (first, second) = rest.split_at(usize::from(len).min(rest.len()));
@@ -125,7 +125,7 @@ fn at_acceptor(first: &[u8], second: &[u8]) {
             .and_then(|()| admit(&applicant, replica(number), Some(&agreement()), &peers));
         if let Err(text) = refused {
             let Some(Answer::Refusal(told)) = Answer::decode(&refusal(&text)) else { unreachable!("it is a refusal") };
-            assert_eq!(told, text, "it fits, and can be read");
+            assert_eq!(told, text, "a refusal fits the limit and is printable");
         }
     }
     welcome(&applicant);

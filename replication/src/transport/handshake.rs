@@ -1,19 +1,19 @@
-//! The handshake's messages, and their encoding.
+//! The handshake messages and their encoding.
 //!
-//! Each is the body of a frame. Two come from the end that dialed, two from the one that accepted:
+//! Each message is the body of one frame. The dialer sends two and the acceptor sends two:
 //!
 //! ```text
-//! hello      "SKINKREP", version (2 bytes), oldest version that is spoken (2), postcard of `Hello`
-//! challenge  1, version (2), oldest version (2), nonce (32)
+//! hello      "SKINKREP", newest version (2 bytes), oldest supported version (2), postcard of `Hello`
+//! challenge  1, newest version (2), oldest version (2), nonce (32)
 //! claim      proof (32), postcard of `Claim`
 //! welcome    2, proof (32), postcard of `Terms`
 //! refusal    0, text                                       in place of a challenge or a welcome
 //! ```
 //!
-//! Hello, challenge and refusal begin alike in all versions to come, so that any two replicas can say that they don't
-//! understand each other. A hello is as the oldest version has it that its sender speaks, as it is not known yet who
-//! listens; what follows the challenge goes by the version that both speak. What a cluster has agreed on is said after the dialing end has proven that it knows the secret,
-//! or along with that proof. A stranger learns nothing but versions.
+//! The prefixes of hello, challenge and refusal are fixed for all future versions, so any two replicas can report a
+//! version mismatch. A hello uses its sender's oldest supported version, because the acceptor's versions are not known
+//! yet; messages after the challenge use the negotiated version. The cluster fingerprint is sent only with or after the
+//! dialer's proof of the secret, so an unauthenticated peer learns only the versions.
 
 use super::event::Channel;
 use super::secret::{Nonce, Proof};
@@ -23,28 +23,28 @@ use crate::wire::WireVersions;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: [u8; 8] = *b"SKINKREP";
-/// Longest message, in bytes.
+/// Maximum handshake message length, in bytes.
 pub(super) const MAX_MESSAGE_LEN: usize = 2048;
-/// Longest text of a refusal, in bytes.
+/// Maximum length of a refusal's text, in bytes.
 pub(super) const MAX_TEXT_LEN: usize = 1024;
-/// Longest description of what a cluster agrees on, in bytes: a refusal names two.
+/// Maximum length of a fingerprint's description, in bytes. One refusal quotes two of them.
 pub(super) const MAX_DESCRIPTION_LEN: usize = 384;
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Purpose {
     /// A session's first connection, for control messages.
     Control,
-    /// Its second one, for heartbeats.
+    /// A session's second connection, for heartbeats.
     Heartbeat,
-    /// Its third one, for payloads.
+    /// A session's third connection, for payloads.
     Payload,
     /// One discovery exchange.
     Discovery,
 }
 
 impl Purpose {
-    /// The channel of a session that it is for.
+    /// Returns the session channel that the connection carries, if any.
     pub(super) fn channel(self) -> Option<Channel> {
         match self {
             Purpose::Control => Some(Channel::Control),
@@ -55,45 +55,45 @@ impl Purpose {
     }
 }
 
-/// Who dials whom, for what.
+/// The first handshake message: the dialer, its target and the connection's purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) purpose: Purpose,
-    /// Who dials.
+    /// The dialing replica.
     pub(super) from: ReplicaId,
-    /// Whom it takes the other end for.
+    /// The replica that the dialer expects to reach.
     pub(super) to: ReplicaId,
     pub(super) nonce: Nonce,
 }
 
-/// What a cluster has agreed on.
+/// The cluster fingerprint as sent on the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AgreementClaim {
     pub(super) hash: [u8; 32],
     pub(super) description: String,
 }
 
-/// What the dialing end says of itself, along with its proof.
+/// The dialer's description of itself, sent with its proof.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
-    /// What its disk is known by.
+    /// Identifies the dialer's data directory.
     pub(super) incarnation: u64,
-    /// Of a control connection the lowest number that the session may have, of the others its number.
+    /// For a control connection, the lowest acceptable session number; for the others, the session's number.
     pub(super) session: SessionNumber,
     /// None for discovery.
     pub(super) agreement: Option<AgreementClaim>,
 }
 
-/// What the accepting end says of itself, along with its proof.
+/// The acceptor's description of itself, sent with its proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Terms {
-    /// What its disk is known by.
+    /// Identifies the acceptor's data directory.
     pub(super) incarnation: u64,
     /// The session's number.
     pub(super) session: SessionNumber,
 }
 
-/// What the dialing end is told.
+/// A message from the acceptor to the dialer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Refusal(String),
@@ -110,7 +110,8 @@ impl Hello {
         extend([&MAGIC[..], &versions.encode()].concat(), self)
     }
 
-    /// Whoever dials, and the versions it speaks. The rest of a hello of other versions can't be read.
+    /// Decodes the dialer's supported versions and its hello. The hello is `None` if it cannot be parsed, as with an
+    /// unknown version.
     pub(super) fn decode(message: &[u8]) -> Option<(WireVersions, Option<Hello>)> {
         let (magic, rest) = message.split_first_chunk()?;
         let (versions, fields) = rest.split_first_chunk()?;
@@ -119,7 +120,7 @@ impl Hello {
 }
 
 impl Claim {
-    /// The part that the proof is over.
+    /// Encodes the bytes that the proof covers.
     pub(super) fn encode(&self) -> Vec<u8> {
         extend(Vec::new(), self)
     }
@@ -128,7 +129,7 @@ impl Claim {
         [proof, claim].concat()
     }
 
-    /// The proof, and the bytes that it is over.
+    /// Splits a claim message into the proof and the bytes that it covers.
     pub(super) fn split(message: &[u8]) -> Option<(&Proof, &[u8])> {
         message.split_first_chunk()
     }
@@ -141,7 +142,7 @@ impl Claim {
 }
 
 impl Terms {
-    /// The part that the proof is over.
+    /// Encodes the bytes that the proof covers.
     pub(super) fn encode(&self) -> Vec<u8> {
         extend(Vec::new(), self)
     }
@@ -162,7 +163,7 @@ impl Answer {
             REFUSAL => Some(Answer::Refusal(readable(&String::from_utf8_lossy(rest), MAX_TEXT_LEN))),
             CHALLENGE => {
                 let (versions, nonce) = rest.split_first_chunk()?;
-                // A later version may say more.
+                // A later version may append fields.
                 Some(Answer::Challenge(WireVersions::decode(*versions), *nonce.first_chunk()?))
             }
             WELCOME => {
@@ -174,7 +175,7 @@ impl Answer {
     }
 }
 
-/// A text as it may stand in a log: on one line, and not longer than this.
+/// Sanitizes text for logging: replaces control characters with spaces and truncates it to `max_len` bytes.
 pub(super) fn readable(text: &str, max_len: usize) -> String {
     let mut readable: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     readable.truncate(readable.floor_char_boundary(max_len));
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_give_their_fields_back_and_are_short() {
+    fn messages_round_trip_within_length_limit() {
         let hello = Hello { purpose: Purpose::Payload, from: replica(2), to: replica(15), nonce: [7; 32] };
         let message = hello.encode(WireVersions::OWN);
         assert_eq!(Hello::decode(&message), Some((WireVersions::OWN, Some(hello))));
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_of_another_version_says_which() {
+    fn unknown_hello_still_reveals_its_versions() {
         let versions = WireVersions::new(8, 9);
         let hello = Hello { purpose: Purpose::Control, from: replica(1), to: replica(2), nonce: [0; 32] };
         let message = [&hello.encode(versions)[..12], b"other fields"].concat();
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_short_and_on_one_line() {
+    fn texts_are_truncated_and_single_line() {
         let long = Answer::Refusal(format!("a\nb\u{1b}[1m{}", "\u{e9}".repeat(MAX_TEXT_LEN)));
         let Some(Answer::Refusal(text)) = Answer::decode(&long.encode()) else { panic!("a refusal") };
         assert!(text.starts_with("a b [1m\u{e9}") && text.len() <= MAX_TEXT_LEN && text.len() >= MAX_TEXT_LEN - 1);
@@ -245,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_is_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = (Hello::decode(&bytes), Claim::decode(&bytes));
             if let Some(answer) = Answer::decode(&bytes) {
                 prop_assert_eq!(Answer::decode(&answer.encode()), Some(answer));

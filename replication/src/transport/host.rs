@@ -1,4 +1,4 @@
-//! This end: all that is not a connection, and that all connections need.
+//! The local endpoint's state that all connections share.
 
 use super::agreement::Agreement;
 use super::dial::Dial;
@@ -17,26 +17,26 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-/// What is read at once; it stays in a processor's cache until frames are cut out of it.
+/// Bytes read per system call: small enough to stay in the CPU cache until the frames are decoded.
 const SCRATCH_LEN: usize = 128 << 10;
 
-/// What sessions are opened with.
+/// The fingerprint and incarnation that sessions are opened with.
 #[derive(Debug)]
 pub(super) struct Agreed {
     pub(super) agreement: Agreement,
     pub(super) incarnation: u64,
 }
 
-/// This end.
+/// The local endpoint.
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) options: TransportOptions,
-    /// Nothing until sessions may be opened.
+    /// `None` until sessions may be opened.
     pub(super) agreed: Option<Agreed>,
-    /// What is told in discovery.
+    /// The announcement sent during discovery.
     pub(super) blob: Vec<u8>,
     pub(super) resolver: Resolver,
-    /// Events that are handed out with the next poll.
+    /// Events to return from the next poll.
     pub(super) events: Vec<TransportEvent>,
     pub(super) scratch: Box<[u8]>,
     pub(super) bodies: Vec<Bytes>,
@@ -73,7 +73,7 @@ impl Host {
         &self.registry
     }
 
-    /// A token that no connection had before.
+    /// Returns a poll token that has never been used.
     pub(super) fn token(&mut self) -> Token {
         self.next_token += 1;
         Token(self.next_token)
@@ -87,7 +87,8 @@ impl Host {
         nonce
     }
 
-    /// A time between half of this one and all of it: what failed together is not tried again together.
+    /// Returns a random duration between `time / 2` and `time`, so that simultaneous failures are not retried
+    /// simultaneously.
     pub(super) fn jittered(&self, time: Duration) -> Duration {
         let half = time / 2;
         half + half.mul_f64((((self.options.random)() >> 11) as f64) / (1_u64 << 53) as f64)
@@ -115,19 +116,19 @@ impl Host {
         Ok(Dial::new(stream, &hello, claim, self.options.versions, now + self.options.handshake_deadline))
     }
 
-    /// What this end says of itself in a session.
+    /// Returns this replica's terms for a session.
     pub(super) fn terms(&self, session: SessionNumber) -> Terms {
         Terms { incarnation: self.agreed.as_ref().map_or(0, |agreed| agreed.incarnation), session }
     }
 
-    /// Tells of a trouble, once.
+    /// Reports a warning, unless it is a duplicate.
     pub(super) fn trouble(&mut self, peer: Option<ReplicaId>, text: String, now: Instant) {
         if self.troubles.is_news(peer.map_or(About::Own, About::Peer), &text, now) {
             self.events.push(TransportEvent::Trouble { peer, text });
         }
     }
 
-    /// The same, of a connection that is not authenticated.
+    /// Like `trouble`, for an unauthenticated connection.
     pub(super) fn stranger_trouble(&mut self, address: IpAddr, what: &str, now: Instant) {
         if self.troubles.is_news(About::Stranger(address), what, now) {
             let text = format!("a connection from {address}: {what}");
@@ -135,7 +136,7 @@ impl Host {
         }
     }
 
-    /// Says that a session is open.
+    /// Reports that a session has opened.
     pub(super) fn connected(
         &mut self,
         peer: ReplicaId,
@@ -146,7 +147,8 @@ impl Host {
         self.events.push(TransportEvent::Connected { peer, session, incarnation, version });
     }
 
-    /// A session with a peer has lasted: what goes wrong from now on is news. One that is refused as soon as it is open changes nothing.
+    /// Resets warning deduplication for a peer after a stable session. A session that is refused right after opening
+    /// does not count.
     pub(super) fn was_well(&mut self, peer: ReplicaId) {
         self.troubles.forget(peer);
     }

@@ -10,10 +10,10 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Connections that are accepted in one round.
+/// Maximum connections accepted per round.
 const MAX_ACCEPTED: usize = 16;
-/// How long to wait when the system gives no connection: it has no more files or memory, and trying again at once would
-/// only take time from the sessions.
+/// Pause after `accept` fails for lack of file descriptors or memory. Retrying immediately would only take CPU time
+/// from the sessions.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The listening socket.
@@ -38,17 +38,17 @@ impl Listener {
         self.address
     }
 
-    /// Somebody waits.
+    /// Records that a connection is waiting to be accepted.
     pub(super) fn mark(&mut self) {
         self.is_readable = true;
     }
 
-    /// Whether to accept right now.
+    /// Returns whether to call `accept` now.
     pub(super) fn has_work(&self) -> bool {
         self.is_readable && self.paused_until.is_none()
     }
 
-    /// When to try again.
+    /// Returns when the current pause ends.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.paused_until
     }
@@ -68,7 +68,7 @@ impl Listener {
                     self.is_readable = false;
                     return;
                 }
-                // Of a connection that was closed before it was accepted.
+                // The connection was closed before it was accepted, or the call was interrupted.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => continue,
                 Err(error) => {
                     host.trouble(None, format!("connections can't be accepted: {error}"), now);

@@ -1,4 +1,5 @@
-//! Connections that were accepted and are not authenticated yet: anybody's, so they are few, short-lived and say little.
+//! Pending handshakes: accepted connections that are not authenticated yet. They are untrusted, so their number,
+//! lifetime and message size are limited.
 
 use super::host::Host;
 use super::negotiation::{Acceptor, AcceptorStep, Applicant, Failure};
@@ -8,10 +9,11 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// Most of them at a time. The oldest one from the address that has most gives way, so that a flood keeps no replica out.
+/// Maximum pending handshakes. On overflow, the oldest one from the address with the most is evicted, so that a flood
+/// cannot lock out a replica.
 pub(super) const MAX_STRANGERS: usize = 64;
 
-/// A connection in its handshake.
+/// An unauthenticated connection during its handshake.
 #[derive(Debug)]
 struct Stranger {
     stream: Stream,
@@ -19,14 +21,14 @@ struct Stranger {
     deadline: Instant,
 }
 
-/// All of them, the oldest first.
+/// All pending handshakes, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Lobby {
     strangers: VecDeque<Stranger>,
 }
 
 impl Lobby {
-    /// Takes a connection in.
+    /// Adds an accepted connection.
     pub(super) fn enter(&mut self, stream: Stream, host: &mut Host, now: Instant) {
         let deadline = now + host.options.handshake_deadline;
         self.strangers.push_back(Stranger { stream, acceptor: Acceptor::Waiting, deadline });
@@ -37,14 +39,14 @@ impl Lobby {
         let count = |address| addresses.iter().filter(|other| *other == address).count();
         if let Some((oldest, address)) = addresses.iter().enumerate().min_by_key(|(_, it)| Reverse(count(*it))) {
             self.strangers.remove(oldest);
-            host.stranger_trouble(*address, "too many wait to be authenticated", now);
+            host.stranger_trouble(*address, "too many connections are waiting to authenticate", now);
         }
     }
 
-    /// Goes on with all handshakes; hands out those who are who they say.
+    /// Advances all handshakes and returns the connections that have authenticated.
     pub(super) fn progress(&mut self, host: &mut Host, now: Instant) -> Vec<(Stream, Applicant)> {
         let mut applicants = Vec::new();
-        // What is left goes round once.
+        // Rotate through the queue once, putting back the unfinished handshakes.
         for _ in 0..self.strangers.len() {
             let Some(mut stranger) = self.strangers.pop_front() else { break };
             match stranger.progress(host) {
@@ -63,7 +65,7 @@ impl Lobby {
         applicants
     }
 
-    /// How many there are.
+    /// Returns the number of pending handshakes.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.strangers.len()
@@ -73,14 +75,14 @@ impl Lobby {
         self.strangers.iter_mut().map(|stranger| &mut stranger.stream)
     }
 
-    /// When to look at the time again.
+    /// Returns the earliest handshake deadline.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.strangers.iter().map(|stranger| stranger.deadline).min()
     }
 }
 
 impl Stranger {
-    /// Goes on with the handshake. An error is the end, with what is worth telling.
+    /// Advances the handshake. An error ends the connection, and carries a warning if one is worth logging.
     fn progress(&mut self, host: &mut Host) -> Result<Option<Applicant>, Option<String>> {
         while let Some(message) = self.receive(host)? {
             match self.acceptor.receive(&message, host.options.versions, host.secret(), || host.nonce()) {
@@ -98,7 +100,7 @@ impl Stranger {
 
     fn receive(&mut self, host: &mut Host) -> Result<Option<bytes::Bytes>, Option<String>> {
         self.stream.receive_one(&mut host.scratch).map_err(|error| match error {
-            // Checks whether anybody listens here do so.
+            // Port probes and health checks close without sending anything, so do not warn.
             StreamError::Closed | StreamError::Io(_) if !self.stream.has_spoken() => None,
             StreamError::Frame(_) => Some(Failure::Garbage.to_string()),
             error => Some(error.to_string()),
@@ -112,7 +114,7 @@ impl Stranger {
     fn turn_away(&mut self, failure: &Failure, host: &Host) -> String {
         if let Some(refusal) = failure.refusal(host.own()) {
             self.stream.push(&[&refusal.encode()]);
-            // It is closed in any case.
+            // Best effort: the connection is closed either way.
             let _ = self.stream.flush(usize::MAX);
         }
         failure.to_string()

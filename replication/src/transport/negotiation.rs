@@ -1,16 +1,16 @@
-//! The handshake at both ends, as machines without IO.
+//! Both sides of the handshake, as state machines without IO.
 //!
 //! ```text
-//! dialer                                    acceptor
-//!   hello: who, to whom, for what, nonce  ->
-//!                                         <-  challenge: nonce
-//!   claim: disk, agreement, proof         ->  is the proof right? may it come in?
-//!   is the proof right?                   <-  welcome: disk, session, proof
+//! dialer                                        acceptor
+//!   hello: from, to, purpose, nonce         ->
+//!                                           <-  challenge: nonce
+//!   claim: incarnation, fingerprint, proof  ->  verifies the proof, checks admission
+//!   verifies the proof                      <-  welcome: incarnation, session, proof
 //! ```
 //!
-//! The acceptor proves second: whoever connects learns nothing that it could try secrets against. Both proofs are over
-//! all that was said before, so that nothing of it can be altered, and with a nonce of either end, so that nothing that
-//! was recorded is worth anything. So are the versions that each end speaks: the newest one of both is spoken from then on.
+//! The acceptor proves second, so an attacker who connects gets nothing to test guessed secrets against. Both proofs
+//! cover the whole transcript, which prevents tampering, and a nonce from each end, which prevents replay. The
+//! transcript includes each end's supported versions; the newest common one is used from then on.
 
 use super::handshake::{Answer, Claim, Hello, Terms};
 use super::secret::{Nonce, Prover, Secret, is_proven, prove};
@@ -21,15 +21,15 @@ use thiserror::Error;
 /// Why a handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum Failure {
-    /// The other end doesn't follow the protocol: it is something else, or broken.
+    /// The peer violates the protocol: it is a different service, or is broken.
     #[error("it does not answer as a replica does: is this the address of one?")]
     Garbage,
     /// No common version.
-    #[error("it speaks {other} of the protocol between replicas, and this replica {own}: {}", own.advice(*other))]
+    #[error("the peer supports {other} of the replication protocol, and this replica {own}: {}", own.advice(*other))]
     Versions {
-        /// What this end speaks.
+        /// The versions that this end supports.
         own: WireVersions,
-        /// What the other end does.
+        /// The versions that the peer supports.
         other: WireVersions,
     },
     /// The proof is wrong.
@@ -41,12 +41,12 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// What the other end is told, if that helps anybody.
+    /// Returns the refusal to send to the peer, if one would be useful.
     pub(super) fn refusal(&self, own: ReplicaId) -> Option<Answer> {
         match self {
             Failure::Garbage | Failure::Refused(_) => None,
             Failure::Versions { own: ours, other } => Some(Answer::Refusal(format!(
-                "replica {own} speaks {ours} of the protocol between replicas, and the one that asks {other}: {}",
+                "replica {own} supports {ours} of the replication protocol, and the dialing replica {other}: {}",
                 ours.advice(*other)
             ))),
             Failure::Secret => Some(Answer::Refusal(format!(
@@ -56,38 +56,38 @@ impl Failure {
     }
 }
 
-/// The newest version that both ends speak.
+/// Returns the newest version that both ends support.
 fn agree(own: WireVersions, other: WireVersions) -> Result<WireVersion, Failure> {
     own.common(other).ok_or(Failure::Versions { own, other })
 }
 
-/// The end that dialed.
+/// The dialing side of a handshake.
 #[derive(Debug)]
 pub(super) struct Dialer {
     versions: WireVersions,
     hello: Vec<u8>,
     claim: Claim,
-    /// The challenge, and the claim's bytes, as they were said; and what is spoken.
+    /// The challenge and the claim as they were sent, and the negotiated version.
     said: Option<(Vec<u8>, Vec<u8>, WireVersion)>,
 }
 
-/// What the dialing end does next.
+/// The dialer's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DialerStep {
-    /// Send this, and wait.
+    /// Send this message and wait for the reply.
     Say(Vec<u8>),
-    /// The other end is what it says, and takes us for what we said. This version is spoken.
+    /// The acceptor is authenticated and has admitted this end, with the given terms and version.
     Done(Terms, WireVersion),
 }
 
 impl Dialer {
-    /// A handshake, and its first message.
+    /// Starts a handshake and returns its first message.
     pub(super) fn new(hello: &Hello, claim: Claim, versions: WireVersions) -> (Dialer, Vec<u8>) {
         let hello = hello.encode(versions);
         (Dialer { versions, hello: hello.clone(), claim, said: None }, hello)
     }
 
-    /// A message came.
+    /// Handles a message from the acceptor.
     pub(super) fn receive(&mut self, message: &[u8], secret: Option<&Secret>) -> Result<DialerStep, Failure> {
         match (Answer::decode(message).ok_or(Failure::Garbage)?, &self.said) {
             (Answer::Refusal(text), _) => Err(Failure::Refused(text)),
@@ -109,28 +109,28 @@ impl Dialer {
     }
 }
 
-/// The end that accepted.
+/// The accepting side of a handshake.
 #[derive(Debug)]
 pub(super) enum Acceptor {
-    /// Nothing was said yet.
+    /// Waiting for the hello.
     Waiting,
-    /// Challenged.
+    /// Waiting for the claim, after sending the challenge.
     Challenged {
         /// The hello.
         hello: Hello,
-        /// What is spoken.
+        /// The negotiated version.
         version: WireVersion,
-        /// It and the challenge, as they were said.
+        /// The hello and the challenge as they were sent.
         said: [Vec<u8>; 2],
     },
 }
 
-/// What the accepting end does next.
+/// The acceptor's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum AcceptorStep {
-    /// Send this, and wait.
+    /// Send this message and wait for the reply.
     Say(Vec<u8>),
-    /// The other end is what it says: decide whether it may come in.
+    /// The dialer is authenticated: decide whether to admit it.
     Decide(Applicant),
 }
 
@@ -139,13 +139,13 @@ pub(super) enum AcceptorStep {
 pub(super) struct Applicant {
     pub(super) hello: Hello,
     pub(super) claim: Claim,
-    /// What is spoken.
+    /// The negotiated version.
     pub(super) version: WireVersion,
     said: [Vec<u8>; 3],
 }
 
 impl Acceptor {
-    /// A message came. The nonce is for one that needs a fresh one.
+    /// Handles a message from the dialer. `nonce` is called only if a challenge is needed.
     pub(super) fn receive(
         &mut self,
         message: &[u8],
@@ -176,7 +176,7 @@ impl Acceptor {
 }
 
 impl Applicant {
-    /// The last message: it may come in.
+    /// Returns the final message, which admits the dialer.
     pub(super) fn welcome(&self, terms: Terms, secret: Option<&Secret>) -> Vec<u8> {
         let [hello, challenge, claim] = &self.said;
         let proof = prove(secret, Prover::Acceptor, &[hello, challenge, claim, &terms.encode()]);
@@ -223,7 +223,7 @@ pub(super) mod tests {
         }
     }
 
-    /// Who dials so, as the accepting end sees it.
+    /// Returns the acceptor's view of a dialer with these parameters.
     pub(in crate::transport) fn applicant(from: u8, to: u8, agreement: Option<AgreementClaim>) -> Applicant {
         let hello = Hello { purpose: Purpose::Control, from: replica(from), to: replica(to), nonce: [1; 32] };
         let claim = Claim { incarnation: 9, session: SessionNumber::new(70), agreement };
@@ -238,7 +238,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn both_ends_prove_that_they_know_the_secret() {
+    fn both_ends_authenticate() {
         let secret = secret("the secret of all");
         let (mut dialer, hello) = dialer(1);
         let mut acceptor = Acceptor::Waiting;
@@ -252,14 +252,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn neither_end_takes_another_secret() {
+    fn both_ends_reject_wrong_secret() {
         let (ours, theirs) = (secret("the secret of all"), secret("another secret..."));
         let (mut dialer, hello) = dialer(1);
         let mut acceptor = Acceptor::Waiting;
         let challenge = said(acceptor.receive(&hello, WireVersions::OWN, ours.as_ref(), || [2; 32]));
         let claim = answered(dialer.receive(&challenge, theirs.as_ref()));
         assert_eq!(acceptor.receive(&claim, WireVersions::OWN, ours.as_ref(), || [3; 32]), Err(Failure::Secret));
-        // One who accepts anybody is not taken for a replica.
+        // An acceptor that admits every dialer cannot pass for a replica.
         let mut impostor = Acceptor::Challenged {
             hello: Hello::decode(&hello).unwrap().1.unwrap(),
             version: WireVersion::NEWEST,
@@ -272,7 +272,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nothing_of_another_handshake_counts() {
+    fn replayed_messages_are_rejected() {
         let secret = secret("the secret of all");
         let (mut dialer_one, hello) = dialer(1);
         let mut acceptor = Acceptor::Waiting;
@@ -281,24 +281,24 @@ pub(super) mod tests {
         let Ok(AcceptorStep::Decide(applicant)) =
             acceptor.receive(&claim, WireVersions::OWN, secret.as_ref(), || [3; 32])
         else {
-            panic!("it is right")
+            panic!("the claim is valid")
         };
         let welcome = applicant.welcome(terms(), secret.as_ref());
-        // To an acceptor, whose nonce is another one.
+        // Replay to an acceptor with a different nonce.
         let mut acceptor = Acceptor::Waiting;
         said(acceptor.receive(&hello, WireVersions::OWN, secret.as_ref(), || [4; 32]));
         assert_eq!(acceptor.receive(&claim, WireVersions::OWN, secret.as_ref(), || [5; 32]), Err(Failure::Secret));
-        // To a dialer, whose nonce is another one.
+        // Replay to a dialer with a different nonce.
         let (mut dialer_two, _) = dialer(6);
         answered(dialer_two.receive(&challenge, secret.as_ref()));
         assert_eq!(dialer_two.receive(&welcome, secret.as_ref()), Err(Failure::Secret));
     }
 
     #[test]
-    fn nothing_that_was_said_can_be_altered() {
+    fn tampered_messages_are_rejected() {
         let secret = secret("the secret of all");
         let (_, hello) = dialer(1);
-        // The replica that is dialed, the purpose, a bit of the nonce, the newest version, which becomes a later one.
+        // Alter the target replica, the purpose, a bit of the nonce, and the newest version (to a later one).
         for (place, bits) in [(hello.len() - 33, 2), (hello.len() - 35, 2), (hello.len() - 1, 2), (8, 4)] {
             let (mut dialer, mut altered) = dialer(1);
             altered[place] ^= bits;
@@ -316,7 +316,7 @@ pub(super) mod tests {
             let mut acceptor = Acceptor::Waiting;
             let challenge = said(acceptor.receive(&hello, WireVersions::OWN, secret.as_ref(), || [2; 32]));
             let mut claim = answered(dialer.receive(&challenge, secret.as_ref()));
-            // The incarnation, and the session.
+            // Alter the incarnation and the session.
             claim[32 + place] ^= 1;
             assert_eq!(
                 acceptor.receive(&claim, WireVersions::OWN, secret.as_ref(), || [3; 32]),
@@ -327,14 +327,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_out_of_turn_is_garbage() {
+    fn out_of_order_messages_are_rejected() {
         let (mut dialer, hello) = dialer(1);
         let challenge = said(Acceptor::Waiting.receive(&hello, WireVersions::OWN, None, || [2; 32]));
         let welcome = Answer::Welcome([0; 32], terms()).encode();
         assert_eq!(dialer.receive(&welcome, None), Err(Failure::Garbage), "before a challenge");
         answered(dialer.receive(&challenge, None));
         assert_eq!(dialer.receive(&challenge, None), Err(Failure::Garbage), "twice");
-        assert_eq!(dialer.receive(&hello, None), Err(Failure::Garbage), "from one who dials, too");
+        assert_eq!(dialer.receive(&hello, None), Err(Failure::Garbage), "a hello from another dialer");
         let mut acceptor = Acceptor::Waiting;
         assert_eq!(acceptor.receive(&challenge, WireVersions::OWN, None, || [2; 32]), Err(Failure::Garbage));
         assert_eq!(
@@ -345,7 +345,7 @@ pub(super) mod tests {
         assert_eq!(acceptor.receive(b"short", WireVersions::OWN, None, || [2; 32]), Err(Failure::Garbage));
     }
 
-    /// A handshake between a dialing end that speaks these versions, and an accepting one that speaks those.
+    /// Runs a handshake between ends with these supported versions. Returns the version that each end chose.
     fn spoken(dialing: WireVersions, accepting: WireVersions) -> Result<(WireVersion, WireVersion), Failure> {
         let hello = Hello { purpose: Purpose::Control, from: replica(2), to: replica(1), nonce: [1; 32] };
         let claim = Claim { incarnation: 9, session: SessionNumber::new(70), agreement: None };
@@ -362,7 +362,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn both_ends_speak_the_newest_version_that_both_know() {
+    fn both_ends_choose_newest_common_version() {
         let [one, two, both] = [(1, 1), (2, 2), (1, 2)].map(|(oldest, newest)| WireVersions::new(oldest, newest));
         let [first, second] = [1, 2].map(WireVersion::new);
         assert_eq!(spoken(both, one), Ok((first, first)), "the newer end dials");
@@ -373,7 +373,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn refusals_and_versions_are_told() {
+    fn refusals_and_version_mismatches_are_reported() {
         let (own, other) = (WireVersions::OWN, WireVersions::new(8, 9));
         let (mut dialer, hello) = dialer(1);
         let refusal = Answer::Refusal("no".into()).encode();
@@ -383,13 +383,13 @@ pub(super) mod tests {
         let hello = [&hello[..8], &[9, 0, 8, 0], &hello[12..]].concat();
         let failure = Acceptor::Waiting.receive(&hello, own, None, || [2; 32]).unwrap_err();
         assert_eq!(failure, Failure::Versions { own, other });
-        let text = "it speaks versions 8 to 9 of the protocol between replicas, and this replica version 3: \
-                    bring the older one to a release that speaks version 8, as no release may be left out in an upgrade";
+        let text = "the peer supports versions 8 to 9 of the replication protocol, and this replica version 3: \
+                    upgrade the older one to a release that supports version 8; an upgrade cannot skip a release";
         assert_eq!(failure.to_string(), text);
-        let Some(Answer::Refusal(text)) = failure.refusal(replica(1)) else { panic!("it is told") };
-        let told = "replica 1 speaks version 3 of the protocol between replicas, and the one that asks versions 8 to 9: \
-                    bring the older one to a release that speaks version 8, as no release may be left out in an upgrade";
+        let Some(Answer::Refusal(text)) = failure.refusal(replica(1)) else { panic!("expected a refusal") };
+        let told = "replica 1 supports version 3 of the replication protocol, and the dialing replica versions 8 to \
+                    9: upgrade the older one to a release that supports version 8; an upgrade cannot skip a release";
         assert_eq!(text, told);
-        assert_eq!(Failure::Garbage.refusal(replica(1)), None, "who is no replica is told nothing");
+        assert_eq!(Failure::Garbage.refusal(replica(1)), None, "a non-replica gets no refusal");
     }
 }

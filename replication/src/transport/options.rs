@@ -1,4 +1,4 @@
-//! How a transport is set up, and how it can fail as a whole.
+//! Transport settings and fatal transport errors.
 
 use super::event::Channel;
 use super::secret::Secret;
@@ -12,52 +12,52 @@ use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
 
-/// Longest body of a control message, or a payload, in bytes.
+/// Maximum body length of a control message or a payload, in bytes.
 pub const MAX_BODY_LEN: usize = (64 << 20) - 8;
 
-/// Bounds of a channel, in bytes.
+/// The limits of a channel, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChannelLimits {
-    /// Longest body that is sent and taken. Give all replicas the same.
+    /// Maximum body length sent or accepted. Must be the same on all replicas.
     pub max_body_len: usize,
-    /// What may wait to be written to one peer; frames take 8 bytes more than their bodies.
+    /// Maximum bytes queued for one peer. Each frame takes 8 bytes more than its body.
     pub max_buffered_len: usize,
 }
 
-/// Where random numbers come from. They must be unpredictable: nonces are made of them.
+/// A source of random numbers. They must be unpredictable, because nonces are built from them.
 pub type Random = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// How a transport is set up.
+/// The settings of a transport.
 #[derive(Clone)]
 pub struct TransportOptions {
     /// This replica.
     pub own: ReplicaId,
-    /// Where it listens; port 0 for any. Nowhere, if there are no others.
+    /// The listening address; port 0 picks any port. `None` if there are no peers.
     pub listen: Option<SocketAddr>,
-    /// How this replica reaches the others, as `host:port`; an entry for itself is left out of account.
+    /// The peers' addresses, as `host:port`. An entry for this replica is ignored.
     pub peers: BTreeMap<ReplicaId, String>,
     /// The cluster's secret; without one, only loopback addresses are used.
     pub secret: Option<Secret>,
-    /// What it speaks with them.
+    /// The supported wire versions.
     pub versions: WireVersions,
-    /// Random numbers.
+    /// The source of nonces and jitter.
     pub random: Random,
-    /// A session ends when nothing came for so long. Each end says something three times in this time.
+    /// The idle timeout: a session ends if nothing arrives for this long. Each end sends three keepalives in this time.
     pub silence: Duration,
-    /// Time that a connection has to be authenticated, and a session to be complete.
+    /// The timeout for authenticating a connection, and for establishing all connections of a session.
     pub handshake_deadline: Duration,
-    /// Time for which a refused peer gets no session.
+    /// How long a refused peer is denied a new session.
     pub refusal_wait: Duration,
-    /// Bounds of heartbeats.
+    /// The limits of the heartbeat channel.
     pub heartbeat: ChannelLimits,
-    /// Bounds of control messages.
+    /// The limits of the control channel.
     pub control: ChannelLimits,
-    /// Bounds of payloads.
+    /// The limits of the payload channel.
     pub payload: ChannelLimits,
 }
 
 impl TransportOptions {
-    /// The usual ones.
+    /// Returns the default settings.
     pub fn new(own: ReplicaId, listen: impl Into<Option<SocketAddr>>, random: Random) -> TransportOptions {
         let large = ChannelLimits { max_body_len: MAX_BODY_LEN, max_buffered_len: MAX_BODY_LEN + 8 };
         TransportOptions {
@@ -76,7 +76,7 @@ impl TransportOptions {
         }
     }
 
-    /// The bounds of a channel.
+    /// Returns the limits of a channel.
     pub fn limits(&self, channel: Channel) -> ChannelLimits {
         match channel {
             Channel::Heartbeat => self.heartbeat,
@@ -85,7 +85,7 @@ impl TransportOptions {
         }
     }
 
-    /// Whether this transport may talk between these addresses, or why not.
+    /// Checks that the transport may use these addresses: any other than loopback requires a secret.
     pub(super) fn check_reach(&self, addresses: &[SocketAddr]) -> Result<(), String> {
         let is_far = |address: &&SocketAddr| !address.ip().to_canonical().is_loopback();
         match addresses.iter().find(is_far) {
@@ -124,21 +124,21 @@ impl fmt::Debug for TransportOptions {
     }
 }
 
-/// Why there is no transport.
+/// An error that makes the whole transport unusable.
 #[derive(Debug, Error)]
 pub enum TransportError {
-    /// The settings can't be used; the text says what to do.
+    /// The settings are invalid; the text says what to do.
     #[error("{0}")]
     Refused(String),
-    /// Nobody can listen there: take another address, or end what has it.
+    /// The address cannot be bound: choose another, or stop the process that holds it.
     #[error("can't listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The system lets this process wait for no sockets. Stop: nothing will be received.
+    /// Polling the sockets failed. The caller must stop, because nothing more can be received.
     #[error("can't wait for sockets: {0}")]
     Poll(#[from] io::Error),
 }

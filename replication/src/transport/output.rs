@@ -1,32 +1,32 @@
-//! What a connection has yet to send: frames in a row, bounded.
+//! A connection's bounded queue of outgoing frames.
 
 use super::frame;
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 
-/// An empty buffer that is larger is given back.
+/// An empty buffer with a larger capacity is freed.
 const KEPT_CAPACITY: usize = 2 << 20;
-/// Bytes from which on a copy takes longer than a write of their own. The payload of a full batch has more.
+/// Size in bytes from which copying a body costs more than a separate write. A full batch's payload is larger.
 const SHARED_LEN: usize = 128 << 10;
 
-/// Frames that wait to be written.
+/// Frames waiting to be written.
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    /// These go first: long bodies, and what was before each. None is empty.
+    /// Written before `bytes`: large shared bodies and the data that preceded each. No piece is empty.
     pieces: VecDeque<Bytes>,
     pieces_len: usize,
     bytes: Vec<u8>,
-    /// What is before was written.
+    /// The offset of the first unwritten byte in `bytes`.
     start: usize,
 }
 
 impl Output {
-    /// Adds a frame whose body is these parts, in a row.
+    /// Queues a frame whose body is the concatenation of `parts`.
     pub(super) fn push(&mut self, parts: &[&[u8]]) {
         self.copy(&frame::head(parts), parts);
     }
 
-    /// The same, of two parts; the second one is not copied if it is long.
+    /// Like `push` with two parts, but shares `second` instead of copying it if it is large.
     pub(super) fn push_shared(&mut self, first: &[u8], second: &Bytes) {
         if second.len() < SHARED_LEN {
             return self.push(&[first, second]);
@@ -38,14 +38,14 @@ impl Output {
         self.empty_buffer();
     }
 
-    /// Whether a long body waits, in part at least: this very one, not one that is equal.
+    /// Returns whether a large body is still at least partly queued. Compares buffer identity, not contents.
     pub(super) fn holds(&self, body: &Bytes) -> bool {
         body.len() >= SHARED_LEN && self.pieces.iter().any(|piece| piece.as_ptr_range().end == body.as_ptr_range().end)
     }
 
     fn copy(&mut self, head: &[u8], parts: &[&[u8]]) {
         let len = head.len() + parts.iter().map(|part| part.len()).sum::<usize>();
-        // Rather than grow, take the room of what was written: it is at least as much as is moved.
+        // Reclaim the written prefix instead of growing, if it is at least as large as the data to move.
         if self.bytes.len() + len > self.bytes.capacity() && 2 * self.start >= self.bytes.len() {
             self.bytes.drain(..self.start);
             self.start = 0;
@@ -55,23 +55,23 @@ impl Output {
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
     }
 
-    /// Bytes that wait.
+    /// Returns the number of queued bytes.
     pub(super) fn len(&self) -> usize {
         self.pieces_len + self.bytes.len() - self.start
     }
 
-    /// Whether nothing waits.
+    /// Returns whether nothing is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The next of them, at most so many.
+    /// Returns the next contiguous queued bytes, at most `max`.
     pub(super) fn front(&self, max: usize) -> &[u8] {
         let front = self.pieces.front().map_or(&self.bytes[self.start..], |piece| piece);
         &front[..max.min(front.len())]
     }
 
-    /// So many of [those](Output::front) were written.
+    /// Marks `len` bytes returned by [`Output::front`] as written.
     pub(super) fn advance(&mut self, len: usize) {
         if let Some(piece) = self.pieces.front_mut() {
             piece.advance(len);
@@ -100,7 +100,7 @@ mod tests {
     use crate::transport::frame::FrameDecoder;
 
     #[test]
-    fn frames_leave_in_their_order() {
+    fn frames_are_written_in_order() {
         let mut output = Output::default();
         output.push(&[b"he", b"", b"llo"]);
         output.push(&[]);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_body_is_not_copied_and_keeps_its_place() {
+    fn large_body_is_shared_and_stays_in_order() {
         let (mut output, long) = (Output::default(), Bytes::from(vec![7; SHARED_LEN]));
         let mut written = Vec::new();
         let mut write = |output: &mut Output, most| {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_never_empties_stays_small() {
+    fn buffer_that_never_empties_stays_small() {
         let mut output = Output::default();
         output.push(&[&[0; 1000]]);
         for _ in 0..10_000 {
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_buffer_is_given_back() {
+    fn large_buffer_is_freed_when_empty() {
         let mut output = Output::default();
         output.push(&[&vec![0; 2 * KEPT_CAPACITY]]);
         output.advance(output.len());

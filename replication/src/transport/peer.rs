@@ -1,12 +1,12 @@
-//! A peer: its address, and the session with it, from the first dial to the end.
+//! A peer: its address and the lifecycle of the session with it.
 //!
 //! ```text
-//! the higher number dials     Down -> Dialing (control) -> Forming (heartbeat, payload) -> Open
-//! the lower number accepts    Down ----------------------> Forming ----------------------> Open
+//! the higher id dials     Down -> Dialing (control) -> Forming (heartbeat, payload) -> Open
+//! the lower id accepts    Down ----------------------> Forming ----------------------> Open
 //! ```
 //!
-//! Any failure leads back to Down, and closes all connections of the session. At either end a session has a higher number
-//! than all before that this process knew; the first one's is taken from the clock.
+//! Any failure closes all connections of the session and returns to `Down`. At each end, a session's number is higher
+//! than any earlier one known to the process. The first number is taken from the clock.
 
 use super::dial::{Backoff, Dial};
 use super::event::{Channel, TransportEvent};
@@ -21,12 +21,12 @@ use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Numbers beyond come from no clock.
+/// Maximum session number; no clock produces a higher one.
 const MAX_NUMBER: u64 = u64::MAX / 2;
-/// A session that lasted so long was a good one.
+/// A session that lasts this long counts as stable.
 const GOOD: Duration = Duration::from_secs(1);
 
-/// How far the session is.
+/// The state of the session.
 #[derive(Debug)]
 enum Link {
     Down,
@@ -41,18 +41,18 @@ pub(super) struct Peer {
     id: ReplicaId,
     pub(super) address: String,
     link: Link,
-    /// What the disk is known by that it has in the open session.
+    /// The peer's incarnation in the open session.
     incarnation: u64,
-    /// The highest number of a session with it.
+    /// The highest session number used with the peer.
     last: SessionNumber,
     backoff: Backoff,
-    /// Its name is being looked up; the poll is woken when it is found.
+    /// The peer's host name is being resolved; the resolver wakes the poll when it is done.
     is_looked_up: bool,
-    /// Counts dials: a name may have several addresses.
+    /// Rotates through the host name's addresses for session dials.
     dials: Turn,
-    /// The same, for discoveries.
+    /// Rotates through the host name's addresses for discovery.
     pub(super) discoveries: Turn,
-    /// Until when it gets no session with the disk that is known by this, and why.
+    /// An active refusal: its end, the incarnation that it applies to, and the reason.
     refused: Option<(Instant, u64, String)>,
 }
 
@@ -72,7 +72,7 @@ impl Peer {
         }
     }
 
-    /// The open session.
+    /// Returns the open session, if any.
     pub(super) fn session(&self) -> Option<&Session> {
         match &self.link {
             Link::Open(session) => Some(session),
@@ -80,7 +80,7 @@ impl Peer {
         }
     }
 
-    /// The open session.
+    /// Returns the open session, if any.
     pub(super) fn session_mut(&mut self) -> Option<&mut Session> {
         match &mut self.link {
             Link::Open(session) => Some(session),
@@ -88,12 +88,12 @@ impl Peer {
         }
     }
 
-    /// Whether this session is open.
+    /// Returns whether `session` is the open session.
     pub(super) fn is_in(&self, session: SessionNumber) -> bool {
         self.session().is_some_and(|open| open.number() == session)
     }
 
-    /// All its connections.
+    /// Iterates over all connections to the peer.
     pub(super) fn streams_mut(&mut self) -> Box<dyn Iterator<Item = &mut Stream> + '_> {
         match &mut self.link {
             Link::Down => Box::new(std::iter::empty()),
@@ -103,7 +103,7 @@ impl Peer {
         }
     }
 
-    /// Ends whatever there is.
+    /// Ends the session or the attempt to open one.
     pub(super) fn end(&mut self, host: &mut Host, now: Instant) {
         if let Link::Open(session) = std::mem::replace(&mut self.link, Link::Down) {
             host.events.push(TransportEvent::Disconnected { peer: self.id, session: session.number() });
@@ -115,14 +115,14 @@ impl Peer {
         self.backoff.failed(host, now);
     }
 
-    /// Ends whatever there is, as something failed.
+    /// Like `end`, and reports the failure as a warning.
     fn fail(&mut self, what: &str, error: &dyn std::fmt::Display, host: &mut Host, now: Instant) {
         let text = format!("{what} replica {} at {}: {error}", self.id, self.address);
         self.end(host, now);
         host.trouble(Some(self.id), text, now);
     }
 
-    /// Ends the session, and lets none begin for a while.
+    /// Ends the session and refuses new ones for `refusal_wait`.
     pub(super) fn refuse(&mut self, reason: String, host: &mut Host, now: Instant) {
         let until = now + host.options.refusal_wait;
         self.end(host, now);
@@ -130,13 +130,13 @@ impl Peer {
         self.refused = Some((until, self.incarnation, reason));
     }
 
-    /// Why it gets no session yet with this disk. Another one need not wait for what was wrong with that.
+    /// Returns why this incarnation is currently refused. A refusal does not apply to the peer's other incarnations.
     fn refusal(&self, incarnation: u64, now: Instant) -> Option<&String> {
         let refused = self.refused.as_ref().filter(|(until, disk, _)| now < *until && *disk == incarnation);
         refused.map(|(.., reason)| reason)
     }
 
-    /// It asked what this replica is, as one that has just started: it need not wait for the next try to reach it.
+    /// Resets the backoff because the peer ran discovery, as a replica does right after starting.
     pub(super) fn is_there(&mut self, incarnation: u64, now: Instant) {
         if self.refusal(incarnation, now).is_none() {
             self.backoff = Backoff::new(now);
@@ -145,12 +145,12 @@ impl Peer {
 
     // ---- before a session is open ----
 
-    /// Whether this end dials.
+    /// Returns whether this replica is the one that dials.
     fn is_dialing_end(&self, host: &Host) -> bool {
         host.agreed.is_some() && host.own() > self.id
     }
 
-    /// Dials where it is time, and goes on with handshakes.
+    /// Dials if the backoff has expired, and advances handshakes.
     pub(super) fn serve_dials(&mut self, host: &mut Host, now: Instant) {
         if let Err(error) = self.try_dials(host, now) {
             self.fail("no session with", &error, host, now);
@@ -187,7 +187,7 @@ impl Peer {
         SessionNumber::new(self.last.get() + 1)
     }
 
-    /// The peer took the first connection: the others follow.
+    /// Dials the other two connections after the peer has accepted the first.
     fn form(&mut self, (terms, version): (Terms, WireVersion), host: &mut Host, now: Instant) -> Result<(), String> {
         let Link::Dialing(dial) = std::mem::replace(&mut self.link, Link::Down) else { return Ok(()) };
         if terms.session <= self.last || terms.session.get() > MAX_NUMBER {
@@ -222,7 +222,7 @@ impl Peer {
         }
         self.open_if_complete(host, now);
         match &self.link {
-            Link::Forming(forming) if now >= forming.deadline => Err("the session was not complete in time".into()),
+            Link::Forming(forming) if now >= forming.deadline => Err("session setup timed out".into()),
             _ => Ok(()),
         }
     }
@@ -238,7 +238,7 @@ impl Peer {
         }
     }
 
-    /// A connection of the peer, which may come in by what the replicas agree on.
+    /// Accepts an authenticated connection that has passed the admission checks.
     pub(super) fn accept(&mut self, mut stream: Stream, applicant: &Applicant, host: &mut Host, now: Instant) {
         let answer = match applicant.hello.purpose {
             Purpose::Control => self.accept_first(applicant, host, now),
@@ -264,19 +264,20 @@ impl Peer {
         self.open_if_complete(host, now);
     }
 
-    /// The first connection of a new session; an old one is over, as the peer would not dial otherwise. One with another disk is
-    /// another process: it must not take the place of one that lives.
+    /// Accepts the first connection of a new session. The peer would not dial if the old session were alive, so that
+    /// one ends. A different incarnation is a different process, however, and must not displace a live session.
     fn accept_first(&mut self, applicant: &Applicant, host: &mut Host, now: Instant) -> Result<SessionNumber, String> {
         let (proposed, incarnation) = (applicant.claim.session, applicant.claim.incarnation);
         if let Some(reason) = self.refusal(incarnation, now) {
             return Err(reason.clone());
         }
         if proposed.get() > MAX_NUMBER {
-            return Err(format!("{} is no number of a session", proposed.get()));
+            return Err(format!("{} is not a valid session number", proposed.get()));
         }
         if matches!(self.link, Link::Open(_)) && self.incarnation != incarnation {
             return Err(format!(
-                "replica {} runs, and this one has another disk: it comes in when that one has ended; else give it a number of its own",
+                "replica {} is already connected with a different data directory: stop that process first, or give \
+                 this replica a unique number",
                 self.id
             ));
         }
@@ -305,7 +306,7 @@ impl Peer {
 
     // ---- the open session ----
 
-    /// Reads what came through a channel, up to a bound.
+    /// Reads a bounded amount of data from a channel.
     pub(super) fn receive(&mut self, channel: Channel, host: &mut Host, now: Instant) {
         let id = self.id;
         if let Some(session) = self.session_mut()
@@ -316,14 +317,14 @@ impl Peer {
         }
     }
 
-    /// Writes what waits.
+    /// Writes queued data.
     pub(super) fn flush(&mut self, host: &mut Host, now: Instant) {
         if let Some(Err(error)) = self.session_mut().map(Session::flush) {
             self.fail("the session ended with", &error, host, now);
         }
     }
 
-    /// Looks at the time.
+    /// Sends keepalives and enforces the idle timeout.
     pub(super) fn check_time(&mut self, host: &mut Host, now: Instant) {
         let silence = host.options.silence;
         if let Some(Err(error)) = self.session_mut().map(|session| session.check_time(silence, now)) {
@@ -331,12 +332,12 @@ impl Peer {
         }
     }
 
-    /// Whether there may be something to do right now.
+    /// Returns whether there may be work to do without waiting.
     pub(super) fn has_work(&self) -> bool {
         self.session().is_some_and(Session::has_work)
     }
 
-    /// When to look at the time again.
+    /// Returns the peer's next timer deadline.
     pub(super) fn deadline(&self, host: &Host) -> Option<Instant> {
         match &self.link {
             Link::Down if self.is_looked_up => None,
@@ -348,7 +349,7 @@ impl Peer {
     }
 }
 
-/// The connection, as one of a session.
+/// Configures a connection for use in a session.
 fn established(mut stream: Stream, channel: Channel, host: &Host) -> Result<Stream, String> {
     let max_body_len = host.options.limits(channel).max_body_len;
     match stream.establish(max_body_len, host.options.silence) {
@@ -357,9 +358,9 @@ fn established(mut stream: Stream, channel: Channel, host: &Host) -> Result<Stre
     }
 }
 
-/// Closes a connection, and says why.
+/// Sends a refusal with the reason and closes the connection.
 pub(super) fn turn_away(mut stream: Stream, text: &str) {
     stream.push(&[&Answer::Refusal(text.to_owned()).encode()]);
-    // It is closed in any case.
+    // Best effort: the connection is closed either way.
     let _ = stream.flush(usize::MAX);
 }

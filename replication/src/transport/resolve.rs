@@ -1,7 +1,8 @@
-//! From `host:port` to addresses.
+//! Resolves `host:port` to socket addresses.
 //!
-//! Addresses in digits are read here and now. Names are looked up by the system, which may take many seconds while a
-//! name server is away: a session must not end for that, so each look-up has a short-lived thread. One name has one at a time.
+//! Numeric addresses are parsed immediately. Host names go to the system resolver, which can block for many seconds
+//! while a name server is down. That must not end a session, so each lookup runs on a short-lived thread, with at most
+//! one lookup per name at a time.
 
 use super::Waker;
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
-/// How long an answer is used.
+/// How long a result is cached.
 const KEPT: Duration = Duration::from_secs(1);
 
 type Addresses = Result<Vec<SocketAddr>, String>;
@@ -20,7 +21,7 @@ enum Lookup {
     Done(Addresses, Instant),
 }
 
-/// Which of a name's addresses is dialed next: each in turn, as the peer may listen at only one of them.
+/// Round-robin over a name's addresses, because the peer may listen on only one of them.
 #[derive(Debug, Default)]
 pub(super) struct Turn(usize);
 
@@ -32,7 +33,7 @@ impl Turn {
     }
 }
 
-/// Looks names up.
+/// A non-blocking, caching name resolver.
 #[derive(Debug)]
 pub(super) struct Resolver {
     lookups: BTreeMap<String, Lookup>,
@@ -42,19 +43,19 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    /// One that wakes this waker when a name was found.
+    /// Creates a resolver that wakes `waker` when a lookup completes.
     pub(super) fn new(waker: Waker) -> Resolver {
         let (sender, done) = mpsc::channel();
         Resolver { lookups: BTreeMap::new(), done, sender, waker }
     }
 
-    /// As if a name had these addresses, for a while.
+    /// Caches a fake result for a name, for one minute.
     #[cfg(test)]
     pub(super) fn pretend(&mut self, text: &str, addresses: Vec<SocketAddr>) {
         self.lookups.insert(text.to_owned(), Lookup::Done(Ok(addresses), Instant::now() + 60 * KEPT));
     }
 
-    /// Where a peer is; `None` while that is being looked up.
+    /// Returns the addresses for `text`, or `None` while the lookup is in progress.
     pub(super) fn lookup(&mut self, text: &str, now: Instant) -> Option<Addresses> {
         if let Ok(address) = text.parse() {
             return Some(Ok(vec![address]));
@@ -75,7 +76,7 @@ impl Resolver {
                 Ok(addresses) => Ok(addresses.collect()),
                 Err(error) => Err(format!("its name can't be looked up: {error}")),
             };
-            // Nobody waits any more if the transport is gone.
+            // The send fails only if the transport has been dropped.
             if sender.send((name, addresses)).is_ok() {
                 let _ = waker.wake();
             }
@@ -85,7 +86,7 @@ impl Resolver {
                 self.lookups.insert(text.to_owned(), Lookup::Running);
                 None
             }
-            Err(error) => Some(Err(format!("there is no thread to look its name up: {error}"))),
+            Err(error) => Some(Err(format!("cannot start a thread to look up its name: {error}"))),
         }
     }
 }
@@ -99,14 +100,14 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn digits_are_read_and_names_are_looked_up_beside() {
+    fn parses_numeric_addresses_and_resolves_names_asynchronously() {
         let mut poll = Poll::new().unwrap();
         let waker = Waker(Arc::new(mio::Waker::new(poll.registry(), Token(0)).unwrap()));
         let mut resolver = Resolver::new(waker);
         let now = Instant::now();
         assert_eq!(resolver.lookup("127.0.0.1:7", now), Some(Ok(vec!["127.0.0.1:7".parse().unwrap()])));
         assert_eq!(resolver.lookup("[::1]:7", now), Some(Ok(vec!["[::1]:7".parse().unwrap()])));
-        // Without a port it is no address, whatever the name: no name server is asked.
+        // A name without a port is invalid, so no name server is queried.
         assert_eq!(resolver.lookup("localhost", now), None);
         poll.poll(&mut Events::with_capacity(4), Some(Duration::from_secs(60))).unwrap();
         let found = resolver.lookup("localhost", now).expect("the waker was woken when it was done");

@@ -1,8 +1,8 @@
-//! A poll: waits until there is something to do, and does a round of it.
+//! The poll loop: waits for work and then runs one round of it.
 //!
-//! In a round each connection has one turn, of a bounded length: handshakes first, as they are short; then what came through
-//! the heartbeat connections of all peers, then control, then payloads. What is left is for the next round, which begins
-//! without waiting.
+//! In a round, each connection gets one turn of bounded length. Handshakes go first because they are short, then the
+//! heartbeat connections of all peers, then control, then payloads. Remaining work carries over to the next round,
+//! which starts without waiting.
 
 use super::discovery::{Discovery, Exchange};
 use super::event::{Channel, TransportEvent};
@@ -15,15 +15,15 @@ use super::{LISTENER, Transport, TransportError, WAKER, agreement};
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-/// Most discoveries at a time that others began; the oldest gives way.
+/// Maximum concurrent discoveries started by peers; on overflow the oldest is dropped.
 const MAX_EXCHANGES: usize = 16;
 
 impl Transport {
-    /// Waits for something to happen, at most so long, and adds what happened. Call it again and again, at least three times
-    /// in the time after which silence ends a session.
+    /// Waits up to `timeout` for activity and appends the resulting events. Call this at least three times per idle
+    /// timeout.
     ///
     /// # Errors
-    /// If this process can't wait for sockets.
+    /// Polling the sockets failed.
     pub fn poll(&mut self, timeout: Duration, events: &mut Vec<TransportEvent>) -> Result<(), TransportError> {
         let timeout = self.time_to_wait(timeout, Instant::now());
         match self.poll.poll(&mut self.ready, Some(timeout)) {
@@ -36,7 +36,7 @@ impl Transport {
         Ok(())
     }
 
-    /// How long nothing has to be done, at most so long.
+    /// Returns how long the poll may block, at most `timeout`.
     fn time_to_wait(&self, timeout: Duration, now: Instant) -> Duration {
         let listener = self.listener.as_ref();
         let has_work = !self.host.events.is_empty()
@@ -52,7 +52,7 @@ impl Transport {
         deadlines.map(|deadline| deadline.saturating_duration_since(now)).fold(timeout, Duration::min)
     }
 
-    /// Remembers what the system said about the sockets.
+    /// Records the readiness events on their sockets.
     fn mark(&mut self) {
         let mut streams: Vec<&mut Stream> = Vec::new();
         if self.ready.iter().any(|event| ![WAKER, LISTENER].contains(&event.token())) {
@@ -86,14 +86,14 @@ impl Transport {
                 peer.receive(channel, &mut self.host, now);
             }
         }
-        // After all that came was read: a poll that comes late ends no session with a peer that spoke meanwhile.
+        // Check timeouts after reading, so that a late poll does not disconnect a peer whose data has already arrived.
         for peer in self.peers.values_mut() {
             peer.check_time(&mut self.host, now);
             peer.flush(&mut self.host, now);
         }
     }
 
-    /// Somebody who knows the secret wants to come in.
+    /// Admits or refuses an authenticated connection.
     fn decide(&mut self, mut stream: Stream, applicant: Applicant, now: Instant) {
         let own = self.host.own();
         let from = applicant.hello.from;
@@ -125,7 +125,7 @@ impl Transport {
         }
     }
 
-    /// Goes on with all discoveries.
+    /// Advances all discoveries.
     pub(super) fn serve_discoveries(&mut self, now: Instant) {
         let Transport { host, peers, discoveries, exchanges, .. } = self;
         discoveries.retain(|id, discovery| {
@@ -133,7 +133,7 @@ impl Transport {
             match discovery.progress(*id, &peer.address, &mut peer.discoveries, host, now) {
                 Ok(is_over) => !is_over,
                 Err(error) => {
-                    host.trouble(Some(*id), format!("replica {id} at {} can't be asked: {error}", peer.address), now);
+                    host.trouble(Some(*id), format!("can't query replica {id} at {}: {error}", peer.address), now);
                     false
                 }
             }
@@ -142,7 +142,7 @@ impl Transport {
             Ok(is_over) => !is_over,
             Err(error) => {
                 let peer = exchange.peer();
-                host.trouble(Some(peer), format!("replica {peer} asked, and did not tell: {error}"), now);
+                host.trouble(Some(peer), format!("discovery started by replica {peer} failed: {error}"), now);
                 false
             }
         });

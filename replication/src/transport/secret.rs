@@ -1,26 +1,26 @@
-//! The cluster's secret, and how a replica proves that it knows it.
+//! The cluster secret, and the proofs with which replicas authenticate.
 //!
-//! The secret itself is never sent. A proof is an HMAC-SHA256 under it, over who proves and all that was said in the
-//! handshake, both ends' nonces among it: it is worth nothing in another handshake, nor at the other end of this one.
+//! The secret is never sent. A proof is an HMAC-SHA256, keyed with the secret, over the prover's role and the handshake
+//! transcript, which includes both nonces. It cannot be replayed in another handshake or reflected by the other end.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::fmt;
 
-/// Bytes that both ends take part with, never used twice.
+/// Random bytes contributed by each end of a handshake, and never reused.
 pub(super) type Nonce = [u8; 32];
-/// A proof.
+/// An HMAC-SHA256 tag.
 pub(super) type Proof = [u8; 32];
 
-/// What all replicas of a cluster know, and nobody else.
+/// The secret shared by all replicas of a cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 
 impl Secret {
-    /// Fewest bytes: whoever sees a handshake can try secrets against it.
+    /// Minimum length in bytes. An eavesdropper can test guessed secrets against a recorded handshake.
     pub const MIN_LEN: usize = 16;
 
-    /// A secret, `None` if it is shorter than [`Secret::MIN_LEN`].
+    /// Creates a secret, or returns `None` if it is shorter than [`Secret::MIN_LEN`].
     pub fn new(bytes: impl Into<Vec<u8>>) -> Option<Secret> {
         let bytes = bytes.into();
         (bytes.len() >= Secret::MIN_LEN).then_some(Secret(bytes))
@@ -33,32 +33,32 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Who proves: the proof of one end is none for the other.
+/// The prover's role. One end's proof is invalid for the other end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Prover {
     Dialer,
     Acceptor,
 }
 
-/// A proof over what was said. Without a secret, everybody can make it.
+/// Computes the proof over the transcript `said`. Without a secret, any party can compute it.
 pub(super) fn prove(secret: Option<&Secret>, prover: Prover, said: &[&[u8]]) -> Proof {
     state(secret, prover, said).finalize().into_bytes().into()
 }
 
-/// Whether a proof is the right one; takes as long for all wrong ones.
+/// Verifies a proof in constant time.
 pub(super) fn is_proven(secret: Option<&Secret>, prover: Prover, said: &[&[u8]], proof: &Proof) -> bool {
     state(secret, prover, said).verify_slice(proof).is_ok()
 }
 
 fn state(secret: Option<&Secret>, prover: Prover, said: &[&[u8]]) -> Hmac<Sha256> {
     let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(secret.map_or(&[], |secret| &secret.0)) else {
-        unreachable!("keys of all lengths are taken")
+        unreachable!("HMAC accepts keys of any length")
     };
     mac.update(match prover {
         Prover::Dialer => b"skink transport dialer  ",
         Prover::Acceptor => b"skink transport acceptor",
     });
-    // With their lengths, so that no two lists of parts are the same bytes.
+    // Prefix each part with its length, so that different transcripts never produce the same bytes.
     for part in said {
         mac.update(&(part.len() as u64).to_le_bytes());
         mac.update(part);
@@ -71,7 +71,7 @@ mod tests {
     use super::{Prover, Secret, is_proven, prove};
 
     #[test]
-    fn a_proof_is_for_one_secret_one_end_and_one_handshake() {
+    fn proof_binds_secret_role_and_transcript() {
         let secret = |text: &str| Secret::new(text).unwrap();
         let (ours, other) = (secret("a secret of ours"), secret("a secret of them"));
         let proof = prove(Some(&ours), Prover::Dialer, &[b"ab", b"c"]);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_long_and_is_not_shown() {
+    fn secret_has_minimum_length_and_is_redacted() {
         assert_eq!(Secret::new("fifteen bytes.."), None);
         let secret = Secret::new("sixteen bytes...").unwrap();
         assert!(!format!("{secret:?}").contains("sixteen"));

@@ -1,4 +1,4 @@
-//! An open session: three connections that live and die together.
+//! An open session: three connections that open and close together.
 
 use super::event::{Channel, Sent, TransportEvent};
 use super::host::Host;
@@ -8,21 +8,21 @@ use bytes::Bytes;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// What is read and written at once, so that no connection has to wait long for another one.
+/// Maximum bytes read or written per connection in one turn, so that no connection delays another for long.
 const TURN_LEN: usize = 1 << 20;
 
 /// Why a session ends.
 #[derive(Debug, Error)]
 pub(super) enum SessionError {
-    /// One of its connections did.
+    /// One of the connections failed.
     #[error("{0}")]
     Stream(#[from] StreamError),
-    /// The peer is gone, or the way to it.
-    #[error("nothing came for {} ms", .0.as_millis())]
+    /// The idle timeout expired: the peer is down or unreachable.
+    #[error("nothing received for {} ms", .0.as_millis())]
     Silent(Duration),
 }
 
-/// How long a connection may be silent. Those that carry much get longer, as a lost packet holds them up more often.
+/// Returns a channel's idle timeout. Bulk channels get longer, because packet loss delays them more often.
 fn patience(channel: Channel, silence: Duration) -> Duration {
     if channel == Channel::Heartbeat { silence } else { 2 * silence }
 }
@@ -31,16 +31,16 @@ fn patience(channel: Channel, silence: Duration) -> Duration {
 #[derive(Debug)]
 pub(super) struct Session {
     number: SessionNumber,
-    /// By [`Channel::ALL`].
+    /// Indexed like [`Channel::ALL`].
     streams: [Stream; 3],
     opened: Instant,
-    /// When something last came through each, and was last sent.
+    /// When each connection last received data, and when it last sent data.
     heard: [Instant; 3],
     said: [Instant; 3],
 }
 
 impl Session {
-    /// Of three authenticated connections, by [`Channel::ALL`].
+    /// Creates a session from three authenticated connections, ordered like [`Channel::ALL`].
     pub(super) fn new(number: SessionNumber, streams: [Stream; 3], now: Instant) -> Session {
         Session { number, streams, opened: now, heard: [now; 3], said: [now; 3] }
     }
@@ -65,7 +65,7 @@ impl Session {
         &mut self.streams[channel as usize]
     }
 
-    /// Reads what came through a channel, up to a bound. Bodies before an error count.
+    /// Reads a bounded amount of data from a channel. Messages decoded before an error are still delivered.
     pub(super) fn receive(
         &mut self,
         peer: ReplicaId,
@@ -76,7 +76,7 @@ impl Session {
         let session = self.number;
         let received = self.stream_mut(channel).receive(TURN_LEN, &mut host.scratch, &mut host.bodies);
         for body in host.bodies.drain(..) {
-            // An empty body only says that the connection lives.
+            // An empty body is a keepalive.
             if !body.is_empty() {
                 host.events.push(TransportEvent::Received { peer, session, channel, body });
             }
@@ -87,7 +87,7 @@ impl Session {
         Ok(())
     }
 
-    /// Adds a body to what waits.
+    /// Queues a message.
     pub(super) fn send(&mut self, channel: Channel, first: &[u8], second: &Bytes, host: &Host, now: Instant) -> Sent {
         let limits = host.options.limits(channel);
         let len = first.len() + second.len();
@@ -103,7 +103,7 @@ impl Session {
         Sent::Buffered
     }
 
-    /// Writes what waits, the most urgent first.
+    /// Writes queued data in order of channel priority.
     pub(super) fn flush(&mut self) -> Result<(), SessionError> {
         for stream in &mut self.streams {
             stream.flush(TURN_LEN)?;
@@ -111,8 +111,8 @@ impl Session {
         Ok(())
     }
 
-    /// Says something where nothing was said for long, and ends if nothing was heard. Each connection by itself: a forwarder may
-    /// swallow what goes through one of them, or close one that it takes for unused.
+    /// Sends keepalives on idle connections and fails if one has timed out. Each connection is checked separately,
+    /// because a middlebox can drop the traffic of just one, or close one that looks unused.
     pub(super) fn check_time(&mut self, silence: Duration, now: Instant) -> Result<(), SessionError> {
         for channel in Channel::ALL {
             let (at, patience) = (channel as usize, patience(channel, silence));
@@ -121,7 +121,7 @@ impl Session {
             }
             if now.saturating_duration_since(self.said[at]) >= silence / 3 {
                 self.said[at] = now;
-                // What waits says as much when it arrives.
+                // Queued data serves as a keepalive when it arrives.
                 if self.streams[at].backlog() == 0 {
                     self.streams[at].push(&[]);
                 }
@@ -130,13 +130,13 @@ impl Session {
         Ok(())
     }
 
-    /// When to look at the time again.
+    /// Returns the next keepalive or timeout deadline.
     pub(super) fn deadline(&self, silence: Duration) -> Instant {
         let heard = Channel::ALL.map(|channel| self.heard[channel as usize] + patience(channel, silence));
         heard.into_iter().chain(self.said.map(|said| said + silence / 3)).fold(heard[0], Instant::min)
     }
 
-    /// Whether there may be something to do right now.
+    /// Returns whether there may be work to do without waiting.
     pub(super) fn has_work(&self) -> bool {
         self.streams.iter().any(|stream| stream.is_readable() || stream.has_work())
     }

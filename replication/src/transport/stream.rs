@@ -1,7 +1,8 @@
-//! One connection: a socket that never blocks, what has yet to be sent, and frames out of what comes.
+//! One connection: a non-blocking socket, its send queue and its frame decoder.
 //!
-//! The system says once that a socket can be read or written; that it can no longer is found by trying. So both are
-//! remembered here, and a round may stop in the middle of what there is.
+//! Readiness is edge-triggered: the system reports once that a socket is readable or writable, and only a failed
+//! attempt shows that it no longer is. The stream remembers both states, so a round can stop before the socket is
+//! drained.
 
 use super::frame::{FrameDecoder, FrameError};
 use super::handshake::MAX_MESSAGE_LEN;
@@ -16,19 +17,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use thiserror::Error;
 
-/// A message from this length on takes a while on a slow line, in bytes. Batches of small commands are shorter.
+/// Size in bytes from which a message takes noticeable time on a slow link. Batches of small commands are shorter.
 const LONG_MESSAGE: usize = 1 << 20;
 
-/// Why a connection is of no more use.
+/// Why a connection is no longer usable.
 #[derive(Debug, Error)]
 pub(super) enum StreamError {
-    /// The other end closed it.
+    /// The peer closed the connection.
     #[error("it closed the connection")]
     Closed,
-    /// The system gave up.
+    /// A socket operation failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// What came is no frame.
+    /// The peer sent an invalid frame.
     #[error("{0}")]
     Frame(#[from] FrameError),
 }
@@ -42,7 +43,7 @@ pub(super) struct Stream {
     is_connecting: bool,
     is_readable: bool,
     is_writable: bool,
-    /// The other end sends no more: what there is must be read to its end.
+    /// The peer has stopped sending, so the socket must be read to its end.
     is_ending: bool,
     has_received: bool,
     has_spoken: bool,
@@ -51,13 +52,13 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Dials. Whether anybody is there is seen later.
+    /// Starts a non-blocking connect. Success or failure shows later.
     pub(super) fn dial(registry: &Registry, token: Token, address: SocketAddr) -> io::Result<Stream> {
         let socket = TcpStream::connect(address)?;
         Stream::new(registry, token, address, socket, true)
     }
 
-    /// One that was accepted.
+    /// Wraps an accepted socket.
     pub(super) fn accepted(
         registry: &Registry,
         token: Token,
@@ -90,12 +91,12 @@ impl Stream {
         })
     }
 
-    /// The other end's address.
+    /// Returns the remote address.
     pub(super) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// This end's address.
+    /// Returns the local address.
     pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -104,13 +105,13 @@ impl Stream {
         self.token
     }
 
-    /// From the next frame on, bodies may have so many bytes.
+    /// Sets the body length limit for subsequent frames.
     pub(super) fn set_max_body_len(&mut self, max_body_len: usize) {
         self.decoder.set_max_body_len(max_body_len);
     }
 
-    /// The connection carries a session from now on: bodies may be this long, and the system gives up on a peer
-    /// that confirms nothing for so long.
+    /// Configures the connection for a session: sets the body length limit, and derives the TCP keepalive and user
+    /// timeout from the idle timeout `silence`.
     pub(super) fn establish(&mut self, max_body_len: usize, silence: Duration) -> io::Result<()> {
         self.set_max_body_len(max_body_len);
         self.socket.set_nodelay(true)?;
@@ -119,11 +120,11 @@ impl Stream {
         socket.set_tcp_keepalive(
             &TcpKeepalive::new().with_time(silence.max(Duration::from_secs(1))).with_interval(interval).with_retries(3),
         )?;
-        // Heartbeats tell earlier; this is for the connections beside.
+        // Heartbeats detect a dead peer sooner; this timeout covers the other two connections.
         socket.set_tcp_user_timeout(Some(silence * 2))
     }
 
-    /// The system said something about the socket.
+    /// Records a readiness event.
     pub(super) fn mark(&mut self, event: &Event) {
         let is_broken = event.is_error();
         self.is_readable |= event.is_readable() || event.is_read_closed() || is_broken;
@@ -131,22 +132,22 @@ impl Stream {
         self.is_ending |= event.is_read_closed() || is_broken;
     }
 
-    /// Whether a byte of a handshake has come.
+    /// Returns whether any handshake byte has been received.
     pub(super) fn has_spoken(&self) -> bool {
         self.has_spoken
     }
 
-    /// Whether there may be something to read.
+    /// Returns whether there may be data to read.
     pub(super) fn is_readable(&self) -> bool {
         self.is_readable
     }
 
-    /// Whether something waits that can be written.
+    /// Returns whether queued data can be written now.
     pub(super) fn has_work(&self) -> bool {
         self.is_writable && !self.output.is_empty()
     }
 
-    /// Bytes that wait to be written.
+    /// Returns the number of queued bytes.
     pub(super) fn backlog(&self) -> usize {
         self.output.len()
     }
@@ -156,28 +157,28 @@ impl Stream {
         self.output.holds(body)
     }
 
-    /// Whether a part of a long frame has come.
+    /// Returns whether a large frame has been partly received.
     pub(super) fn is_within_long_message(&self) -> bool {
         self.decoder.is_within(LONG_MESSAGE)
     }
 
-    /// Whether something came since this was last asked, and ended in the middle of a frame.
+    /// Returns whether data has arrived since the last call and a frame is still incomplete.
     pub(super) fn take_is_busy(&mut self) -> bool {
         std::mem::take(&mut self.has_received) && self.decoder.is_within(0)
     }
 
-    /// Adds a frame to what waits.
+    /// Queues a frame.
     pub(super) fn push(&mut self, parts: &[&[u8]]) {
         self.output.push(parts);
     }
 
-    /// The same, of two parts; the second one is not copied if it is long.
+    /// Like `push` with two parts, but shares `second` instead of copying it if it is large.
     pub(super) fn push_shared(&mut self, first: &[u8], second: &Bytes) {
         self.output.push_shared(first, second);
     }
 
-    /// The next frame of a handshake, if all of it is there. Nothing beyond it is read: what follows may belong to a session
-    /// that is not complete yet.
+    /// Returns the next handshake frame once it is complete. Never reads past the frame, because the following bytes
+    /// may belong to a session that is not yet established.
     pub(super) fn receive_one(&mut self, scratch: &mut [u8]) -> Result<Option<Bytes>, StreamError> {
         while self.is_readable {
             let len = self.decoder.missing().min(scratch.len());
@@ -190,7 +191,7 @@ impl Stream {
         Ok(None)
     }
 
-    /// Reads at most so many bytes, and hands out the bodies in them. Answers with how many there were.
+    /// Reads up to `max_len` bytes and appends the completed bodies. Returns the number of bytes read.
     pub(super) fn receive(
         &mut self,
         max_len: usize,
@@ -203,7 +204,7 @@ impl Stream {
             let Some(mut piece) = self.read(&mut scratch[..len])? else { continue };
             left -= piece.len();
             self.has_received = true;
-            // A short read emptied the socket; if the other end closed it, that has yet to be read.
+            // A short read drained the socket, but a pending end of stream must still be read.
             self.is_readable = piece.len() == len || self.is_ending;
             while let Some(body) = self.decoder.decode(&mut piece)? {
                 bodies.push(body);
@@ -212,7 +213,7 @@ impl Stream {
         Ok(max_len - left)
     }
 
-    /// Reads once; `None` if there was nothing.
+    /// Reads once. Returns `None` if no data was available.
     fn read<'s>(&mut self, scratch: &'s mut [u8]) -> Result<Option<&'s [u8]>, StreamError> {
         if self.check_connected()? {
             match self.socket.read(scratch) {
@@ -227,7 +228,7 @@ impl Stream {
         Ok(None)
     }
 
-    /// Writes at most so many bytes of what waits.
+    /// Writes up to `max_len` queued bytes.
     pub(super) fn flush(&mut self, max_len: usize) -> Result<(), StreamError> {
         let mut left = max_len;
         while self.has_work() && left > 0 && self.check_connected()? {
@@ -246,7 +247,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Whether the other end has answered to the dialing.
+    /// Returns whether the non-blocking connect has completed.
     fn check_connected(&mut self) -> Result<bool, StreamError> {
         if !self.is_connecting {
             return Ok(true);

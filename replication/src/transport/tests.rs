@@ -1,4 +1,4 @@
-//! Transports over loopback, all driven by the thread of the test.
+//! Transport tests over loopback, with all transports driven by the test thread.
 
 mod breaks;
 mod cluster;

@@ -1,17 +1,18 @@
-//! What is told of troubles: each once, as what fails is tried again and again, and strangers may try as often as they like.
+//! Deduplicates connection warnings. Failed operations are retried continually, and unauthenticated peers can connect
+//! as often as they like.
 
 use crate::paxos::ReplicaId;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// A trouble that lasts is told again after this time.
+/// A persistent problem is reported again after this time.
 const AGAIN: Duration = Duration::from_secs(600);
-/// Most texts about one peer or address that are told in that time.
+/// Maximum distinct warnings per peer or address in that time.
 const MAX_TOLD: usize = 32;
-/// Most of all strangers together.
+/// Maximum warnings for all unauthenticated addresses together.
 const MAX_OF_STRANGERS: usize = 8 * MAX_TOLD;
 
-/// Whose trouble it is.
+/// The subject of a warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum About {
     Own,
@@ -19,14 +20,14 @@ pub(super) enum About {
     Stranger(IpAddr),
 }
 
-/// What was told.
+/// The warnings reported recently.
 #[derive(Debug, Default)]
 pub(super) struct Troubles {
     told: Vec<(About, String, Instant)>,
 }
 
 impl Troubles {
-    /// Whether to tell it.
+    /// Returns whether to report a warning, and records it if so.
     pub(super) fn is_news(&mut self, about: About, text: &str, now: Instant) -> bool {
         self.told.retain(|(_, _, at)| now.saturating_duration_since(*at) < AGAIN);
         let same = || self.told.iter().filter(|(other, ..)| *other == about);
@@ -40,7 +41,7 @@ impl Troubles {
         true
     }
 
-    /// All is well with a peer: what comes next is news.
+    /// Forgets the warnings about a peer, so that new ones are reported.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         self.told.retain(|(about, ..)| *about != About::Peer(peer));
     }
@@ -53,12 +54,12 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn a_trouble_is_told_once() {
+    fn warning_is_reported_once() {
         let now = Instant::now();
         let [one, two] = [1, 2].map(|number| About::Peer(ReplicaId::new(number).unwrap()));
         let mut troubles = Troubles::default();
         assert!(troubles.is_news(one, "a", now) && troubles.is_news(one, "b", now));
-        assert!(!troubles.is_news(one, "a", now), "though another one came between");
+        assert!(!troubles.is_news(one, "a", now), "even after a different warning");
         assert!(troubles.is_news(two, "a", now) && troubles.is_news(About::Own, "a", now));
         assert!(troubles.is_news(one, "a", now + AGAIN));
         troubles.forget(ReplicaId::FIRST);
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn many_texts_are_cut_off() {
+    fn distinct_warnings_are_capped() {
         let now = Instant::now();
         let mut troubles = Troubles::default();
         let mut told = |last: u8| {
@@ -76,7 +77,7 @@ mod tests {
         assert_eq!([told(1), told(2)], [MAX_TOLD; 2], "one address silences no other");
         assert_eq!((3..50).map(told).sum::<usize>(), MAX_OF_STRANGERS - 2 * MAX_TOLD);
         for about in [About::Own, About::Peer(ReplicaId::FIRST)] {
-            assert!(troubles.is_news(about, "text", now), "{about:?} is told all the same");
+            assert!(troubles.is_news(about, "text", now), "{about:?} is still reported");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The hand-over under explored orders of events: its file is compiled a second time here, with a lock and a condition
-//! variable that hand the turn to another thread wherever one could get it. A thread that is not woken though there is work
-//! for it shows as a deadlock.
+//! Tests the shared work queue under many thread interleavings. `hub.rs` is compiled a second time here against
+//! shuttle's lock and condition variable, which can switch threads at every synchronization point. A lost wake-up shows
+//! as a deadlock.
 
 use super::{Batch, Done, Work, learn_cost};
 
@@ -9,7 +9,7 @@ mod sync {
     use std::cell::Cell;
 
     thread_local! {
-        /// The time, and how much later it is at the next look: what is tried again must go the same way.
+        /// A fake clock: the time, and its step per reading. Replaying a schedule must be deterministic.
         pub(super) static CLOCK: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
     }
 
@@ -20,7 +20,7 @@ mod sync {
     }
 }
 
-#[allow(clippy::duplicate_mod, reason = "with other primitives: that is what this module is for")]
+#[allow(clippy::duplicate_mod, reason = "compiled a second time with shuttle's primitives")]
 #[path = "hub.rs"]
 mod hub;
 
@@ -37,10 +37,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Orders that are tried of each case.
+/// Schedules explored per case.
 const ITERATIONS: usize = 400;
 
-/// A map whose writes answer with the revision before: what another order would change.
+/// A map whose writes return the key's previous revision, which exposes any reordering.
 #[derive(Default)]
 struct Map {
     values: Mutex<HashMap<Vec<u8>, Revision>>,
@@ -102,7 +102,7 @@ impl Case {
         self.hub.submit(Batch::new(work, Vec::new()), &footprints);
     }
 
-    /// Works along until all is done; `stalled` is called each time it stands still.
+    /// Works alongside the threads until all batches are done. Calls `stalled` at each stall.
     fn drain(&self, stalled: impl Fn()) -> Result<Vec<Done>, Fault> {
         let mut done = Vec::new();
         loop {
@@ -111,7 +111,7 @@ impl Case {
             if done.len() as u64 == self.batches {
                 return Ok(done);
             }
-            assert!(self.hub.stalled().is_some(), "it comes back when all is done, or nothing goes on");
+            assert!(self.hub.stalled().is_some(), "work_along returns only when done or stalled");
             stalled();
         }
     }
@@ -122,7 +122,7 @@ impl Case {
     }
 }
 
-/// Four batches: writes of one key in all of them, and others between.
+/// Submits four batches that all write one key, with other commands in between.
 fn submit_some(case: &mut Case) {
     case.submit(&[put("a", ""), put("b", "")]);
     case.submit(&[put("c", ""), put("a", "large"), put("d", "")]);
@@ -130,7 +130,7 @@ fn submit_some(case: &mut Case) {
     case.submit(&[put("b", ""), Command::Count, put("a", "")]);
 }
 
-/// What that answers, one by one.
+/// Returns the replies of executing those batches sequentially.
 fn expected() -> Vec<Vec<Reply>> {
     let at = |instance, index| Reply::Written(Instance::new(instance).unwrap().revision(index));
     let none = || Reply::Written(Revision::ZERO);
@@ -145,7 +145,7 @@ fn check(done: Vec<Done>) {
 
 fn explore(case: impl Fn(Kind, usize) + Send + Sync + Copy + 'static) {
     for kind in [Kind::Table, Kind::Bitmap { bits: 64 }, Kind::Graph, Kind::Sequential] {
-        // Commands that take no time, and some that take long enough to wake others for each of them.
+        // Use both free commands and commands slow enough that each one wakes another worker.
         for (workers, step_ns) in [(2, 0), (3, 0), (3, 1_000_000)] {
             let run = move || {
                 sync::CLOCK.set((0, step_ns));
@@ -158,7 +158,7 @@ fn explore(case: impl Fn(Kind, usize) + Send + Sync + Copy + 'static) {
 }
 
 #[test]
-fn batches_are_done_in_their_order_with_their_replies() {
+fn batches_finish_in_order_with_correct_replies() {
     explore(|kind, workers| {
         let map = Arc::new(Map::default());
         let mut case = Case::start(kind, workers, &map);
@@ -169,7 +169,7 @@ fn batches_are_done_in_their_order_with_their_replies() {
 }
 
 #[test]
-fn what_met_a_full_disk_is_tried_again_and_then_the_rest_comes() {
+fn execution_resumes_after_full_disk() {
     explore(|kind, workers| {
         let map = Arc::new(Map { is_full: AtomicBool::new(true), ..Map::default() });
         let mut case = Case::start(kind, workers, &map);
@@ -185,7 +185,7 @@ fn what_met_a_full_disk_is_tried_again_and_then_the_rest_comes() {
 }
 
 #[test]
-fn a_panic_stops_all_with_a_message() {
+fn panic_stops_all_workers_with_message() {
     explore(|kind, workers| {
         let map = Arc::new(Map { panics: true, ..Map::default() });
         let mut case = Case::start(kind, workers, &map);
@@ -193,13 +193,13 @@ fn a_panic_stops_all_with_a_message() {
         let Err(fault) = case.drain(|| ()) else { panic!("it is not done") };
         assert!(fault.to_string().contains("a worker panicked") && fault.to_string().contains("out of bounds"));
         assert!(case.hub.drain_completed(&mut Vec::new()).is_err(), "it stays stopped");
-        // Workers end by themselves.
+        // The workers exit without being closed.
         case.threads.into_iter().for_each(|thread| thread.join().unwrap());
     });
 }
 
 #[test]
-fn it_can_be_stopped_at_any_time() {
+fn pool_can_stop_at_any_time() {
     explore(|kind, workers| {
         let map = Arc::new(Map::default());
         let mut case = Case::start(kind, workers, &map);

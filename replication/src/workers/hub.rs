@@ -1,10 +1,13 @@
-//! The hand-over between scheduler and workers: one lock, under which units are taken and completed, several at a time.
+//! The work queue shared by the parallelizer and the workers. Units are taken and completed under one lock, several at
+//! a time.
 //!
-//! Nobody is woken in vain where that can be known: who leaves the lock with work asks the scheduler for one unit more and
-//! *offers* it, and wakes a sleeper only for that. The sleeper takes it, and does the same for the next one. So as
-//! many threads come as there is work for, and none sleeps while something is offered. Who hands in batches, or has commands that others wait
-//! for, leaves that to somebody else who is awake, if there is one. A scheduler that binds units to workers
-//! can't be asked for others; there, all sleepers are woken.
+//! The queue avoids needless wake-ups. A thread that leaves the lock with work takes one more share from the
+//! parallelizer, *offers* it, and wakes a sleeping worker only for that offer. The woken worker takes it and does the
+//! same. As many threads wake as there is work for, and no offer is left without a worker. A thread that is submitting
+//! batches, or that holds commands with dependents, leaves the waking to another awake thread if there is one.
+//!
+//! A parallelizer that binds units to workers cannot be queried on behalf of another worker, so in that case all
+//! sleeping workers are woken.
 
 use super::sync::{Condvar, Mutex, MutexGuard, now_ns};
 use super::{Batch, Done, learn_cost};
@@ -16,15 +19,15 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError};
 
-/// Most commands that a worker takes at a time.
+/// Maximum commands that a worker takes at a time.
 const MAX_TAKE: usize = 32;
-/// What it takes shall be done in this time, in nanoseconds: what waits for it waits no longer.
+/// Target execution time of one share, in nanoseconds. This bounds how long dependent commands wait.
 const TAKE_NS: u64 = 50_000;
-/// The same while others sleep: what takes longer is worth waking one of them. It takes so much though its share be less: else many workers
-/// that find little come for every single command, and hold up each other and who admits.
+/// The target while other workers sleep, since anything longer is worth waking one. It is also the minimum share;
+/// otherwise many underused workers would take single commands and contend with each other and with admission.
 const TAKE_ALONE_NS: u64 = 10_000;
 
-/// A unit that a worker has.
+/// A unit held by a worker.
 pub(super) struct Run {
     unit: Unit,
     batch: Arc<Batch>,
@@ -35,7 +38,7 @@ impl Run {
         let commands = &self.batch.work.commands;
         let mut numbers = self.unit.commands().peekable();
         while let Some(first) = numbers.next() {
-            // Those that follow each other.
+            // Prefetch each run of consecutive commands.
             let mut end = first + 1;
             while end - first < FORESEEN && numbers.next_if_eq(&end).is_some() {
                 end += 1;
@@ -49,11 +52,11 @@ impl Run {
     }
 }
 
-/// A batch that is not drained.
+/// A batch that has not been drained yet.
 struct Slot {
     number: BatchNumber,
     batch: Arc<Batch>,
-    /// Commands that are not complete.
+    /// The number of incomplete commands.
     left: usize,
 }
 
@@ -62,39 +65,39 @@ impl Slot {
         let place = slots.partition_point(|slot| slot.number < number);
         match slots.get_mut(place) {
             Some(slot) if slot.number == number => slot,
-            _ => panic!("E1: a batch is there until its commands are complete"),
+            _ => panic!("E1: a batch is retained until its commands are complete"),
         }
     }
 }
 
 struct State {
     scheduler: Box<dyn Scheduler>,
-    /// By number.
+    /// Sorted by batch number.
     slots: VecDeque<Slot>,
-    /// Those of them that are not done.
+    /// The number of slots with incomplete commands.
     undone: usize,
-    /// Units for whoever comes next.
+    /// Units for the next worker that takes the lock.
     offered: VecDeque<Run>,
-    /// Units that met a fault that may pass.
+    /// Units that hit a transient fault.
     stalled: Vec<Run>,
     stalled_by: Option<Fault>,
-    /// The owner was told that all stand still: nobody begins anything before it says so.
+    /// A stall has been reported to the owner; no worker starts anything until the owner retries.
     is_held: bool,
-    /// Commands in workers' hands, or offered.
+    /// The number of commands held by workers or on offer.
     begun: usize,
-    /// Which threads sleep, and were not woken.
+    /// Whether each thread is asleep and has not been woken.
     asleep: Vec<bool>,
     owner: Owner,
-    /// The last one who took something has left it to others to wake those who sleep.
+    /// The last worker to take a share left the waking to another thread.
     is_waking_left: bool,
-    /// What a command takes, on average over the last ones, in nanoseconds.
+    /// Moving average of the cost per command, in nanoseconds.
     cost_ns: u64,
     is_closed: bool,
     fault: Option<Fault>,
     has_failed: bool,
 }
 
-/// Where the pool's owner is, who is the last of its workers while he waits for the others.
+/// The state of the pool's owner, which acts as the last worker while it waits for the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Away,
@@ -102,7 +105,7 @@ enum Owner {
     Asleep,
 }
 
-/// Whom to wake.
+/// Which threads to wake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wake {
     Nobody,
@@ -111,14 +114,14 @@ enum Wake {
     All,
 }
 
-/// What the pool's owner and its workers share.
+/// The work queue shared by the pool's owner and its workers.
 pub(super) struct Hub {
     state: Mutex<State>,
-    /// Threads sleep here.
+    /// The worker threads sleep on this.
     work: Condvar,
-    /// The owner does here.
+    /// The owner sleeps on this.
     owner: Condvar,
-    /// The owner among them.
+    /// The number of workers, including the owner.
     workers: usize,
     executor: Arc<dyn Executor + Send + Sync>,
 }
@@ -128,7 +131,8 @@ impl State {
         self.owner == Owner::Asleep || self.asleep.contains(&true)
     }
 
-    /// Whether something waits for a fault to pass, and nobody executes or is about to.
+    /// Returns whether execution is stalled: a unit is blocked on a transient fault, and no worker is running or about
+    /// to.
     fn stands_still(&self) -> bool {
         let is_idle = self.owner != Owner::Working && !self.asleep.contains(&false);
         self.stalled_by.is_some() && self.offered.is_empty() && is_idle
@@ -142,17 +146,17 @@ impl State {
         Wake::All
     }
 
-    /// How many commands a worker takes: its share, not too many, and not for too long.
+    /// Returns how many commands a worker takes: an equal share, bounded by count and by execution time.
     fn share(&self, workers: usize) -> usize {
         let waiting = self.scheduler.outstanding() - self.begun;
         let by_time = |time_ns: u64| (time_ns / self.cost_ns.max(1)) as usize;
-        // Nothing is known of the first ones.
+        // No cost estimate exists for the first commands.
         let least = if self.cost_ns == 0 { 1 } else { by_time(TAKE_ALONE_NS) };
         let most = by_time(if self.has_sleepers() { TAKE_ALONE_NS } else { TAKE_NS });
         (waiting / workers.max(1)).max(least).min(MAX_TAKE).min(most).max(1)
     }
 
-    /// Takes up to so many commands for a worker.
+    /// Takes up to `most` commands for a worker.
     fn begin(&mut self, worker: usize, most: usize, runs: &mut VecDeque<Run>) {
         for unit in scheduler::take(&mut *self.scheduler, worker, most) {
             self.begun += unit.commands().len();
@@ -166,22 +170,22 @@ impl State {
         if self.is_held {
             return;
         }
-        // Who offered them asked for no more than one worker's share.
+        // An offer holds at most one worker's share.
         runs.append(&mut self.offered);
         if runs.is_empty() {
             self.begin(worker, self.share(workers), runs);
         }
     }
 
-    /// Whether somebody else is awake who can wake those who sleep, and will be at the lock again soon; `himself` is 1 if who asks is one of
-    /// those who are awake. A wake takes as long as handing in tens of commands.
+    /// Returns whether another awake thread will take the lock soon and can wake the sleeping ones. `himself` is 1 if
+    /// the caller counts as an awake worker. One wake-up costs as much as submitting tens of commands.
     fn is_another_awake(&self, himself: usize) -> bool {
         let threads = self.asleep.iter().filter(|is_asleep| !**is_asleep).count();
         let awake = threads + usize::from(self.owner == Owner::Working) + usize::from(!self.offered.is_empty());
         awake > himself && self.cost_ns < TAKE_NS && !self.scheduler.binds_workers()
     }
 
-    /// Looks for work for those who sleep.
+    /// Prepares an offer for the sleeping workers and returns which to wake.
     fn offer(&mut self, workers: usize) -> Wake {
         if self.is_held || !self.has_sleepers() {
             return Wake::Nobody;
@@ -190,7 +194,7 @@ impl State {
             return self.wake_all();
         }
         if !self.offered.is_empty() {
-            // Whoever was woken for it comes.
+            // A worker has already been woken for this offer.
             return Wake::Nobody;
         }
         let mut offered = std::mem::take(&mut self.offered);
@@ -205,7 +209,7 @@ impl State {
 
     fn complete(&mut self, run: Run) {
         let Run { unit, batch } = run;
-        // Before its last command counts, so that the slot has the only one then.
+        // Drop this reference before the last command counts as complete, so that the slot then holds the only one.
         drop(batch);
         let count = unit.commands().len();
         let slot = Slot::of(&mut self.slots, unit.batch());
@@ -227,7 +231,7 @@ impl State {
 }
 
 impl Hub {
-    /// For so many workers, at least one: the owner, and threads that do [`work`](Hub::work).
+    /// Creates the queue for `workers` workers (at least one): the owner, and threads that run [`work`](Hub::work).
     pub(super) fn new(scheduler: Box<dyn Scheduler>, workers: usize, executor: Arc<dyn Executor + Send + Sync>) -> Hub {
         let state = State {
             scheduler,
@@ -250,7 +254,7 @@ impl Hub {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Panics of commands are caught outside of it.
+        // Panics from commands are caught outside the lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -266,7 +270,7 @@ impl Hub {
         }
     }
 
-    /// Hands in a batch that may be executed in part.
+    /// Submits a batch, which may already be partly executed.
     pub(super) fn submit(&self, batch: Batch, footprints: &Footprints) {
         let number = BatchNumber::new(batch.work.instance.get());
         let left = footprints.len();
@@ -283,13 +287,13 @@ impl Hub {
         self.wake(wake);
     }
 
-    /// Stops it all.
+    /// Stops all workers with a fault.
     pub(super) fn fail(&self, fault: Fault) {
         self.lock().fail(fault);
         self.wake(Wake::All);
     }
 
-    /// Adds what is done, and answers with what a command takes on average, in nanoseconds.
+    /// Appends the finished batches to `done`. Returns the average cost per command, in nanoseconds.
     pub(super) fn drain_completed(&self, done: &mut Vec<Done>) -> Result<u64, Fault> {
         let mut finished = Vec::new();
         let mut state = self.lock();
@@ -304,13 +308,13 @@ impl Hub {
         drop(state);
         done.extend(finished.into_iter().map(|slot| match Arc::into_inner(slot.batch) {
             Some(batch) => batch.into_done(),
-            None => panic!("E1: nobody has a batch that is done"),
+            None => panic!("E1: no worker holds a finished batch"),
         }));
         outcome
     }
 
-    /// The fault that commands wait for to pass, once all others are executed, or wait for those: nobody changes anything then until
-    /// [`retry`](Hub::retry).
+    /// Returns the transient fault once all remaining commands are blocked by it, directly or through a dependency. No
+    /// worker then changes anything until [`retry`](Hub::retry).
     pub(super) fn stalled(&self) -> Option<String> {
         let mut state = self.lock();
         state.is_held |= state.stands_still();
@@ -332,7 +336,7 @@ impl Hub {
         self.work.notify_all();
     }
 
-    /// What a thread does until the pool is closed, or fails.
+    /// Runs a worker thread until the pool is closed or fails.
     pub(super) fn work(&self, worker: usize) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.work_on(worker))) {
             self.fail(panic_fault(&*panic));
@@ -362,14 +366,14 @@ impl Hub {
         self.wake(Wake::All);
     }
 
-    /// Wakes the owner, if he waits.
+    /// Wakes the owner if it is waiting.
     fn tell_owner(&self, state: &State) {
         if state.owner == Owner::Asleep {
             self.owner.notify_one();
         }
     }
 
-    /// What the owner does until all that he handed in is executed, or stands still.
+    /// Runs the owner as a worker until all submitted batches are executed or execution stalls.
     pub(super) fn work_along(&self) {
         let mut runs = VecDeque::new();
         let mut state = self.lock();
@@ -389,9 +393,10 @@ impl Hub {
         state.owner = Owner::Away;
     }
 
-    /// Executes what a worker has taken.
+    /// Executes the units that a worker has taken.
     fn run<'s>(&'s self, mut state: MutexGuard<'s, State>, runs: &mut VecDeque<Run>) -> MutexGuard<'s, State> {
-        // Commands that others wait for begin at once. Not every time: else all who are awake leave it to each other.
+        // Start commands with dependents immediately and leave the waking to another thread. Never do so twice in a
+        // row, or all awake threads could leave it to each other.
         let is_awaited = runs.iter().any(|run| run.unit.is_awaited());
         state.is_waking_left = is_awaited && !state.is_waking_left && state.is_another_awake(1);
         let wake = if state.is_waking_left { Wake::Nobody } else { state.offer(self.workers) };
@@ -404,7 +409,7 @@ impl Hub {
         state
     }
 
-    /// Executes units one after the other. Those that are left in `runs` then are not executed, or not wholly.
+    /// Executes units in order. Units left in `runs` afterwards were not executed, or only partly.
     fn execute(&self, runs: &mut VecDeque<Run>) -> Outcome {
         let begin = now_ns();
         let mut executed = Vec::with_capacity(runs.len());
@@ -422,7 +427,7 @@ impl Hub {
         Outcome { executed, fault, elapsed_ns: now_ns() - begin }
     }
 
-    /// Enters what became of units.
+    /// Records the outcome of executing units.
     fn settle(&self, state: &mut State, outcome: Outcome, runs: &mut VecDeque<Run>) -> Wake {
         let commands = outcome.executed.iter().map(|run| run.unit.commands().len()).sum();
         state.cost_ns = learn_cost(state.cost_ns, outcome.elapsed_ns, commands);
@@ -431,9 +436,9 @@ impl Hub {
             Some(fault) if fault.is_transient() => {
                 state.stalled.extend(runs.pop_front());
                 state.stalled_by = Some(fault);
-                // What it had not begun is for whoever comes next.
+                // Offer the units that had not started to the next worker.
                 state.offered.extend(runs.drain(..));
-                // Others may have work now, by what was executed before the fault.
+                // Units completed before the fault may have released work for other workers.
                 let has_work = !state.offered.is_empty() || state.scheduler.binds_workers();
                 if state.has_sleepers() && has_work { state.wake_all() } else { Wake::Nobody }
             }
@@ -448,7 +453,7 @@ impl Hub {
     }
 }
 
-/// What became of units.
+/// The outcome of executing a worker's units.
 struct Outcome {
     executed: Vec<Run>,
     fault: Option<Fault>,
@@ -458,5 +463,5 @@ struct Outcome {
 fn panic_fault(panic: &(dyn Any + Send)) -> Fault {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
-    Fault::Refused(format!("a worker panicked, so that execution stops: {text}; this is a bug, please report it"))
+    Fault::Refused(format!("a worker panicked and execution has stopped: {text}; this is a bug, please report it"))
 }

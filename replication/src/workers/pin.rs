@@ -1,9 +1,9 @@
-//! Threads that stay on one processor.
+//! CPU pinning for worker threads.
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// Puts this thread on one of the processors that the process may use: another one for each worker as long as there are enough,
-/// the first one last, as the system's own work is mostly there.
+/// Pins the calling thread to one of the process's allowed CPUs. Each worker gets its own CPU while there are enough.
+/// The first CPU is used last, because most system work runs there.
 pub(super) fn pin(worker: usize) {
     let pinned = sched_getaffinity(None).and_then(|allowed| {
         let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
@@ -14,6 +14,6 @@ pub(super) fn pin(worker: usize) {
         sched_setaffinity(None, &chosen)
     });
     if let Err(error) = pinned {
-        tracing::warn!(worker, %error, "a worker is not pinned to a processor");
+        tracing::warn!(worker, %error, "cannot pin a worker to a CPU");
     }
 }

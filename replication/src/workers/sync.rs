@@ -1,8 +1,9 @@
-//! What the hand-over waits and measures time with. Tests put others in its place, which explore orders of events.
+//! The synchronization primitives and clock of the work queue. Tests substitute versions that explore thread
+//! interleavings.
 
 pub(super) use std::sync::{Condvar, Mutex, MutexGuard};
 
-/// Nanoseconds from any fixed time on.
+/// Returns monotonic nanoseconds since an arbitrary fixed point.
 pub(super) fn now_ns() -> u64 {
     use std::sync::OnceLock;
     use std::time::Instant;

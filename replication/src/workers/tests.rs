@@ -1,4 +1,4 @@
-//! The pool with real threads, held to execution one by one.
+//! Tests the pool with real threads against sequential execution.
 
 use super::{Done, Options, Pool, Work, breadth, learn_cost};
 use crate::batch::LocalCommand;
@@ -18,12 +18,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
-/// Long enough for whatever a test waits for, on a machine that has other things to do.
+/// Timeout for events that must happen, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const KINDS: [Kind; 4] = [Kind::Table, Kind::Bitmap { bits: 512 }, Kind::Graph, Kind::Sequential];
 
-/// A map of revisions. Writes answer with the revision before, reads with the present one, what is over everything with a sum
-/// of all.
+/// A map of revisions. A write returns the previous revision, a read the current one, and a global command the sum of
+/// all.
 #[derive(Default)]
 struct Map {
     parts: [Mutex<BTreeMap<Vec<u8>, Revision>>; 8],
@@ -123,7 +123,7 @@ impl Bench {
         self.pool.submit(work(instance, commands), hash);
     }
 
-    /// What is done, and what the rest waits for.
+    /// Returns the finished batches, and the fault that blocks the rest, if any.
     fn join(&mut self) -> (Vec<Done>, Option<String>) {
         let mut done = Vec::new();
         let stalled = self.pool.join(&mut done).unwrap();
@@ -133,7 +133,7 @@ impl Bench {
 }
 
 #[test]
-fn threads_give_what_one_by_one_gives() {
+fn parallel_execution_matches_sequential() {
     for (seed, kind) in (0_u64..).zip(KINDS) {
         for (workers, inline_below_ns) in [(0, 0), (1, 0), (2, 0), (2, 2_000), (4, 0), (4, u64::MAX)] {
             let mut random = StdRng::seed_from_u64(seed);
@@ -163,7 +163,7 @@ fn threads_give_what_one_by_one_gives() {
 }
 
 #[test]
-fn a_full_disk_holds_up_writes_until_it_is_tried_again() {
+fn full_disk_blocks_writes_until_retry() {
     for (workers, inline_below_ns) in [(0, 0), (1, 0), (2, 0), (2, u64::MAX)] {
         for kind in KINDS {
             let mut bench = start(workers, kind, inline_below_ns);
@@ -189,7 +189,7 @@ fn a_full_disk_holds_up_writes_until_it_is_tried_again() {
 }
 
 #[test]
-fn without_threads_what_comes_behind_what_had_stalled_is_executed() {
+fn single_worker_continues_after_stall() {
     let mut bench = start(0, Kind::Table, 0);
     bench.map.is_full.store(true, Ordering::SeqCst);
     bench.submit(1, ordered([put(1)]));
@@ -201,20 +201,20 @@ fn without_threads_what_comes_behind_what_had_stalled_is_executed() {
 }
 
 #[test]
-fn a_panic_stops_the_pool_and_what_was_done_before_is_given_out() {
+fn panic_stops_pool_and_keeps_earlier_results() {
     let mut bench = start(2, Kind::Table, 0);
     bench.submit(1, ordered([put(1)]));
     let (mut done, _) = bench.join();
     bench.submit(2, ordered([put(1), Command::Sweep { keys: Vec::new() }]));
     let fault = bench.pool.join(&mut done).unwrap_err().to_string();
-    assert_eq!(fault, "a worker panicked, so that execution stops: a bug; this is a bug, please report it");
+    assert_eq!(fault, "a worker panicked and execution has stopped: a bug; this is a bug, please report it");
     assert_eq!(done.len(), 1);
     bench.submit(3, ordered([put(1)]));
     let fault = bench.pool.join(&mut done).unwrap_err().to_string();
     assert_eq!((fault.as_str(), done.len()), ("execution has stopped at an earlier fault", 1));
 }
 
-/// Reads take a while; writes find no room.
+/// An executor whose reads are slow and whose writes fail with a full disk.
 #[derive(Default)]
 struct Slow {
     under_way: AtomicUsize,
@@ -235,9 +235,9 @@ impl Executor for Slow {
     }
 }
 
-/// Whoever is told so looks at the state.
+/// The owner inspects the state after a stall is reported, so no worker may still be running.
 #[test]
-fn it_stands_still_when_all_that_can_be_executed_is() {
+fn stall_is_reported_only_when_workers_are_idle() {
     for scheduler in KINDS {
         let slow = Arc::new(Slow::default());
         let options = Options { workers: 3, scheduler, inline_below_ns: 0, pin: false };
@@ -254,7 +254,7 @@ fn it_stands_still_when_all_that_can_be_executed_is() {
     }
 }
 
-/// Takes note of the processors that each thread may use.
+/// Records the CPUs that each thread may use.
 #[derive(Default)]
 struct Processors(Mutex<HashMap<ThreadId, Vec<usize>>>);
 
@@ -266,20 +266,20 @@ fn allowed() -> Vec<usize> {
 impl Executor for Processors {
     fn execute(&self, _command: &Command, _revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
         self.0.lock().insert(std::thread::current().id(), allowed());
-        // So that there is something left for another worker.
+        // Take long enough that work is left for another worker.
         std::thread::sleep(Duration::from_micros(200));
         Ok(Reply::Done)
     }
 }
 
 #[test]
-fn the_owner_works_as_well_and_pinned_threads_have_a_processor_each() {
+fn owner_works_and_pinned_threads_use_distinct_cpus() {
     let processors = Arc::new(Processors::default());
     let options = Options { workers: 3, scheduler: Kind::Table, pin: true, inline_below_ns: 0 };
     let mut pool = Pool::start(&options, Arc::clone(&processors) as Arc<_>).unwrap();
     let (end, mut done, mut instance) = (Instant::now() + PATIENCE, Vec::new(), 0);
     while processors.0.lock().len() < options.workers {
-        assert!(Instant::now() < end, "all have something to do");
+        assert!(Instant::now() < end, "every worker gets work");
         instance += 1;
         pool.submit(work(instance, ordered((0..20).map(put))), hash);
         assert_eq!(pool.join(&mut done).unwrap(), None);
@@ -292,7 +292,7 @@ fn the_owner_works_as_well_and_pinned_threads_have_a_processor_each() {
 }
 
 #[test]
-fn dropping_a_pool_waits_for_what_it_is_at_and_for_nothing_else() {
+fn drop_waits_only_for_running_commands() {
     for kind in KINDS {
         let mut bench = start(3, kind, 0);
         for instance in 1..=200 {
@@ -302,30 +302,30 @@ fn dropping_a_pool_waits_for_what_it_is_at_and_for_nothing_else() {
         let executed = bench.map.executed.load(Ordering::SeqCst);
         assert!(executed <= 4_000);
         std::thread::sleep(Duration::from_millis(5));
-        assert_eq!(bench.map.executed.load(Ordering::SeqCst), executed, "nobody works any more");
+        assert_eq!(bench.map.executed.load(Ordering::SeqCst), executed, "no worker is still running");
     }
 }
 
-/// Else slow commands would seem to be cheap for some batches, and be executed one by one.
+/// Otherwise slow commands would look cheap for several batches and be executed inline.
 #[test]
-fn the_first_commands_tell_what_commands_take() {
+fn first_sample_initializes_cost_estimate() {
     assert_eq!(learn_cost(0, 500_000, 50), 10_000);
-    assert_eq!(learn_cost(10_000, 100_000, 50), 9_000, "an eighth of what is new");
+    assert_eq!(learn_cost(10_000, 100_000, 50), 9_000, "a new sample has weight 1/8");
     assert_eq!(learn_cost(10_000, 100_000, 0), 10_000);
 }
 
 #[test]
-fn the_faster_a_turn_the_more_is_given_for_the_next_one() {
+fn faster_slices_get_more_commands() {
     assert_eq!(breadth(0), 1, "nothing is known yet");
     assert_eq!([10_000, 600, 500, 300, 200, 120, 1].map(breadth), [1, 1, 2, 2, 4, 8, 8]);
 }
 
 #[test]
-fn long_replies_that_nobody_waits_for_are_not_kept() {
+fn unawaited_long_replies_are_dropped() {
     let commands = (0..100).map(put).collect();
     let long =
         ordered([Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })]);
-    // By workers, and in the owner's thread.
+    // Execute on workers, and then inline.
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);
         bench.submit(1, long.clone());

@@ -1,4 +1,4 @@
-//! Many runs: their plans, and what became of them.
+//! Plans simulation runs from seeds and collects their results.
 
 use crate::world::{Plan, World};
 use skink_replication::paxos::{Gate, Rule, Rules};
@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A number in the environment.
+/// Reads a number from an environment variable.
 pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// A seed that was not used before.
+/// Returns a new seed, based on the clock.
 pub fn fresh_seed() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
-/// From this seed on, clusters of five lose disks while they are split.
+/// From this seed on, five-member clusters also lose disks during partitions.
 pub const FIRST_WITH_SPLITS: u64 = 1001;
 
-/// Seeds differ in the size of the cluster, in the gate, and in how wild they are.
+/// Derives a plan from a seed, which determines the cluster size, the gate and the fault rate.
 pub fn plan_of_seed(seed: u64, rules: Rules) -> Plan {
     let members = if seed % 3 == 2 { 5 } else { 3 };
     let gate = if seed % 5 < 2 { Gate::Strict } else { Gate::Eager };
@@ -28,7 +28,7 @@ pub fn plan_of_seed(seed: u64, rules: Rules) -> Plan {
     Plan { members, gate, rules, seed, faulty_ms: 12_000, has_splits, is_crowded, keeps_sessions }
 }
 
-/// A run; a panic is what it says.
+/// Runs one seed. A panic is returned as an error.
 pub fn one_run(seed: u64, rules: Rules) -> Result<(), String> {
     let trace = std::env::var_os("SKINK_SIM_TRACE");
     let run = || {
@@ -47,7 +47,7 @@ pub fn one_run(seed: u64, rules: Rules) -> Result<(), String> {
     })
 }
 
-/// What goes wrong in these runs, each kind with its first seed.
+/// Runs `count` seeds and groups the failures by kind, each with its count, first seed and message.
 pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u64, String)> {
     let mut kinds: BTreeMap<String, (u64, u64, String)> = BTreeMap::new();
     for seed in first..first + count {
@@ -59,7 +59,7 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// With which of so many seeds the lack of rules shows first: as a line of a table, and the seed.
+/// Finds the first of up to `most` seeds that fails with `rules` disabled. Returns a table row and the seed.
 pub fn catch(rules: &[Rule], first: u64, most: u64) -> (String, Option<u64>) {
     let caught = (first..first + most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
     let names: Vec<String> = rules.iter().map(|rule| format!("{rule:?}")).collect();

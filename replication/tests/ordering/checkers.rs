@@ -1,5 +1,5 @@
-//! What must hold in every run, one checker a file. Each keeps its own books, from what goes to disks, over the
-//! network and into execution; none asks the machine.
+//! The invariants of every run, one checker per file. Each keeps its own records from observed disk writes, messages
+//! and executions; none queries the protocol's state.
 
 pub mod agreement;
 pub mod durable_log;

@@ -1,4 +1,4 @@
-//! A replica's disk: a log of records of which a prefix is durable, and a checkpoint.
+//! A simulated disk: a WAL of records, of which a prefix is durable, and a checkpoint.
 
 use crate::checkers::durable_log::DurableLog;
 use crate::random::Random;
@@ -9,15 +9,15 @@ use skink_replication::paxos::{
 };
 use std::collections::{BTreeMap, VecDeque};
 
-/// What the log holds, one position each.
+/// A WAL record. Each occupies one position.
 #[derive(Debug, Clone)]
 pub enum Record {
     Payload(BatchId),
-    /// A frame's bytes, and its cycle's number in the process that wrote it.
+    /// An encoded ordering frame.
     Frame(Vec<u8>),
 }
 
-/// The state at an instance. The digest stands for what was executed.
+/// The state at an instance. The digest summarizes the executed entries.
 #[derive(Debug, Clone, Copy)]
 pub struct Checkpoint {
     pub instance: Instance,
@@ -33,14 +33,14 @@ pub struct Disk {
     /// Records before this position are durable.
     durable: u64,
     pub checkpoint: Option<Checkpoint>,
-    /// It took the place of one that was lost.
+    /// Whether this disk replaced a lost one.
     pub is_new: bool,
-    /// What the durable records say, kept by the checkers.
+    /// The checkers' view of the durable records.
     pub log: DurableLog,
 }
 
 impl Disk {
-    /// In the place of one that was lost.
+    /// Creates the replacement for a lost disk.
     pub fn new() -> Disk {
         Disk { is_new: true, ..Disk::default() }
     }
@@ -63,7 +63,7 @@ impl Disk {
         position.get() >= self.start && position.get() < self.end()
     }
 
-    /// The records before this position become durable.
+    /// Makes the records before `until` durable.
     pub fn sync(&mut self, until: u64) -> Result<(), String> {
         for position in self.durable..until {
             let record = &self.records[(position - self.start) as usize];
@@ -84,14 +84,14 @@ impl Disk {
         LogPosition::new(self.start)
     }
 
-    /// A power cut: of what was not durable a prefix may be there.
+    /// Simulates a power cut, which a random prefix of the unsynced records survives.
     pub fn crash(&mut self, random: &mut Random) -> Result<(), String> {
         let kept = random.between(self.durable, self.end());
         self.records.truncate((kept - self.start) as usize);
         self.sync(kept)
     }
 
-    /// What a start finds, and where the frames of its cycles are.
+    /// Returns the state that a restart recovers, and the position of each cycle's frame.
     pub fn recover(
         &self,
         configuration: Configuration,
@@ -114,7 +114,7 @@ impl Disk {
     }
 }
 
-/// A replica by its index from 0.
+/// Returns the replica id for a zero-based index.
 pub fn replica(index: usize) -> ReplicaId {
     ReplicaId::new(index as u8 + 1).unwrap()
 }

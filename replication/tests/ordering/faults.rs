@@ -1,12 +1,13 @@
-//! What goes wrong, and its end.
+//! Fault injection, and the checks that follow once the faults end.
 
 use crate::disk::replica;
 use crate::replica::{Replica, Running};
 use crate::world::{Next, Side, World};
 use skink_replication::paxos::{Barrier, Entry, Event};
 
-/// How often two rivals may take over from each other in 24 election timeouts. Each outbids the other once in five of them, and there are
-/// elections besides: some 15 were seen. Rivals that outbid each other at once get to 80.
+/// Maximum leadership changes between two rivals in 24 election timeouts. Each pre-empts the other once per five
+/// timeouts, and ordinary elections add to that; about 15 were observed. Rivals that pre-empt each other immediately
+/// reach 80.
 const MAX_TAKEOVERS: u64 = 36;
 
 impl World {
@@ -20,7 +21,7 @@ impl World {
         Ok(())
     }
 
-    /// Ends a session; each end learns of it by itself. A few of its messages stay somewhere and come late.
+    /// Ends a session. Each end notices independently, and a few in-flight messages arrive late.
     pub fn cut(&mut self, a: usize, b: usize) {
         let Some(session) = self.network.session(a, b) else { return };
         for (from, to, bytes) in self.network.cut(a, b) {
@@ -51,7 +52,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the disk may be lost: a majority of the others has everything then.
+    /// Returns whether a disk may be lost safely: all replicas are running, voting and nearly up to date.
     fn may_lose_disk(&self, at: usize) -> bool {
         let executed = self.agreement.len() as u64;
         let is_whole = |index: usize| {
@@ -61,7 +62,8 @@ impl World {
         is_whole(at) && (0..self.plan.members).filter(|other| *other != at).all(is_whole)
     }
 
-    /// One stands for election, and reaches only one other, which then loses its disk; later a third one goes over to its side.
+    /// Lets `candidate` campaign while it reaches only `other`, which then loses its disk. A third replica later joins
+    /// the candidate's side of the partition.
     fn split(&mut self, candidate: usize, other: usize) -> Result<(), String> {
         let rest: Vec<usize> = (0..self.plan.members).filter(|rest| ![candidate, other].contains(rest)).collect();
         let (third, meeting) = (rest[self.random.below(rest.len() as u64) as usize], self.random.between(100, 600));
@@ -90,7 +92,7 @@ impl World {
         self.block(b, a, long);
     }
 
-    /// Unless no majority would be left. A new disk counts as lost until it has executed its barrier.
+    /// Loses a disk, unless that would leave no quorum. A new disk counts as lost until it has executed its barrier.
     pub fn lose_disk_in_split(&mut self, at: usize, apart_from: usize) -> Result<(), String> {
         let is_lost = |other: &&Replica| {
             let barrier = Entry::Barrier(Barrier { replica: replica(other.index), incarnation: other.incarnation });
@@ -110,7 +112,7 @@ impl World {
         if !self.has_faults {
             return Ok(());
         }
-        // Some runs are calm, some are wild.
+        // The fault rate depends on the seed.
         let calm = [30, 80, 200, 500][(self.plan.seed % 4) as usize];
         let pause = self.random.between(1, calm);
         self.plan_at(self.now + pause, Next::Fault);
@@ -148,7 +150,7 @@ impl World {
                 self.plan_at(self.now + delay, Next::Start(a));
             }
             87..=89 => {
-                // All at once, as when the power fails.
+                // Crash all replicas at once, as in a power failure.
                 for at in 0..self.plan.members {
                     if self.replicas[at].running.is_some() {
                         self.crash(at)?;
@@ -159,14 +161,14 @@ impl World {
             }
             90..=94 if a != b => {
                 if let Some(session) = self.network.session(a, b) {
-                    // One end alone takes the session for lost for a while.
+                    // For a while, only one end considers the session lost.
                     let session = skink_replication::paxos::SessionNumber::new(session);
                     self.cut(a, b);
                     self.event(a, Event::Disconnected { peer: replica(b), session })?;
                     self.plan_at(self.now + 1, Next::Connect(a.min(b), a.max(b)));
                 }
             }
-            // The order has not asked for it: a replica may want one for its state's sake, or get a late answer.
+            // Send an unrequested checkpoint: a replica may fetch one to repair its state, or get a late answer.
             95..=99 if a != b => {
                 if let Some(checkpoint) = self.replicas[b].disk.checkpoint {
                     self.plan_in(1, Next::Side { from: b, to: a, message: Side::Checkpoint(checkpoint) });
@@ -185,7 +187,7 @@ impl World {
         }
     }
 
-    /// The end of all faults: everybody runs and reaches everybody.
+    /// Ends all faults: every replica runs and reaches every other.
     fn heal(&mut self) {
         self.has_faults = false;
         for a in 0..self.plan.members {
@@ -196,7 +198,7 @@ impl World {
         self.connect_all(!self.plan.keeps_sessions);
     }
 
-    /// Everybody gets a session with everybody: a new one in any case, or where there is none.
+    /// Connects all pairs of replicas. With `is_anew`, existing sessions are replaced too.
     fn connect_all(&mut self, is_anew: bool) {
         for a in 0..self.plan.members {
             for b in a + 1..self.plan.members {
@@ -208,7 +210,8 @@ impl World {
         }
     }
 
-    /// The leader can't talk to one that wants to lead, while all else is well: the two must leave each other time to decide.
+    /// Cuts the link between the leader and a rival candidate in an otherwise healthy cluster. The two must leave each
+    /// other enough time to decide entries.
     fn part_rivals(&mut self) -> Result<(), String> {
         let Some(leader) = self.replicas.iter().position(Replica::leads) else { return Ok(()) };
         let rival = (leader + 1) % self.plan.members;
@@ -228,7 +231,7 @@ impl World {
         self.run_until(self.now + 500)
     }
 
-    /// The leader's log writes stall while all is well: the others must go on without it.
+    /// Stalls the leader's WAL writes in an otherwise healthy cluster. The others must continue without it.
     fn stall_leader(&mut self) -> Result<(), String> {
         let Some(leader) = self.replicas.iter().position(Replica::leads) else { return Ok(()) };
         self.replicas[leader].slow_until = self.now + 2500;
@@ -240,19 +243,20 @@ impl World {
         self.run_until(self.now + 500)
     }
 
-    /// A whole run: faults, then health, in which everything must come to an end.
+    /// Runs a whole simulation: a period of faults, then a healthy period in which all work must complete.
     pub fn run(&mut self) -> Result<(), String> {
         self.run_until(self.plan.faulty_ms)?;
         self.heal();
         let before = self.agreement.len();
         self.run_until(self.now + 2500)?;
-        // Who lags may need a checkpoint, and with it new sessions, as long as there are new ones.
+        // Stop checkpointing: while new checkpoints appear, a lagging replica may keep needing one, and new sessions
+        // with it.
         self.takes_checkpoints = false;
         self.run_until(self.now + 500)?;
         if self.agreement.len() < before + 20 {
             return Err(format!("STUCK: {} are executed since all is well", self.agreement.len() - before));
         }
-        // A cluster in health doesn't begin again and again: who leads, leads, and who follows, follows.
+        // A healthy cluster is stable: the leader stays the leader and sends no more Prepares.
         let unrest = self.unrest;
         self.run_until(self.now + 1000)?;
         if self.unrest > unrest {
@@ -263,7 +267,7 @@ impl World {
             3 => self.part_rivals()?,
             _ => {}
         }
-        // The last messages are lost. Nothing follows that would tell.
+        // Stop the load, so that no later message reveals the loss of the last ones.
         self.has_load = false;
         for _ in 0..1000 {
             if !self.pending.is_empty() {
@@ -277,7 +281,7 @@ impl World {
         self.check_end()
     }
 
-    /// Without load, everything comes to an end everywhere.
+    /// Checks that, without load, all replicas execute everything and reads are answered.
     fn check_end(&mut self) -> Result<(), String> {
         self.run_until(self.now + 2000)?;
         if !self.pending.is_empty() {

@@ -1,4 +1,4 @@
-//! What proxies and clients do: batches with their payloads, proposals, repeats, reads; and checkpoints now and then.
+//! The simulated workload: batches and their payloads, proposals, retries, reads and occasional checkpoints.
 
 use crate::world::{Next, Side, World};
 use skink_replication::header::{BatchId, Content, Digests, Header, KeyDigests};
@@ -36,7 +36,7 @@ impl World {
         self.propose(at)
     }
 
-    /// An event between two proposals that are said again, all in one cycle.
+    /// Delivers an event between two repeated proposals, all in one cycle.
     pub fn among_proposals(&mut self, at: usize, event: Event) -> Result<(), String> {
         let Some(again) = self.pending.first().map(|sequence| header(*sequence)) else { return self.event(at, event) };
         for event in [Event::Proposed { header: again.clone() }, event] {
@@ -45,7 +45,7 @@ impl World {
         self.event(at, Event::Proposed { header: again })
     }
 
-    /// The proxy of an unanswered batch tries a replica.
+    /// Proposes unanswered batches at a replica, as their proxy would.
     fn propose(&mut self, at: usize) -> Result<(), String> {
         if self.pending.is_empty() || !self.replicas[at].leads() && !self.random.percent(5) {
             return Ok(());

@@ -1,9 +1,11 @@
-//! The order's own simulator: replicas of the machine in one thread, under a virtual clock, with everything going wrong
-//! that the rules of `docs/ordering.md` are for.
+//! The consensus simulator. It runs several instances of the protocol on one thread under a virtual clock, and injects
+//! the faults that the rules of `docs/ordering.md` guard against.
 //!
-//! `SKINK_SIM_SEED=N` runs one seed, `SKINK_SIM_WITHOUT=Name,Name` without these rules, `SKINK_SIM_SECONDS=N` fresh seeds for so long; `SKINK_SIM_RULES=N` makes the table
-//! of `docs/ordering.md`, with at most N seeds a rule, `SKINK_SIM_RULE=Name` a line of it. `SKINK_SIM_TRACE=PATH` writes
-//! what happened in the last run to a file.
+//! - `SKINK_SIM_SEED=N` runs one seed, and `SKINK_SIM_WITHOUT=Name,Name` disables rules for it.
+//! - `SKINK_SIM_SECONDS=N` runs fresh seeds for N seconds.
+//! - `SKINK_SIM_RULES=N` prints the table of `docs/ordering.md` with at most N seeds per rule, and
+//!   `SKINK_SIM_RULE=Name` restricts it to one row.
+//! - `SKINK_SIM_TRACE=PATH` writes the trace of the last run to a file.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod campaign;
@@ -21,11 +23,11 @@ use skink_replication::paxos::{Rule, Rules};
 use std::time::{Duration, Instant};
 use world::World;
 
-/// Seeds that every test run takes.
+/// The number of seeds in a default test run.
 const FIXED_SEEDS: u64 = 500;
 
 #[test]
-fn every_rule_on_nothing_goes_wrong() {
+fn every_rule_on_upholds_invariants() {
     if let Some(seed) = number("SKINK_SIM_SEED") {
         let without = std::env::var("SKINK_SIM_WITHOUT").unwrap_or_default();
         let is_off = |rule: &&Rule| without.split(',').any(|name| name == format!("{rule:?}"));
@@ -48,7 +50,7 @@ fn every_rule_on_nothing_goes_wrong() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace() {
+fn same_seed_gives_same_trace() {
     let trace = || {
         let mut world = World::new(plan_of_seed(3, Rules::default())).unwrap();
         world.trace = Some(String::new());
@@ -60,10 +62,10 @@ fn the_same_seed_gives_the_same_trace() {
     assert!(first == second, "byte for byte");
 }
 
-/// The lack of a rule shows within so many seeds. `docs/ordering.md` says after how many each.
+/// Disabling a rule must cause a failure within this many seeds. `docs/ordering.md` lists the count for each rule.
 const SOON: u64 = 1500;
 
-/// Those that show late, and with which seed they did last: the test begins there.
+/// Rules whose absence shows only late, each with its last known failing seed, where the search starts.
 const LATE: [(Rule, u64); 8] = [
     (Rule::RaisePromise, 140),
     (Rule::ReleaseGap, 154),
@@ -75,7 +77,7 @@ const LATE: [(Rule, u64); 8] = [
     (Rule::Barrier, 48),
 ];
 
-/// Something else does the work of each of these, later.
+/// Rules whose absence another mechanism eventually compensates for.
 const COVERED: [Rule; 7] = [
     Rule::NewSessions,
     Rule::TakeBallotAfterInstall,
@@ -86,13 +88,14 @@ const COVERED: [Rule; 7] = [
     Rule::Probe,
 ];
 
-/// The first takes splits, and has a test of its own; members change in the simulator of whole replicas alone.
+/// Rules tested elsewhere: the first needs partitions and has its own test, and the second needs membership changes,
+/// which only the whole-replica simulator has.
 const ELSEWHERE: [Rule; 2] = [Rule::VoidPromise, Rule::ContinueInstances];
 
 #[test]
-fn rules_that_are_switched_off_are_missed() {
+fn disabling_any_rule_causes_a_failure() {
     let rules = Rule::ALL.iter().copied().filter(|rule| !ELSEWHERE.contains(rule));
-    // Each covers for the other: only without both something is never noticed.
+    // Each of these covers for the other, so only disabling both causes a failure.
     let pair = vec![Rule::Reconnected, Rule::Probe];
     let Some(most) = number("SKINK_SIM_RULES") else {
         let all = rules.filter(|rule| !COVERED.contains(rule)).map(|rule| vec![rule]).chain([pair]);
@@ -102,7 +105,7 @@ fn rules_that_are_switched_off_are_missed() {
             println!("{line}");
             assert!(caught.is_some(), "{line}");
         };
-        // They take longer than all other tests here: two at a time.
+        // These runs take longer than all other tests here, so use two threads.
         let half = |skipped| all.clone().skip(skipped).step_by(2).for_each(catch);
         return std::thread::scope(|scope| {
             scope.spawn(|| half(1));
@@ -118,10 +121,10 @@ fn rules_that_are_switched_off_are_missed() {
 }
 
 #[test]
-fn five_that_lose_disks_while_they_are_split_need_the_promises_of_those_to_be_void() {
+fn disk_loss_during_partition_requires_void_promise() {
     let mut seeds = (campaign::FIRST_WITH_SPLITS..).filter(|seed| plan_of_seed(*seed, Rules::default()).has_splits);
     let is_caught = |seed: &u64| one_run(*seed, Rules::without(&[Rule::VoidPromise])).is_err();
-    // It showed there first when it was counted.
+    // Start at the first known failing seed.
     let late = seeds.clone().skip_while(|seed| *seed < 1727);
     let caught = late.take(SOON as usize).find(is_caught).expect("without the rule, something goes wrong");
     println!("without VoidPromise: seed {caught}");
@@ -130,7 +133,8 @@ fn five_that_lose_disks_while_they_are_split_need_the_promises_of_those_to_be_vo
     }
 }
 
-/// `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`: all that goes wrong in these runs, where one is not enough to see what it is.
+/// With `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`, summarizes all failures in those seeds, for when one is not enough to
+/// diagnose a problem.
 #[test]
 fn survey() {
     let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) else { return };

@@ -1,17 +1,17 @@
-//! The network: sessions that keep the order of their messages and end at any time, links that stall in one direction,
-//! and a side channel that loses and reorders.
+//! The simulated network: FIFO sessions that can end at any time, links that stall in one direction, and a side channel
+//! that loses and reorders messages.
 
 use crate::random::Random;
 use skink_replication::paxos::Envelope;
 use skink_replication::wire::WireVersion;
 use std::collections::VecDeque;
 
-/// What a session carries.
+/// An item carried by a session.
 #[derive(Debug, Clone)]
 pub enum Item {
     /// The receiver learns that the session is open.
     Connected,
-    /// Bytes of an envelope.
+    /// An encoded envelope.
     Message(Vec<u8>),
 }
 
@@ -57,7 +57,7 @@ impl Network {
         self.sessions[a][b]
     }
 
-    /// Opens a session. The news of it comes before all that is said in it.
+    /// Opens a session. Each end learns of it before any of its messages arrive.
     pub fn connect(&mut self, a: usize, b: usize, now: u64, random: &mut Random) -> [u64; 2] {
         self.next_session += 1;
         for (from, to) in [(a, b), (b, a)] {
@@ -67,7 +67,7 @@ impl Network {
             .map(|(from, to)| self.send(from, to, self.next_session, Item::Connected, now, random).unwrap_or(now))
     }
 
-    /// Ends the session; what is in flight is lost, but for what a late duplicate brings after the next one began.
+    /// Ends the session and returns the in-flight messages, which the caller may drop or deliver late.
     pub fn cut(&mut self, a: usize, b: usize) -> Vec<(usize, usize, Vec<u8>)> {
         let mut late = Vec::new();
         for (from, to) in [(a, b), (b, a)] {
@@ -81,7 +81,7 @@ impl Network {
         late
     }
 
-    /// When it will arrive, if the session is open.
+    /// Queues an item and returns its arrival time, or `None` if the session is not open.
     pub fn send(
         &mut self,
         from: usize,
@@ -101,7 +101,7 @@ impl Network {
         Some(at)
     }
 
-    /// What arrives now, or when to look again.
+    /// Returns the item that arrives now, or as the error, the time at which to check again.
     pub fn arrive(&mut self, from: usize, to: usize, now: u64) -> Result<Option<(u64, Item)>, u64> {
         let link = &mut self.links[from][to];
         match link.queue.front() {
@@ -113,7 +113,7 @@ impl Network {
     }
 }
 
-/// The session in an envelope's bytes, for those that stay behind.
+/// Decodes an envelope.
 pub fn decode(bytes: &[u8]) -> Result<Envelope, String> {
     Envelope::decode(bytes, WireVersion::NEWEST).map_err(|error| format!("ENCODING {error}"))
 }

@@ -1,4 +1,4 @@
-//! The only source of chance: a run is a function of its seed.
+//! The only source of randomness, so that a run is a function of its seed.
 
 /// xorshift64*.
 pub struct Random(u64);
@@ -15,17 +15,17 @@ impl Random {
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
-    /// A number below this one.
+    /// Returns a number in `0..end`.
     pub fn below(&mut self, end: u64) -> u64 {
         (self.next() >> 11) % end
     }
 
-    /// A number of this range.
+    /// Returns a number in `first..=last`.
     pub fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last - first + 1)
     }
 
-    /// True in so many of a hundred cases.
+    /// Returns true with the given probability, in percent.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }

@@ -1,4 +1,4 @@
-//! A replica of the simulation: the machine, its disk, and the runtime between them.
+//! A simulated replica: the protocol state machine, its disk, and the runtime between them.
 
 use crate::checkers::agreement::digest_after;
 use crate::disk::{Checkpoint, Disk, Record, replica};
@@ -15,24 +15,24 @@ pub struct Replica {
     pub index: usize,
     pub disk: Disk,
     pub running: Option<Running>,
-    /// Counts crashes: what was under way in an earlier life doesn't come back.
+    /// Counts crashes, so that operations in flight before a crash never complete after it.
     pub life: u64,
-    /// What the disk is known by.
+    /// Identifies the disk; changes when the disk is replaced.
     pub incarnation: u64,
     pub has_lost_disk: bool,
-    /// Log writes stall until then.
+    /// WAL writes stall until this time.
     pub slow_until: u64,
 }
 
-/// What is gone with a crash.
+/// The volatile state, which a crash destroys.
 pub struct Running {
     pub protocol: Protocol,
     pub executed: Instance,
     pub digest: u64,
     pub delivered: VecDeque<Delivered>,
-    /// Where the frames of cycles are.
+    /// The WAL position of each cycle's frame.
     cycles: BTreeMap<u64, u64>,
-    /// The last cycle whose frame is before a position.
+    /// The end position of the WAL write in flight, if any.
     pub writing: Option<u64>,
     cycle_numbers: Vec<(u64, skink_replication::paxos::CycleNumber)>,
     pub takes_checkpoint: bool,
@@ -57,7 +57,7 @@ impl Replica {
         }
     }
 
-    /// Starts from the disk.
+    /// Starts the replica from the contents of its disk.
     pub fn start(&mut self, configuration: Configuration, options: Options) -> Result<(), String> {
         let (state, cycles) = self.disk.recover(configuration, options.rules)?;
         let start = match self.has_lost_disk {
@@ -80,7 +80,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether it may execute what its own disk lacks. Whatever its role: a node does so only while it catches up.
+    /// Returns whether the replica may execute entries that its own disk lacks. This ignores its role; a real node does
+    /// so only while catching up.
     fn learns_ahead(&self) -> bool {
         self.life % 2 == 1
     }
@@ -95,7 +96,7 @@ impl Replica {
         self.disk.crash(random)
     }
 
-    /// The disk is gone; the next start knows that there was one.
+    /// Replaces the disk with an empty one. The next start knows that a disk was lost.
     pub fn lose_disk(&mut self) {
         self.running = None;
         self.disk = Disk::new();
@@ -103,17 +104,17 @@ impl Replica {
         self.has_lost_disk = true;
     }
 
-    /// Tells the machine; what it wants done, unless more is to come first.
+    /// Passes an event to the protocol and returns its effects. With `gathers`, they are left for a later call.
     pub fn event(&mut self, event: Event, gathers: bool) -> Vec<Effect> {
         let Some(running) = &mut self.running else { return Vec::new() };
         running.protocol.handle(event);
         if gathers { Vec::new() } else { running.protocol.take_effects() }
     }
 
-    /// A payload arrived: into the log with it.
+    /// Appends a received payload to the WAL.
     pub fn store_payload(&mut self, id: BatchId) -> Vec<Effect> {
         let Some(running) = &mut self.running else { return Vec::new() };
-        // The machine alone knows which copy counts.
+        // Only the protocol knows whether it already has a usable copy.
         if running.protocol.payload(&id).is_some() {
             return Vec::new();
         }
@@ -130,7 +131,7 @@ impl Replica {
         }
     }
 
-    /// A log write ended: everything before this position is durable.
+    /// Completes a WAL write: everything before `until` is durable.
     pub fn written(&mut self, until: u64) -> Result<Vec<Effect>, String> {
         self.disk.sync(until)?;
         let Some(running) = &mut self.running else { return Ok(Vec::new()) };
@@ -141,7 +142,7 @@ impl Replica {
         Ok(self.event(Event::Durable { cycle }, false))
     }
 
-    /// The next entry to execute, if its payload is here.
+    /// Returns the next entry to execute, if its payload is available.
     pub fn next_executable(&self) -> Option<(Instance, Entry)> {
         let running = self.running.as_ref()?;
         let delivered = running.delivered.front()?;
@@ -173,7 +174,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The cut of a checkpoint, to be made durable in the background.
+    /// Takes the cut for a checkpoint, which becomes durable in the background.
     pub fn cut(&mut self) -> Option<Checkpoint> {
         let newest = self.disk.checkpoint.map_or(Instance::ZERO, |it| it.instance);
         let running = self.running.as_mut().filter(|running| running.executed > newest && !running.takes_checkpoint)?;
@@ -208,7 +209,7 @@ impl Replica {
         self.event(Event::LogDropped { before }, false)
     }
 
-    /// A donor's checkpoint takes the place of the state, if it is further.
+    /// Replaces the state with a donor's checkpoint, if that is newer.
     pub fn install(&mut self, checkpoint: Checkpoint) -> Vec<Effect> {
         let Some(running) = &mut self.running else { return Vec::new() };
         if checkpoint.instance <= running.executed || running.protocol.is_silent() {

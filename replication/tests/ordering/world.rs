@@ -1,4 +1,4 @@
-//! A cluster in one thread, under a virtual clock: what happens when, and the checkers that look on.
+//! A simulated cluster on one thread under a virtual clock: the event queue and the invariant checkers.
 
 use crate::checkers::{agreement::Agreement, promises::check_sent, reads::Reads, streams::Streams};
 use crate::disk::{Checkpoint, replica};
@@ -15,32 +15,33 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Write as _;
 
-/// Milliseconds of a tick.
+/// Length of a tick, in milliseconds.
 const TICK: u64 = 10;
 
 const TICKS: Ticks = Ticks { election: 10, resend: 15, retry: 5, probe: 8, stall: 15 };
 
-/// Entries that a leader may have undecided.
+/// Maximum undecided entries at a leader.
 const MAX_UNDECIDED: usize = 30;
 
-/// How a run is.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     pub members: usize,
     pub gate: Gate,
     pub rules: Rules,
     pub seed: u64,
-    /// Milliseconds with faults.
+    /// Length of the fault period, in milliseconds.
     pub faulty_ms: u64,
-    /// Whether disks are lost while others are cut off, or have lost theirs.
+    /// Whether disks are lost while other replicas are partitioned or have lost theirs.
     pub has_splits: bool,
-    /// Whether a leader has proposals in the same cycle as the messages with which a follower begins anew, before and after them.
+    /// Whether a leader gets proposals just before and after a follower's resynchronization messages, in the same
+    /// cycle.
     pub is_crowded: bool,
-    /// Whether the sessions that are open when the faults end stay: new ones would get most things going again.
+    /// Whether sessions stay open when the faults end. Reconnecting would hide most liveness bugs.
     pub keeps_sessions: bool,
 }
 
-/// What is to happen.
+/// A scheduled event.
 #[derive(Debug, Clone)]
 pub enum Next {
     Tick(usize),
@@ -78,16 +79,16 @@ pub enum Next {
     Start(usize),
     Load,
     Fault,
-    /// Nothing goes between two for a while.
+    /// Partitions two replicas for a while.
     Part(usize, usize),
-    /// A disk is lost, and its replica cut off from another one for a while.
+    /// Loses a disk, and partitions its replica from another one for a while.
     LoseDisk {
         at: usize,
         apart_from: usize,
     },
 }
 
-/// What goes beside the sessions, in any order.
+/// A message on the unordered side channel.
 #[derive(Debug, Clone)]
 pub enum Side {
     Heartbeat(Vec<u8>),
@@ -108,12 +109,12 @@ pub struct World {
     pub agreement: Agreement,
     pub reads: Reads,
     streams: Streams,
-    /// Batches that were not executed anywhere yet.
+    /// Batches that no replica has executed yet.
     pub pending: Vec<u64>,
     pub sequence: u64,
-    /// Prepares that were sent.
+    /// The number of Prepares sent.
     pub unrest: u64,
-    /// Times that somebody has begun to lead.
+    /// The number of times that a replica became the leader.
     pub takeovers: u64,
     pub takes_checkpoints: bool,
     pub has_faults: bool,
@@ -185,7 +186,7 @@ impl World {
         }
     }
 
-    /// Runs until this time.
+    /// Runs the simulation until time `end`.
     pub fn run_until(&mut self, end: u64) -> Result<(), String> {
         while let Some(Reverse((at, count))) = self.agenda.peek().copied() {
             if at > end {
@@ -281,7 +282,7 @@ impl World {
                 let effects = self.replicas[to].install(checkpoint);
                 let is_installed = !effects.is_empty();
                 self.perform(to, effects)?;
-                // Between the manifest and the frame of an install is a moment of its own.
+                // Also test a crash between an installation's manifest and its WAL frame.
                 if is_installed && self.has_faults && self.random.percent(15) {
                     self.crash_for_a_while(to)
                 } else {
@@ -292,7 +293,7 @@ impl World {
     }
 
     pub fn event(&mut self, at: usize, event: Event) -> Result<(), String> {
-        // A runtime gathers: what comes together is one cycle. A tick ends it at the latest.
+        // A runtime groups events that arrive together into one cycle. A tick always ends the cycle.
         let gathers = !matches!(event, Event::Tick | Event::Durable { .. }) && self.random.percent(40);
         let effects = self.replicas[at].event(event, gathers);
         self.perform(at, effects)
@@ -302,7 +303,7 @@ impl World {
         let calm = 1000 + 1000 * (self.plan.seed % 4);
         for effect in effects {
             if self.has_faults && self.random.below(calm) == 0 {
-                // What stands before is done, what comes after is not.
+                // Crash between two effects: the earlier ones are performed, and the later ones are not.
                 return self.crash_for_a_while(at);
             }
             self.note(|| format!("{at}: {effect:?}"));
@@ -373,7 +374,7 @@ impl World {
         }
     }
 
-    /// Starts a write of all that has gathered, if none is under way.
+    /// Starts a WAL write of all unsynced records, unless one is in flight.
     fn write(&mut self, at: usize) {
         let replica = &mut self.replicas[at];
         let (life, until) = (replica.life, replica.disk.end());

@@ -1,4 +1,4 @@
-//! Disks on which the background thread waits before it begins its work, or on which its checkpoints alone fail.
+//! Disk wrappers that block the background thread before its first work, or that make only checkpoints fail.
 
 use parking_lot::{Condvar, Mutex};
 use skink_engine::env::Disk;
@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Holds the background thread up until it is opened.
+/// Blocks the background thread until it is opened.
 pub struct Gate {
     is_closed: Mutex<bool>,
     opened: Condvar,
@@ -21,7 +21,7 @@ impl Gate {
             Arc::new(Gate { is_closed: Mutex::new(true), opened: Condvar::new(), is_reached: AtomicBool::new(false) });
         let theirs = Arc::clone(&gate);
         let disk = watched(disk.clone(), move |path, touch| {
-            // What was put aside is what it removes when it first has nothing to do.
+            // The thread lists the `.old` folder of obsolete files when it first becomes idle.
             let is_old = path.extension().is_some_and(|extension| extension == "old");
             if touch == Touch::List && is_old && std::thread::current().name() == Some("skink-background") {
                 theirs.is_reached.store(true, Ordering::Release);
@@ -45,7 +45,7 @@ impl Gate {
         self.opened.notify_all();
     }
 
-    /// So that a test that fails ends.
+    /// Returns a guard that opens the gate, so that a failing test still terminates.
     pub fn opens_when_dropped(self: &Arc<Gate>) -> impl Drop + use<> {
         Opens(Arc::clone(self))
     }
@@ -59,7 +59,7 @@ impl Drop for Opens {
     }
 }
 
-/// A disk on which no checkpoint has room.
+/// Returns a disk on which every checkpoint fails with a full disk.
 pub fn failing_checkpoints(disk: &SimDisk) -> Arc<dyn Disk> {
     watched(disk.clone(), |path, touch| match touch {
         Touch::SyncFolder if path.ends_with("segments") => Err(io::ErrorKind::StorageFull.into()),

@@ -1,8 +1,9 @@
-//! Reads of keys that were not there when they were watched.
+//! Reads of keys that were absent when they were watched.
 //!
-//! A key that was deleted leaves no revision behind, so `EXEC` can't tell that one has come and gone. That matters only where the client has seen it in between:
-//! `WATCH voucher`, somebody makes it, `GET voucher`, somebody spends it, `EXEC` spends it again. So such a read is done on the condition that the keys are still
-//! missing; where they are not, the transaction is lost, and the read is done as any other.
+//! A deleted key leaves no revision, so `EXEC` cannot detect that a key was created and deleted again. This matters
+//! only if the client saw the key in between: `WATCH voucher`, another client creates it, `GET voucher`, another client
+//! spends it, and `EXEC` spends it again. Such a read therefore runs with the precondition that the keys are still
+//! absent. If they are not, the transaction is marked to abort and the read is retried as an ordinary one.
 
 use super::Connection;
 use super::operation::{OperationResult, when_current};
@@ -14,15 +15,15 @@ use skink_replication::node::Touches;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Which of a read's keys are watched as missing.
+/// The keys of a read that are watched as absent.
 pub(super) struct Absent {
     preconditions: Vec<Precondition>,
-    /// It reads no others: its reply has no values.
+    /// Whether the read has no other keys, so its reply carries no values.
     are_all: bool,
 }
 
 impl Connection {
-    /// `None` where there are none, or the read is over ranges.
+    /// Returns the keys of `command` that are watched as absent; `None` if there are none or it reads a range.
     pub(super) fn absent_of(&self, command: &Command) -> Option<Absent> {
         if !self.session.watches_absent() {
             return None;
@@ -58,7 +59,7 @@ async fn read(
     });
     let replica = &context.server.replica;
     let mut reply = None;
-    // The order counts the bytes of values on their way to clients; but it takes nothing while the disk is full.
+    // Reads that may return values use the log, which accounts for their reply memory, unless the disk is full.
     if are_all || replica.lacks_room() {
         let touches = Touches::of(&guarded, |key| replica.engine().hash(key));
         let (there, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), of.settled_ms());

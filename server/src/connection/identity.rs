@@ -1,4 +1,4 @@
-//! Who a client is: what it may ask before that is known, `AUTH` and `HELLO`.
+//! Client authentication: `AUTH`, `HELLO`, and the limits on unauthenticated clients.
 
 use super::session::Session;
 use super::{Connection, max_request_len};
@@ -13,21 +13,21 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::time::Sleep;
 
-/// Time in which a client must have said who it is: until then it takes a place that others need.
+/// Authentication timeout. Until a client authenticates, it occupies a slot that others may need.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Bytes of replies that it may leave unread meanwhile.
+/// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_OUTPUT: usize = 4 << 10;
 
-/// The answer to a client that must say who it is.
+/// The reply to a client that must authenticate first.
 const UNKNOWN_CLIENT: &str = "NOAUTH Authentication required.";
 const UNKNOWN_CLIENT_OF_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> \
      option can be used to authenticate the client and select the RESP protocol version at the same time";
 
-/// The answer to a client that has chosen a database which is not there.
-const NO_DATABASE: &str = "ERR there is only database 0, and this connection has asked for another one: nothing is read or \
-     written here before it sends SELECT 0";
+/// The reply to a client that has selected a database other than 0.
+const NO_DATABASE: &str = "ERR there is only database 0, but this connection selected another; reads and writes are \
+    rejected until it sends SELECT 0";
 
-/// What the requests of a client may measure.
+/// Returns the request size limits, which depend on whether the client is authenticated.
 pub(super) fn request_limits(context: &ThreadContext, is_known: bool) -> RequestLimits {
     if !is_known {
         return RequestLimits::UNAUTHENTICATED;
@@ -36,24 +36,25 @@ pub(super) fn request_limits(context: &ThreadContext, is_known: bool) -> Request
     RequestLimits::new(max_value_len, max_request_len(context))
 }
 
-/// Until when a client must have said who it is, if it must.
+/// Returns the authentication deadline, or `None` if the client is already authenticated.
 pub(super) fn deadline(is_known: bool) -> Option<Pin<Box<Sleep>>> {
     (!is_known).then(|| Box::pin(tokio::time::sleep(PATIENCE)))
 }
 
 impl Connection {
-    /// Whether the client has taken too long to say who it is.
+    /// Returns whether the authentication deadline has passed.
     pub(super) fn is_late(&mut self, context: &mut Context<'_>) -> bool {
         self.deadline.take_if(|_| self.session.is_known);
         self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready())
     }
 
-    /// Whether a client that has not said who it is leaves its replies unread.
+    /// Returns whether the client is unauthenticated and has too many unread replies.
     pub(super) fn is_strange(&self) -> bool {
         !self.session.is_known && self.output.len() >= MAX_OUTPUT
     }
 
-    /// Why the client may not ask for this, if it may not: it must say who it is, or has chosen a database that is not there.
+    /// Returns the error for a command that the client may not run because it is unauthenticated or has selected a
+    /// nonexistent database.
     pub(super) fn objection(&self, spec: &CommandSpec) -> Option<&'static str> {
         if !self.session.is_known && !spec.flags.has(Flags::NO_AUTH) {
             return Some(UNKNOWN_CLIENT);
@@ -62,13 +63,14 @@ impl Connection {
         (self.session.is_elsewhere && is_on_keys).then_some(NO_DATABASE)
     }
 
-    /// Chooses a database. Many client libraries go on after the error, which in place of another database would be this one.
+    /// Handles `SELECT`. Many client libraries ignore its error and would then use database 0 by mistake, so an invalid
+    /// choice is remembered.
     pub(super) fn select(&mut self, database: i32) {
         self.session.is_elsewhere = database != 0;
         if database == 0 { self.ok() } else { self.refuse(&RequestError::NoSuchDatabase) }
     }
 
-    /// Answers a client that says who it is. If that is right, it may ask for everything; one that was known before stays it.
+    /// Checks credentials and returns the reply. A failed attempt does not revoke an earlier authentication.
     pub(super) fn authenticate(&mut self, credentials: &Credentials) -> Frame {
         let passwords = self.context.server.passwords.as_ref();
         let answer = passwords::answer(passwords, credentials, self.socket.client);
@@ -84,10 +86,10 @@ impl Connection {
         answer
     }
 
-    /// As a new connection, but for its number.
+    /// Handles `RESET`: restores the state of a new connection, keeping the client ID.
     pub(super) fn reset(&mut self) {
         let is_known = self.context.server.passwords.is_none();
-        // Who has not said who it is gets no more time by that.
+        // An unauthenticated client must not be able to extend its deadline this way.
         if self.session.is_known {
             self.deadline = deadline(is_known);
             self.slot.mark_unauthenticated();
@@ -112,7 +114,7 @@ impl Connection {
         if let Some(name) = hello.name {
             self.session.name = Bytes::copy_from_slice(&name);
         }
-        // What is still to be answered was asked in the old version, and is written in the new one only if it can be: so wait.
+        // Pending replies must use the old protocol version, so wait for them before switching.
         if let Some(version) = hello.version
             && version != self.version
         {

@@ -1,4 +1,4 @@
-//! Operations: what takes a connection longer than a command, without holding up others.
+//! Operations: long-running requests that block their own connection but no other.
 
 use crate::io_thread::ThreadContext;
 use crate::proxy::standstill::{LOOK, Standstill};
@@ -21,33 +21,33 @@ use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::oneshot::{self, error::RecvError};
 
-/// An operation under way.
+/// An operation in progress.
 pub(super) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
 
-/// What came of it.
+/// The outcome of an operation.
 pub(super) enum OperationResult {
-    /// A reply of the engine, and how it looks.
+    /// The result of a local read, and its reply shape.
     Reply(Result<Reply, Fault>, Shape),
-    /// The same, from the order.
+    /// The result of a read through the replicated log, and its reply shape.
     Ordered(Result<Reply, Refusal>, Shape),
     /// A reply.
     Frame(Frame),
-    /// Keys as they are in the current state.
+    /// The current revisions of the keys to watch.
     Watch(Result<Result<Vec<Precondition>, Fault>, Refusal>),
-    /// A key that was watched as missing is there; this read has found that out, and is still to be done.
+    /// A key watched as absent now exists. The read that detected this must still be executed.
     Appeared(Command, Shape),
-    /// All of the state is here, for a read that goes through the order.
+    /// The whole state is available, so this read can be submitted to the replicated log.
     Submit(Command, Shape),
     /// A write has waited for the ordered time to be confirmed, and is checked again.
     Retry(Command, Shape),
-    /// The state can't be made current.
+    /// The replica cannot serve an up-to-date state.
     Refused(Refusal),
     /// The replica has stopped.
     Close,
 }
 
-/// Waits until the state is as new as all that was acknowledged by now, and looks at it there, in the thread that works for the replica.
-/// With `is_present` the state will do that there is between two batches.
+/// Waits until the state includes every write acknowledged so far (a linearizable read barrier), then runs `look` on
+/// the thread that drives the replica. With `is_present`, any state between two batches is accepted.
 pub(super) fn when_current<T: Send + 'static>(
     replica: Arc<Replica>,
     touches: Touches,
@@ -57,7 +57,7 @@ pub(super) fn when_current<T: Send + 'static>(
     let (sender, current) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
     let tell = move |passes: Passes, result: Result<View, Refusal>| {
-        // One read, told of once; that it is known says nothing of it yet.
+        // Reply once. An empty list only acknowledges the request and does not release the read.
         if passes != Passes::Some(Vec::new())
             && let Some(sender) = sender.lock().take()
         {
@@ -65,14 +65,14 @@ pub(super) fn when_current<T: Send + 'static>(
         }
     };
     match replica.keeps_clients_waiting() {
-        // Nobody takes questions from its queue.
+        // A stalled replica does not drain its request queue.
         Some(duration) => tell(Passes::Rest, Err(Standstill::of(duration).untouched)),
         None => replica.when_current(Question { touches: vec![touches], is_present, tell: Arc::new(tell) }),
     }
     unless_it_stands_still(replica, current, |it| it.untouched)
 }
 
-/// What a replica tells; one that stands still can't tell that it does.
+/// Awaits the replica's answer, and fails if the replica stalls, since it cannot report that itself.
 async fn unless_it_stands_still<T, E>(
     replica: Arc<Replica>,
     mut told: oneshot::Receiver<Result<T, E>>,
@@ -106,14 +106,14 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
     })
 }
 
-/// Looks at keys that are to be watched.
+/// Reads the current revisions of keys for `WATCH`.
 pub(super) fn watch(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
     let context = Rc::clone(context);
     Box::pin(async move {
         let (replica, known) = (&context.server.replica, Mailbox::default());
         loop {
             let (there, looked_at, settled_ms) = (Arc::clone(replica), keys.clone(), known.settled_ms());
-            // EXEC looks at them again: each may be of another moment.
+            // The keys need not come from one snapshot, because EXEC checks them again.
             let touches = Touches::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
             let look = move || preconditions(&there, &looked_at, settled_ms).transpose();
             let refusal = match when_current(Arc::clone(replica), touches, false, look).await {
@@ -129,10 +129,11 @@ pub(super) fn watch(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation 
     })
 }
 
-/// Keys as they are in the state now; `None` if the expiry of one is in doubt. With a time that the order was brought to for them, as of that.
+/// Returns the current revisions of `keys`, or `None` if a key's expiry is in doubt. A nonzero `settled_ms` is a time
+/// that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
 ///
 /// # Errors
-/// Faults of the disk.
+/// Returns storage faults.
 pub(super) fn preconditions(
     replica: &Replica,
     keys: &[Bytes],
@@ -149,8 +150,8 @@ pub(super) fn preconditions(
     })
 }
 
-/// Reads over many keys, at a point between two batches, in a thread of its own: the present one, or, if the client
-/// takes that, one that may be stale.
+/// Runs a range read on a blocking thread, against a cut pinned between two batches. The cut is up to date unless
+/// `is_stale` is set.
 pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
     let (context, command) = (Rc::clone(context), Arc::new(command));
     Box::pin(async move {
@@ -162,14 +163,14 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
                 Ok(Err(refusal)) => return OperationResult::Refused(refusal),
                 Err(_) => return OperationResult::Close,
             };
-            // No state is kept while it waits for a place; and nobody takes one who has not reached a majority.
+            // Do not hold a cut while waiting for a permit, and do not take a permit before reaching a quorum.
             let places = Arc::clone(&context.server.range_reads);
             let Some(place) = awaited.take().or_else(|| Arc::clone(&places).try_acquire_owned().ok()) else {
                 drop(cut);
                 awaited = places.acquire_owned().await.ok();
                 continue;
             };
-            // By the clock, more keys would have expired each time.
+            // A retry uses the cut's time; by the clock, more keys could expire on every attempt.
             let now_ms = if is_settled { cut.time_ms() } else { replica.read_time().now_ms.max(cut.time_ms()) };
             let time =
                 ReadTime { now_ms, settled_ms: if goes_by_clock(replica, is_stale) { now_ms } else { cut.time_ms() } };
@@ -179,7 +180,7 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
             }
-            // Any read brings the order's time up to the present, and this one holds up nobody.
+            // Any read through the log advances the ordered time to the present, and an empty one blocks nothing.
             if let Err(refusal) =
                 context.proxy.read_in_order(Command::ReadMany { keys: Vec::new() }, &Mailbox::default()).await
             {
@@ -198,13 +199,13 @@ async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, 
         }
         unless_it_stands_still(replica, pinned, |it| it.untouched).await
     } else {
-        // Where the replica tells that it may be read, as later something may be executed ahead of order.
+        // Pin inside the barrier's callback, because commands may execute out of order afterwards.
         let pins = Arc::clone(&replica);
         when_current(replica, Touches::Everything, false, move || pins.pin_here()).await
     }
 }
 
-/// Reads keys at a place in the order.
+/// Reads keys through the replicated log.
 pub(super) fn read_in_order(
     context: &Rc<ThreadContext>,
     of: &Rc<Mailbox>,
@@ -215,7 +216,8 @@ pub(super) fn read_in_order(
     Box::pin(async move { OperationResult::Ordered(proxy.read_in_order(command, &of).await, shape) })
 }
 
-/// Waits for all of the state before a transaction that reads it gets a place in the order: there, all that comes later would wait with it.
+/// Waits for the whole state before submitting a transaction that reads all of it. Waiting in the replicated log would
+/// block all later commands.
 pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
     let whole = when_current(Arc::clone(replica), Touches::Everything, false, || ());
     Box::pin(async move {
@@ -227,7 +229,7 @@ pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape:
     })
 }
 
-/// Counts the keys between two batches: one after the other, segments would show half of a command.
+/// Counts the keys between two batches. Counting segment by segment at other times could observe half of a command.
 pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Operation {
     let there = Arc::clone(replica);
     let count = move || Reply::Integer(i64::try_from(there.engine().key_count()).unwrap_or(i64::MAX));
@@ -269,7 +271,7 @@ pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -
     })
 }
 
-/// Answers after a while.
+/// Replies with `frame` after `duration`.
 pub(super) fn after(duration: std::time::Duration, frame: Frame) -> Operation {
     Box::pin(async move {
         tokio::time::sleep(duration).await;

@@ -1,7 +1,7 @@
-//! Reads: answered at once, when the replica lets them pass, or in the order.
+//! Reads: served immediately, after a read barrier, or through the replicated log.
 //!
-//! They go through the order behind a write of their connection, and where they meet a key that has just expired: whether a write that is under way
-//! still finds it, only the order can tell (`docs/decisions/0042-expiry-in-the-order.md`).
+//! A read goes through the log if it follows a pending write on its connection, or if it finds a key that has just
+//! expired. Only the log can decide whether an in-flight write still sees such a key.
 
 use super::memory::NOT_READ;
 use super::{Connection, Freshness, Waiting, operation};
@@ -14,12 +14,12 @@ use skink_engine::position::Instance;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-/// What came of a read of the state as it is.
+/// The outcome of a local read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answered {
-    /// Its reply is written; of one that found a key's value, the instance that wrote it.
+    /// The reply was written. For a single-key read that found a value, holds the instance that wrote it.
     Yes(Option<Instance>),
-    /// It met a key that has expired by the clock alone.
+    /// The read found a key that has expired by the local clock but not by the ordered time.
     InDoubt,
 }
 
@@ -28,10 +28,10 @@ impl Connection {
         if let Some(absent) = self.absent_of(&command) {
             return self.read_while_absent(command, shape, absent);
         }
-        // `EXEC` has forgotten by now that keys were watched.
+        // `EXEC` has already cleared the session's watched keys.
         let is_guarded = matches!(&command, Command::Transaction(it) if !it.preconditions.is_empty());
         let replica = &self.context.server.replica;
-        // The state of one that was removed is not only behind: it stays so. Who asks it hears of that.
+        // A removed replica never catches up, so it reports its removal instead of serving stale reads.
         let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
         let is_stale = self.session.reads_stale() && !is_guarded && !is_removed();
         if command.is_over_ranges() || command == Command::Count {
@@ -45,7 +45,7 @@ impl Connection {
             });
             return;
         }
-        // Over everything, but inside a transaction: no command may be in flight.
+        // A transaction that reads the whole state; no other command may be in flight.
         if command.footprint(&mut |_, _| ()) == Footprint::Everything {
             if !self.waiting.is_empty() {
                 self.held = Some(Request::Execute { command, shape });
@@ -82,7 +82,7 @@ impl Connection {
         self.waiting.push_back(Waiting::Read(command, shape, bytes, freshness));
     }
 
-    /// Answers a read from the state as it is, unless workers execute meanwhile and it saw what they have done so far.
+    /// Serves a read from the local state. Returns `None` if it may have seen the partial results of running workers.
     fn read_whole(&mut self, command: &Command, shape: &Shape, is_stale: bool) -> Option<Answered> {
         let context = Rc::clone(&self.context);
         let Some(turns) = context.server.replica.turns() else { return Some(self.read_now(command, shape, is_stale)) };
@@ -96,7 +96,7 @@ impl Connection {
         }
     }
 
-    /// Answers a read from the state as it is.
+    /// Serves a read from the local state immediately.
     pub(super) fn read_now(&mut self, command: &Command, shape: &Shape, is_stale: bool) -> Answered {
         let replica = &self.context.server.replica;
         let (engine, before) = (replica.engine(), self.output.len());
@@ -121,13 +121,14 @@ impl Connection {
         answered
     }
 
-    /// The read whose reply is next goes through the order. Those behind it must not see less: they are asked for again afterwards.
+    /// Sends the read at the head of the queue through the log. Later reads must not see an older state, so they are
+    /// reissued afterwards.
     pub(super) fn read_in_order(&mut self, command: Command, shape: Shape) {
         self.mailbox.void_reads();
         self.operation = Some(operation::read_in_order(&self.context, &self.mailbox, command, shape));
     }
 
-    /// Tells of a read that failed.
+    /// Writes the error reply if the read failed.
     pub(super) fn tell_fault(&mut self, result: Result<(), Fault>) {
         if let Err(fault) = result {
             let text = self.fault_text(&fault);

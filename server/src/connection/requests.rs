@@ -1,4 +1,4 @@
-//! What each request does.
+//! Request handlers.
 
 use super::operation;
 use super::session::{MAX_QUEUED, Queued};
@@ -17,17 +17,17 @@ use skink_replication::workers::Turns;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Longest that `WAIT` waits, in milliseconds.
+/// Maximum timeout of `WAIT`, in milliseconds.
 const MAX_WAIT_MS: u64 = 60_000;
 
-/// Most commands of a transaction that walk over keys. Each replica does nothing else meanwhile, and holds all that they find.
+/// Maximum number of range commands in a transaction. Every replica blocks on them and buffers their results.
 const MAX_WALKS: usize = 32;
 
 impl Connection {
-    /// Answers what is no command, or not with so many arguments: that spoils a transaction.
+    /// Rejects an unknown command or a wrong argument count. This aborts any open transaction.
     pub(super) fn refuse(&mut self, error: &RequestError) {
         self.session.spoil_transaction();
-        // A client that sends EXEC takes the transaction for over.
+        // A client that has sent EXEC considers the transaction finished.
         if *error == RequestError::WrongArity("exec") {
             self.session.end_transaction();
             let text = error.to_string();
@@ -39,8 +39,8 @@ impl Connection {
         self.reply(|writer| writer.error(error));
     }
 
-    /// Begins a request, or queues it inside `MULTI`. As in Redis, what is wrong with a queued command's arguments is
-    /// its answer to `EXEC`, and the others are executed.
+    /// Starts a request, or queues it inside `MULTI`. As in Redis, a queued command with invalid arguments reports its
+    /// error in the `EXEC` reply, and the other commands still execute.
     pub(super) fn begin_or_queue(&mut self, spec: &'static CommandSpec, request: Result<Request, RequestError>) {
         if let Ok(Request::Connection(ConnectionRequest::Select(database @ (..=-1 | 1..)))) = request {
             return self.select(database);
@@ -65,7 +65,7 @@ impl Connection {
         let entry = match request {
             Ok(Request::Execute { command, shape }) => Some((command.size(), (Some(command), shape))),
             Ok(Request::Connection(ConnectionRequest::Unwatch)) => Some((0, (None, Shape::Answer(Frame::OK)))),
-            // Only who is known has come here, and stays it.
+            // Only an authenticated client can be inside MULTI, and a failed AUTH does not change that.
             Ok(Request::Connection(ConnectionRequest::Auth(credentials))) => {
                 Some((0, (None, Shape::Answer(self.authenticate(&credentials)))))
             }
@@ -89,15 +89,16 @@ impl Connection {
                     }
                     return self.reply(|writer| writer.simple("QUEUED"));
                 }
-                "ERR the transaction is too large: it has at most 65535 commands, and what fits one write to the log; a pipeline without \
-                 MULTI may be longer"
+                "ERR the transaction is too large: it must have at most 65535 commands and fit in one log write; \
+                 use a pipeline without MULTI"
             }
         };
         self.session.spoil_transaction();
         self.reply(|writer| writer.error(error));
     }
 
-    /// The error of a command that Redis would execute: who has written a transaction for that does not expect the rest to happen without it.
+    /// Returns the error for a command that Redis would execute but Skink cannot. The client does not expect the rest
+    /// of its transaction to run without that command.
     fn beyond_limits(&self, request: &Result<Request, RequestError>) -> Option<String> {
         match request {
             Ok(Request::Execute { command, .. }) => {
@@ -121,7 +122,7 @@ impl Connection {
             && transaction.commands.iter().filter(|command| command.is_over_ranges()).count() > MAX_WALKS
         {
             let error = format!(
-                "ERR a transaction has at most {MAX_WALKS} of SCAN, KEYS, READ WHERE and COUNT; nothing of it has happened"
+                "ERR a transaction has at most {MAX_WALKS} of SCAN, KEYS, READ WHERE and COUNT; nothing was executed"
             );
             return self.reply(|writer| writer.error(error));
         }
@@ -129,10 +130,10 @@ impl Connection {
             return self.begin_read(command, shape);
         }
         if !command.is_flat() {
-            return self.reply(|writer| writer.error("ERR a transaction cannot hold another one"));
+            return self.reply(|writer| writer.error("ERR transactions cannot be nested"));
         }
         if self.waiting_ordered == 0 && !self.waiting.is_empty() {
-            // Reads that still wait must not see it.
+            // Earlier reads that are still pending must not see this write.
             self.held = Some(Request::Execute { command, shape });
             return;
         }
@@ -141,7 +142,7 @@ impl Connection {
             let error = format!("ERR the command takes {size} bytes in the log; at most {max} are allowed");
             return self.reply(|writer| writer.error(error));
         }
-        // It would fail in the same way everywhere, with a header of megabytes.
+        // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
         let mut keys = 0;
         command.footprint(&mut |_, _| keys += 1);
         if keys > MAX_KEYS_PER_COMMAND {
@@ -171,7 +172,7 @@ impl Connection {
 
     /// Sends a command through the proxy, behind the connection's earlier ones.
     pub(super) fn submit(&mut self, command: Command, shape: Shape, is_ordered: bool) {
-        // What is under way is bounded by what it makes every replica write, however short it is itself.
+        // Charge a command for the bytes that it makes each replica write, which can far exceed its own size.
         let engine = self.context.server.replica.engine();
         let len_of = |key: &[u8]| engine.value_len(key).max(usize::try_from(self.most_growth).unwrap_or(usize::MAX));
         let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
@@ -186,7 +187,7 @@ impl Connection {
         self.context.proxy.submit(command, is_ordered, bytes, &self.mailbox);
     }
 
-    /// About the bytes of values that the reply will carry: the present ones, and what writes before it may add.
+    /// Estimates the bytes of values in the reply: their current size plus possible growth from pending writes.
     fn reply_bytes(&self, command: &Command) -> usize {
         let engine = self.context.server.replica.engine();
         let mut bytes = 0_usize;
@@ -210,7 +211,7 @@ impl Connection {
                 self.ok();
                 self.is_closing = true;
             }
-            // As with HELLO: what is still to be answered was asked in the old version.
+            // As with HELLO, pending replies must use the old protocol version.
             ConnectionRequest::Reset if !self.waiting.is_empty() => {
                 self.held = Some(Request::Connection(ConnectionRequest::Reset));
             }
@@ -247,7 +248,7 @@ impl Connection {
             }
             ConnectionRequest::Multi => self.multi(),
             ConnectionRequest::Exec => self.exec(),
-            // Without a transaction, what is watched stays watched.
+            // Outside a transaction, DISCARD leaves watched keys watched.
             ConnectionRequest::Discard if self.session.queued.is_none() => {
                 self.reply(|writer| writer.error("ERR DISCARD without MULTI"));
             }
@@ -312,7 +313,7 @@ impl Connection {
         }
     }
 
-    /// Whether everything asked before is answered; where not, the request is begun when it is.
+    /// Returns whether all earlier requests are answered. If not, holds `request` until they are.
     pub(super) fn is_drained(&mut self, request: impl FnOnce() -> Request) -> bool {
         if !self.waiting.is_empty() {
             self.held = Some(request());
@@ -335,7 +336,7 @@ impl Connection {
         };
         let has_failed_watch = self.session.failed_watch.is_some();
         let watched = self.session.unwatch();
-        // Who watches keys knows what to do with a null. To others, libraries may pass it off as a success.
+        // A client that watches keys handles a null reply. Otherwise its library may mistake a null for success.
         if has_failed_watch && !queued.is_spoiled && !watched.is_empty() {
             return self.reply(|writer| writer.null_array());
         }
@@ -356,12 +357,12 @@ impl Connection {
             return self.reply(|writer| writer.error("ERR WATCH inside MULTI is not allowed"));
         }
         self.session.last_watch = BuildHasherDefault::<DefaultHasher>::default().hash_one(&keys);
-        // They are kept until EXEC, so that their number and their lengths are bounded.
+        // The keys are kept until EXEC, so their number and length are limited.
         if let Some(longest) = keys.iter().map(Bytes::len).max().filter(|len| *len > MAX_KEY_LEN) {
             let error = CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN };
             return self.fail_watch(format!("ERR {error}"));
         }
-        // What is kept must not keep all that was read with it.
+        // Copy, so that the keys do not pin the whole input buffer.
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         let again = keys.clone();
         if !self.is_drained(|| Request::Connection(ConnectionRequest::Watch(again))) {
@@ -373,7 +374,7 @@ impl Connection {
         let replica = &self.context.server.replica;
         let glance = replica.turns().map(Turns::look);
         let found = replica.is_current().then(|| operation::preconditions(replica, &keys, 0).transpose()).flatten();
-        // What workers have done so far is no state: what is read next might be older.
+        // Discard partial results of running workers: a later read might see an older state.
         match found {
             Some(found) if replica.turns().zip(glance).is_none_or(|(turns, since)| turns.is_whole(since, None)) => {
                 self.watched(found);
@@ -382,7 +383,7 @@ impl Connection {
         }
     }
 
-    /// These keys are watched from now on.
+    /// Completes `WATCH` with the revisions that were read.
     pub(super) fn watched(&mut self, found: Result<Vec<Precondition>, Fault>) {
         match found {
             Ok(found) => {
@@ -393,13 +394,15 @@ impl Connection {
         }
     }
 
-    /// A client that has sent the transaction along, or looks only at its reply, would write without the condition that it counts on.
+    /// Fails a `WATCH` and the following `EXEC`. A client that pipelined the transaction or ignores this error would
+    /// otherwise write without the condition that it relies on.
     pub(super) fn fail_watch(&mut self, error: String) {
         self.session.fail_watch();
         self.reply(|writer| writer.error(error));
     }
 
-    /// Whatever was acknowledged is durable at a majority of the replicas. Of more nothing is known, so that whoever asks for more waits.
+    /// Handles `WAIT`. Every acknowledged write is durable on a quorum. Nothing more is tracked, so a request for more
+    /// replicas waits for its timeout.
     fn wait(&mut self, replicas: i64, timeout_ms: u64) {
         let request = || Request::Connection(ConnectionRequest::Wait { replicas, timeout_ms });
         if !self.is_drained(request) {

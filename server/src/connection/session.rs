@@ -1,4 +1,4 @@
-//! What a connection remembers between requests.
+//! Per-connection state that persists between requests.
 
 use crate::redis::Shape;
 use bytes::Bytes;
@@ -6,52 +6,53 @@ use skink_engine::command::{Command, Precondition};
 use skink_engine::position::Revision;
 use std::collections::HashSet;
 
-/// Most commands in one transaction.
+/// Maximum number of commands in a transaction.
 pub(super) const MAX_QUEUED: usize = 65_535;
 
-/// About the bytes that each of them, or a watched key, takes beside what it carries.
+/// Approximate overhead of a queued command or a watched key, in bytes.
 pub(super) const ENTRY_LEN: usize = 256;
 
-/// A transaction that is being put together.
+/// A transaction being queued between `MULTI` and `EXEC`.
 #[derive(Default)]
 pub(super) struct Queued {
-    /// What is no command of the engine has its answer as its shape.
+    /// The queued commands. An entry without an engine command carries its reply in the shape.
     pub(super) commands: Vec<(Option<Command>, Shape)>,
-    /// A command was refused: `EXEC` will refuse all.
+    /// Whether a command was rejected, in which case `EXEC` aborts.
     pub(super) is_spoiled: bool,
-    /// Bytes that the commands and answers carry.
+    /// Total bytes of the queued commands and replies.
     pub(super) bytes: usize,
 }
 
 /// Which `WATCH` has failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailedWatch {
-    /// That of the keys with this hash: it is made up for when it is sent again.
+    /// The `WATCH` whose keys have this hash. A successful retry clears the failure.
     Of(u64),
     Several,
 }
 
-/// What a connection remembers.
+/// The state of a client session.
 pub(super) struct Session {
     pub(super) id: u64,
-    /// It has said who it is, or need not.
+    /// Whether the client is authenticated, or no password is required.
     pub(super) is_known: bool,
-    /// It asked for another database than 0, the only one: what it reads and writes then must not be here.
+    /// Whether the client selected a database other than 0. Its reads and writes are then rejected.
     pub(super) is_elsewhere: bool,
     pub(super) name: Bytes,
     pub(super) queued: Option<Queued>,
     pub(super) watched: Vec<Precondition>,
-    /// Those of the watched keys that were not there, as long as none of them was seen.
+    /// Watched keys that were absent. Cleared once a read finds one of them.
     absent: HashSet<Bytes>,
-    /// A `WATCH` has failed: `EXEC` is not to go on as if nothing had been asked for.
+    /// Set if a `WATCH` failed, so that `EXEC` does not run unconditionally.
     pub(super) failed_watch: Option<FailedWatch>,
     /// A hash of the keys of the last `WATCH`.
     pub(super) last_watch: u64,
-    /// Bytes of the keys that are watched, if any are.
+    /// Total bytes of the watched keys; meaningful only while `watched` is not empty.
     watched_bytes: usize,
     /// `CLIENT STALE-READS`.
     pub(super) stale_reads: bool,
-    /// The statement that begins now is `READ STALE`. Such a one begins only when nothing waits, and is not held.
+    /// Whether the statement being started is `READ STALE`. It starts only when nothing is pending, so it is never
+    /// held.
     pub(super) is_statement_stale: bool,
 }
 
@@ -73,20 +74,20 @@ impl Session {
         }
     }
 
-    /// Whether what begins now may read from what this replica has, though others may have newer. Not behind a `WATCH`: a state
-    /// that catches up may go back, and `EXEC` would vouch for what is older than what was watched.
+    /// Returns whether the next read may be stale. Never after a `WATCH`: the state of a recovering replica can move
+    /// backwards, so `EXEC` could validate a read that is older than the watched revision.
     pub(super) fn reads_stale(&self) -> bool {
         (self.stale_reads || self.is_statement_stale) && !self.watches()
     }
 
-    /// About the bytes that it takes.
+    /// Returns the approximate memory used by the session, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let queued = self.queued.as_ref().map_or(0, |queued| queued.bytes + queued.commands.len() * ENTRY_LEN);
         let keys = if self.watched.is_empty() { 0 } else { self.watched_bytes };
         self.name.len() + queued + keys + self.watched.len() * ENTRY_LEN
     }
 
-    /// These keys are watched from now on, too.
+    /// Adds keys to the watched set.
     pub(super) fn watch(&mut self, found: Vec<Precondition>) {
         let before = if self.watched.is_empty() { 0 } else { self.watched_bytes };
         self.watched_bytes = before + found.iter().map(|precondition| precondition.key.len()).sum::<usize>();
@@ -100,7 +101,7 @@ impl Session {
         !self.watched.is_empty()
     }
 
-    /// Whether any key is watched that was not there.
+    /// Returns whether any watched key was absent.
     pub(super) fn watches_absent(&self) -> bool {
         !self.absent.is_empty()
     }
@@ -109,7 +110,8 @@ impl Session {
         self.absent.contains(key)
     }
 
-    /// One of those was there meanwhile: `EXEC` is to do nothing, whatever it finds. No key has the revision that it will ask for.
+    /// Makes `EXEC` abort because a key watched as absent has appeared. It sets a precondition on a revision that no
+    /// key has.
     pub(super) fn lose_watch(&mut self) {
         self.absent = HashSet::new();
         self.watched.iter_mut().take(1).for_each(|it| it.revision = Some(Revision::ZERO));
@@ -121,20 +123,20 @@ impl Session {
         self.queued = None;
     }
 
-    /// Nothing is watched any more; what was.
+    /// Clears the watched keys and returns them.
     pub(super) fn unwatch(&mut self) -> Vec<Precondition> {
         (self.absent, self.failed_watch) = (HashSet::new(), None);
         std::mem::take(&mut self.watched)
     }
 
-    /// The last `WATCH` has failed.
+    /// Records that the last `WATCH` failed.
     pub(super) fn fail_watch(&mut self) {
         let last = FailedWatch::Of(self.last_watch);
         let is_only = self.failed_watch.is_none_or(|failed| failed == last);
         self.failed_watch = Some(if is_only { last } else { FailedWatch::Several });
     }
 
-    /// Notes that a command inside a transaction was refused. None of the others is needed any more.
+    /// Marks the open transaction as aborted and frees its queued commands.
     pub(super) fn spoil_transaction(&mut self) {
         if let Some(queued) = &mut self.queued {
             *queued = Queued { is_spoiled: true, ..Queued::default() };

@@ -1,7 +1,7 @@
 //! `STATEMENT`: the statement language over the Redis protocol.
 //!
-//! A text with one statement is answered with its result, one with several with an array of results. Results look
-//! as those of the commands of the same name; with `ROWS`, reads give rows of key, value, revision and expiry.
+//! A request with one statement returns its result; one with several returns an array of results. Results have the
+//! format of the equivalent Redis commands. With `ROWS`, reads return rows of key, value, revision and expiry.
 
 use super::Connection;
 use super::memory::NO_ROOM;
@@ -20,13 +20,13 @@ impl Connection {
         };
         let mut statements = match statement::parse_script(&text, limits) {
             Ok(statements) => statements,
-            // The caret below the line is for people; an error of the protocol is one line.
+            // The error has a caret line for humans, but a RESP error must be a single line.
             Err(error) => return self.reply(|writer| writer.error(format!("SYNTAX {}", one_line(&error.to_string())))),
         };
         if self.session.watches() && statements.iter().any(is_writing_transaction) {
             return self.reply(|writer| {
                 writer.error(
-                    "ERR WATCH holds for EXEC alone, not for COMMIT, and nothing of the text has happened; use IF REVISION, or UNWATCH",
+                    "ERR WATCH applies to EXEC, not to COMMIT; nothing was executed; use IF REVISION, or UNWATCH",
                 );
             });
         }
@@ -34,18 +34,18 @@ impl Connection {
             let all_on_keys = statements.iter().all(|statement| matches!(statement, Statement::Command { .. }));
             if !all_on_keys {
                 return self.reply(|writer| {
-                    writer.error("ERR several statements in one text must all be on keys; send this one by itself");
+                    writer.error("ERR a multi-statement request may only contain statements on keys");
                 });
             }
             let ranges = |statement: &Statement| matches!(statement, Statement::Command { command, .. } if command.is_over_ranges());
             if statements.iter().any(ranges) {
                 return self.reply(|writer| {
-                    writer.error("ERR READ WHERE and COUNT must be sent in a text of their own");
+                    writer.error("ERR READ WHERE and COUNT must be sent in a separate request");
                 });
             }
             let stale = |statement: &Statement| matches!(statement, Statement::Command { is_stale: true, .. });
             if statements.iter().any(stale) {
-                return self.reply(|writer| writer.error("ERR READ STALE must be sent in a text of its own"));
+                return self.reply(|writer| writer.error("ERR READ STALE must be sent in a separate request"));
             }
             let count = statements.len();
             self.script_bytes = statements.iter().map(bytes_of).sum();
@@ -54,7 +54,7 @@ impl Connection {
                 return self.reply(|writer| writer.error(NO_ROOM));
             }
             self.reply(|writer| writer.array(count));
-            // They begin one after the other, as if each came by itself: replies that gather hold up the next one.
+            // Start them one by one like separate requests, so that unread replies apply backpressure.
             self.script = statements
                 .into_iter()
                 .filter_map(|statement| match statement {
@@ -68,7 +68,7 @@ impl Connection {
             return;
         }
         if let Some(statement) = statements.pop() {
-            // Replies of statements that are not commands on keys come at once: keep them behind what waits.
+            // Statements other than key commands reply immediately, so they must wait for pending requests.
             self.begin_one_held(statement, text, rows);
         }
     }
@@ -79,7 +79,7 @@ impl Connection {
             Statement::Command { command, is_stale, .. } => {
                 !*is_stale && !command.is_over_ranges() || self.is_drained(request)
             }
-            // How a replica stands is of most interest while it can't be used yet.
+            // SHOW must work while the replica is unavailable, which is when it matters most.
             Statement::Show(_) if self.waiting.is_empty() => true,
             _ => self.is_drained(request),
         };
@@ -105,7 +105,7 @@ impl Connection {
             Statement::Backup { folder } => self.begin_backup(folder),
             Statement::Rollback => self.reply(|writer| writer.simple("ROLLBACK")),
             Statement::Begin | Statement::Commit => {
-                self.reply(|writer| writer.error("ERR BEGIN and COMMIT belong in one text"));
+                self.reply(|writer| writer.error("ERR BEGIN and COMMIT must be sent in the same request"));
             }
         }
     }
@@ -138,7 +138,7 @@ impl Connection {
     }
 }
 
-/// About the bytes that a statement takes while it waits: each key is in its command, and in the shape of its reply.
+/// Estimates the memory of a pending statement. Each key appears in the command and in the reply shape.
 fn bytes_of(statement: &Statement) -> usize {
     let Statement::Command { command, .. } = statement else { return 0 };
     let commands = if let Command::Transaction(transaction) = command { transaction.commands.len() } else { 0 };
@@ -151,7 +151,7 @@ fn is_writing_transaction(statement: &Statement) -> bool {
     matches!(statement, Statement::Command { command, kind: StatementKind::Transaction(_), .. } if !command.is_read_only())
 }
 
-/// One line of a text of several, the interesting one first.
+/// Joins the non-empty lines of `text` into one.
 fn one_line(text: &str) -> String {
     text.lines().map(str::trim_end).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" | ")
 }

@@ -1,4 +1,4 @@
-//! What the server tells of its start: `SHOW RECOVERY`, and the section Recovery of `INFO`.
+//! Recovery progress: `SHOW RECOVERY` and the Recovery section of `INFO`.
 
 use super::Fields;
 use skink_engine::command::{Command, Footprint};
@@ -47,23 +47,23 @@ pub(super) fn rows(report: &RecoveryReport, statistics: &Statistics) -> Fields {
     rows
 }
 
-/// Of another replica's checkpoint if one came, else of the own one.
+/// Returns the install time of the transferred checkpoint if there was one, otherwise of the local checkpoint.
 fn installation(report: &RecoveryReport) -> Option<Duration> {
     report.transfer.map_or(report.installation, |transfer| transfer.installation)
 }
 
-/// The keys that are here, and all of them.
+/// Returns the number of installed keys and the total number of keys.
 pub(super) fn keys(report: Option<&RecoveryReport>, engine: &Engine) -> (u64, u64) {
     report.and_then(coming_keys).unwrap_or_else(|| (engine.installed_key_count(), engine.key_count()))
 }
 
-/// While a state is handed over: the keys that are here, and about how many there are, as hashes spread them evenly.
+/// During a hand-off, returns the number of keys received and an estimate of the total, assuming uniform hashing.
 fn coming_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
     let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|it| !it.is_done)?;
     Some((keys, keys.saturating_mul(all) / here.max(1)))
 }
 
-/// What another replica handed over, empty where none did; and why none did.
+/// Returns the hand-off statistics, which are empty without a hand-off, and the reason for any fallback.
 fn handoff(report: &RecoveryReport) -> Fields {
     let text =
         |value: fn(&HandoffReport) -> u64| report.handoff.as_ref().map(|it| value(it).to_string()).unwrap_or_default();
@@ -105,16 +105,16 @@ pub(super) fn info(report: &RecoveryReport, statistics: &Statistics, (here, all)
     ]
 }
 
-/// For `EXPLAIN`: what a command waits for because the replica comes back; nothing where it is up to date.
+/// Describes for `EXPLAIN` what a command waits for during recovery. Returns `None` if the replica is up to date.
 pub(super) fn waits_for(report: &RecoveryReport, command: &Command) -> Option<String> {
     let is_of_keys = command.footprint(&mut |_, _| ()) == Footprint::Keys && report.mode.executes_ahead();
     let what = match (report.state, report.handoff.filter(|handoff| !handoff.is_done)) {
         (RecoveryState::UpToDate, _) => return None,
-        (RecoveryState::Connecting, _) => "a leader to say what was missed".to_string(),
+        (RecoveryState::Connecting, _) => "a leader to report the missed commands".to_string(),
         (_, Some(HandoffReport { donor, segments: (here, all), .. })) if !is_of_keys => {
             format!("the whole state from replica {donor}; {here} of {all} segments are here")
         }
-        (_, Some(_)) if command.is_blind() => "nothing that was missed, as it writes over its keys".to_string(),
+        (_, Some(_)) if command.is_blind() => "nothing that was missed, because it overwrites its keys".to_string(),
         (_, Some(HandoffReport { donor, .. })) => format!("its keys from replica {donor}, unless they are here"),
         (_, None) if is_of_keys && command.is_blind() => {
             "old commands that do more with its keys than overwrite them, which are executed first".to_string()
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_told_what_it_waits_for() {
+    fn explain_reports_what_command_waits_for() {
         let (read, put) = (Command::Read { key: "a".into() }, Command::Put(Put::new(PutMode::Upsert, "a", "1")));
         let replay = RecoveryReport { handoff: None, ..report() };
         for (report, command, expected) in [
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_empty() {
+    fn unknown_values_are_empty() {
         let report = report();
         let rows = rows(&report, &Statistics::default());
         let value = |name| rows.iter().find(|(found, _)| *found == name).map(|(_, value)| value.as_str());

@@ -1,6 +1,6 @@
-//! What the server tells of its cluster: `INFO replication`, `SHOW REPLICAS`, and its settings.
+//! Cluster status: `INFO replication`, `SHOW REPLICAS` and the cluster settings.
 //!
-//! Redis' fields that describe how it copies (offsets, backlogs, ids of streams) have nothing here that they could tell.
+//! Fields specific to Redis replication (offsets, backlogs, replication IDs) have no equivalent and are omitted.
 
 use super::Fields;
 use crate::resp::Frame;
@@ -10,7 +10,7 @@ use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus};
 /// Columns of `SHOW REPLICAS`; `skink status` reads them by these names.
 const COLUMNS: [&str; 8] = ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag"];
 
-/// Redis' word for what a replica is: any takes writes, and clients that look for a master must find one in it.
+/// The role reported to Redis clients. Every replica accepts writes, so clients looking for a master must accept any.
 pub(crate) const REDIS_ROLE: &str = "master";
 
 fn is_connected(replica: &ReplicaStatus) -> bool {
@@ -22,11 +22,11 @@ pub(crate) fn role() -> Frame {
     Frame::Array(vec![Frame::bulk(REDIS_ROLE), Frame::Integer(0), Frame::Array(Vec::new())])
 }
 
-/// Whether this replica serves, and executes or fetches what it has missed meanwhile.
+/// Returns whether this replica is still executing or fetching the commands that it missed.
 pub(super) fn is_catching_up(status: &ClusterStatus) -> bool {
     status.own().is_some_and(|own| match own.condition {
         Condition::CatchingUp | Condition::Installing => true,
-        // It goes on with what its own log has.
+        // Without a quorum, the replica still replays its local log.
         Condition::NoMajority => own.executed < own.decided,
         _ => false,
     })
@@ -37,11 +37,11 @@ pub(super) fn info(status: &ClusterStatus) -> Fields {
     let members = status.replicas.iter().filter(|replica| replica.condition != Condition::Removed).count();
     let others = status.replicas.iter().filter(|replica| replica.replica != status.own);
     let connected = others.filter(|replica| is_connected(replica)).count();
-    // Numbers count from 1: 0 is nobody.
+    // Replica IDs start at 1, so 0 means no leader.
     let leader = status.leader.map_or(0, |leader| leader.get());
     let mut fields = vec![
         ("role", REDIS_ROLE.to_string()),
-        // As of those that Redis would copy to: clients would read from them what may be old.
+        // Report no Redis-style replicas, which clients would use for possibly stale reads.
         ("connected_slaves", "0".to_string()),
         ("connected_replicas", connected.to_string()),
         ("replica_id", status.own.to_string()),
@@ -63,7 +63,7 @@ pub(super) fn info(status: &ClusterStatus) -> Fields {
     fields
 }
 
-/// A line of `INFO` for each replica, as Redis has one for each that it copies to.
+/// Returns one `INFO` line per replica, like the `slaveN` lines of Redis.
 pub(super) fn members(status: &ClusterStatus) -> Vec<String> {
     let line = |replica: &ReplicaStatus| {
         let ReplicaStatus { role, decided, executed, durable, checkpoint, .. } = replica;
@@ -76,7 +76,7 @@ pub(super) fn members(status: &ClusterStatus) -> Vec<String> {
     status.replicas.iter().map(line).collect()
 }
 
-/// `SHOW REPLICAS`; the first row has the columns' names.
+/// Returns the rows of `SHOW REPLICAS`. The first row holds the column names.
 pub(super) fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     let row = |replica: &ReplicaStatus| {
         vec![
@@ -93,7 +93,7 @@ pub(super) fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     std::iter::once(COLUMNS.map(String::from).to_vec()).chain(status.replicas.iter().map(row)).collect()
 }
 
-/// Settings of a cluster; that there is a secret, and not which.
+/// Returns the cluster settings. They show whether a secret is set, but never its value.
 pub(super) fn settings(cluster: &ClusterOptions) -> Fields {
     let members: Vec<String> = cluster.peers.iter().map(|(replica, address)| format!("{replica}={address}")).collect();
     let has_secret = if cluster.secret.is_some() { "yes" } else { "no" };
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_replica_is_a_master_and_says_who_leads() {
+    fn every_replica_reports_master_role_and_leader() {
         let expected = [
             ("role", "master"),
             ("connected_slaves", "0"),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_fetches_what_it_missed_is_loading_in_the_background() {
+    fn recovering_replica_reports_async_loading() {
         assert!(!is_catching_up(&cluster(1)));
         assert!(is_catching_up(&cluster(2)));
         let mut installing = cluster(2);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_for_each_replica_tells_how_far_it_is() {
+    fn rows_show_progress_of_each_replica() {
         let rows = rows(&cluster(2));
         assert_eq!(rows[0], ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag"]);
         assert_eq!(rows[1], ["1", "leader", "serving", "102", "100", "103", "50", "2"]);

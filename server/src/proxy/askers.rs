@@ -1,14 +1,14 @@
-//! Whether anybody else could be served while an IO thread waits for the disk.
+//! Tracks recently active connections, to decide whether an IO thread may block on the disk without delaying others.
 
-/// Times in a row that the same one or two connections had requests, after which nobody else is expected.
+/// Number of consecutive requests from the same one or two connections after which no others are expected.
 const STREAK: u32 = 32;
-/// Commands of one connection that are worth no other thread: it waits for all of them.
+/// Maximum batch size to execute inline for a single connection, which waits for all the commands anyway.
 const COMMANDS_OF_ONE: usize = 64;
-/// The same of two connections. Where they have more, one's requests are read while the other's are executed.
+/// The same for two connections. With more commands it pays to read one's requests while executing the other's.
 const COMMANDS_OF_TWO: usize = 2;
 
-/// The connections that asked last, by their numbers from 1, and how many times in a row it was the last one, and one of
-/// these two with a write.
+/// The IDs (from 1) of the two most recently active connections, and two streaks: consecutive requests from the last
+/// connection, and consecutive writes from either of the two.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Askers {
     last: [u64; 2],
@@ -16,8 +16,8 @@ pub(super) struct Askers {
 }
 
 impl Askers {
-    /// A connection asks for something: one pipeline counts once. One that reads has its answer before another one's write is on the
-    /// disk, and should not have to wait for that.
+    /// Records activity on a connection; a pipeline counts once. A read ends the two-connection streak, because it
+    /// should not wait for the other connection's write to reach the disk.
     pub(super) fn note(&mut self, connection: u64, waits_for_write: bool) {
         let [last, one_before] = self.last;
         let next = |streak: u32, goes_on| if goes_on { streak.saturating_add(1) } else { 0 };
@@ -30,7 +30,7 @@ impl Askers {
         }
     }
 
-    /// How many commands the IO thread may execute itself, as nobody else waits for it.
+    /// Returns how many commands the IO thread may execute inline without delaying other connections.
     pub(super) fn commands_at_once(&self) -> usize {
         match self.streaks {
             [one, _] if one >= STREAK => COMMANDS_OF_ONE,
@@ -48,7 +48,7 @@ mod tests {
         after_all(connections.into_iter().map(|connection| (connection, true)))
     }
 
-    /// What each of them does: whether it writes.
+    /// Each item is a connection ID and whether it writes.
     fn after_all(asked: impl IntoIterator<Item = (u64, bool)>) -> usize {
         let mut askers = Askers::default();
         asked.into_iter().for_each(|(connection, writes)| askers.note(connection, writes));
@@ -56,19 +56,19 @@ mod tests {
     }
 
     #[test]
-    fn one_or_two_are_few_and_three_are_not() {
+    fn inline_execution_needs_at_most_two_connections() {
         let turns = 10 * u64::from(STREAK);
         assert_eq!(after((0..turns).map(|_| 7)), COMMANDS_OF_ONE);
         assert_eq!(after((0..turns).map(|turn| 7 + turn % 2)), COMMANDS_OF_TWO);
         assert_eq!(after((0..turns).map(|turn| 7 + turn % 3)), 0);
-        assert_eq!(after((0..turns).map(|_| 7).chain([8])), 0, "somebody has just come");
+        assert_eq!(after((0..turns).map(|_| 7).chain([8])), 0, "a new connection ends the streak");
         assert_eq!(after([7; 3]), 0);
     }
 
     #[test]
-    fn a_reader_does_not_wait_for_the_writes_of_another_one() {
+    fn reader_does_not_wait_for_other_writer() {
         let turns = 10 * u64::from(STREAK);
         assert_eq!(after_all((0..turns).map(|turn| (7 + turn % 2, turn % 2 == 0))), 0);
-        assert_eq!(after_all((0..turns).map(|turn| (7, turn % 2 == 0))), COMMANDS_OF_ONE, "it waits for itself alone");
+        assert_eq!(after_all((0..turns).map(|turn| (7, turn % 2 == 0))), COMMANDS_OF_ONE, "it delays only itself");
     }
 }

@@ -1,13 +1,13 @@
-//! Reads that are executed where it is told that they may be, as the state there is ahead of what is executed in order. Their
-//! replies wait in memory for their clients, so they are bounded.
+//! Reads executed inside the read barrier's callback, because the state is ahead of in-order execution. Their replies
+//! are buffered until clients take them, so their memory is bounded.
 //!
 //! ```text
-//! passing reads --room--> executed, counted ----> mailbox -> client (given back)
-//!               '--none-> again: asked anew when it is the next that its client waits for
+//! ready reads --within budget--> executed, charged ----> mailbox -> client (charge released)
+//!             '--over budget---> retried when it is next in its connection's queue
 //! ```
 //!
-//! The next one of a connection is executed whatever waits elsewhere, or nobody would get on. Replies to commands that went through the order
-//! count, too: what they take is known only when they are there.
+//! The read at the head of a connection's queue ignores the budget, which guarantees progress. Replies to commands from
+//! the replicated log are charged too, on arrival, since their size is unknown before.
 
 use super::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES};
 use skink_engine::command::{Command, CommandError, Reply};
@@ -17,34 +17,35 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Bytes of replies that are made in one turn: the replica does nothing else meanwhile.
+/// Maximum bytes of replies produced in one callback, during which the replica is blocked.
 const MAX_TURN_BYTES: usize = 16 << 20;
-/// Bytes of a reply to a command that does not count while it waits: a connection has only so many of them.
+/// Replies up to this many bytes are not charged, because their number per connection is bounded.
 const SHORT_REPLY: usize = 1 << 10;
-/// Bytes of a reply that is long.
+/// Size in bytes above which a reply counts as large.
 const LONG_REPLY: usize = 1 << 20;
-/// Bytes of replies that wait from which on long ones are lost, and all but short ones of a connection that holds much.
+/// Buffered bytes at which replies are dropped: large ones, and all but short ones of a connection over its limit.
 const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
 
-/// A connection's replies, for the thread that executes its reads.
+/// A connection's reply accounting, shared with the thread that executes its reads.
 #[derive(Debug, Default)]
 pub(super) struct Taker {
-    /// How many the client has taken.
+    /// Number of replies that the connection has taken.
     pub(super) taken: AtomicU64,
-    /// Bytes of those that count while they wait.
+    /// Bytes charged for its buffered replies.
     bytes: AtomicUsize,
-    /// A time that the order has reached, in milliseconds since 1970: a replica that is behind has executed nothing in order up to it.
+    /// An ordered time that the log has reached, in Unix milliseconds. A lagging replica may not have executed up to
+    /// it.
     pub(super) settled_ms: AtomicU64,
 }
 
-/// Reads of one connection that may have to be executed at once, one after the other.
+/// Consecutive reads of one connection that may have to execute inside the callback.
 pub(super) struct AtOnce {
-    /// Each with the place of its reply.
+    /// Each read with its reply's position in the mailbox.
     pub(super) commands: SmallVec<[(Command, u64); 1]>,
     pub(super) taker: Arc<Taker>,
 }
 
-/// The bytes of a reply that waits; they are given back with this value.
+/// The memory charged for a buffered reply; released on drop.
 #[derive(Debug)]
 pub struct Held {
     taker: Arc<Taker>,
@@ -68,7 +69,7 @@ impl Drop for Held {
     }
 }
 
-/// The reply to a command as it waits in a mailbox, for a client that may never take it.
+/// Wraps a command's reply for the mailbox and charges it, or drops it if too much memory is held by unread replies.
 pub(super) fn delivery(reply: Reply, taker: &Arc<Taker>, thread: &Arc<AtomicUsize>) -> Delivery {
     let bytes = reply.size();
     if bytes <= SHORT_REPLY {
@@ -81,11 +82,12 @@ pub(super) fn delivery(reply: Reply, taker: &Arc<Taker>, thread: &Arc<AtomicUsiz
     }
 }
 
-/// The number of a unit of its question, and what came of its first reads.
+/// A unit's index in its read batch, and the results of its leading reads.
 pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Held)>);
 
-/// Executes those of the reads that pass and have room; behind one that has none, nothing of its connection, as it would be older than what
-/// the client gets before it. `thread` counts the bytes of all connections of their IO thread.
+/// Executes the ready reads that fit the memory budget. After skipping a read it skips the rest of that connection,
+/// whose results would otherwise be older than an earlier reply. `thread` counts the bytes of all connections of the IO
+/// thread.
 pub(super) fn execute(
     units: &[AtOnce],
     passes: &Passes,
@@ -138,13 +140,13 @@ mod tests {
         AtOnce { commands: places.map(read).collect(), taker: Arc::clone(taker) }
     }
 
-    /// Replies of a MiB each.
+    /// Executes the reads with replies of 1 MiB each.
     fn execute(units: &[AtOnce], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
         super::execute(units, &Passes::Rest, thread, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
     }
 
     #[test]
-    fn a_connection_holds_little_and_gets_on() {
+    fn connection_is_bounded_and_makes_progress() {
         let (taker, thread) = (Arc::<Taker>::default(), Arc::default());
         let mut waiting = Vec::new();
         let mut ask = |places, taken| {
@@ -157,7 +159,7 @@ mod tests {
             count
         };
         assert_eq!(ask(0..2048, 0), 4);
-        assert_eq!(ask(4..2048, 0), 0, "there is no room");
+        assert_eq!(ask(4..2048, 0), 0, "the budget is exhausted");
         assert_eq!(ask(4..2048, 1), 1);
         assert_eq!(ask(5..2048, 1), 1);
         assert_eq!(ask(7..9, 0), 0);
@@ -167,9 +169,9 @@ mod tests {
         assert_eq!((thread.load(Ordering::Relaxed), taker.bytes.load(Ordering::Relaxed)), (0, 0));
     }
 
-    /// As where a value has grown between a pipeline's arrival and its execution.
+    /// This can happen when a value grows between a pipeline's arrival and its execution.
     #[test]
-    fn replies_to_commands_that_nobody_reads_are_bounded_and_who_reads_gets_its_own() {
+    fn unread_replies_are_bounded_without_hurting_readers() {
         let (value, thread) = (bytes::Bytes::from(vec![0; LEN / 2]), Arc::default());
         let deliver = |taker: &Arc<Taker>| super::delivery(Reply::Bytes(value.clone()), taker, &thread);
         let is_kept = |delivery: &Delivery| matches!(delivery, Delivery::Reply(Ok(Reply::Bytes(_)), _));
@@ -184,26 +186,26 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_next_is_executed_whatever_waits_elsewhere() {
+    fn next_read_executes_despite_full_budget() {
         let (taker, thread) = (Arc::<Taker>::default(), Arc::new(AtomicUsize::new(MAX_THREAD_BYTES)));
         assert_eq!(execute(&[unit(&taker, 0..5)], &thread)[0].1.len(), 1);
         assert!(execute(&[unit(&taker, 1..5)], &thread).is_empty());
     }
 
     #[test]
-    fn many_connections_are_bounded_together_and_each_gets_on() {
+    fn many_connections_share_budget_and_make_progress() {
         let thread: Arc<AtomicUsize> = Arc::default();
         let all: Vec<AtOnce> = (0..200).map(|_| unit(&Arc::default(), 0..4)).collect();
         let turn = execute(&all, &thread);
         assert_eq!(
             turn.iter().map(|(_, replies)| replies.len()).sum::<usize>(),
             MAX_TURN_BYTES / LEN,
-            "a turn is short"
+            "one callback produces a bounded amount"
         );
         drop(turn);
         let waiting: Vec<_> = all.chunks(1).flat_map(|one| execute(one, &thread)).collect();
         let counts: Vec<usize> = waiting.iter().map(|(_, replies)| replies.len()).collect();
-        // Until the thread's bytes are used up, all of a connection, and then one of each.
+        // Each connection gets all its reads until the thread's budget is exhausted, then one each.
         assert_eq!(counts.len(), 200);
         assert!(counts[..MAX_THREAD_BYTES / LEN / 4].iter().all(|count| *count == 4), "{counts:?}");
         assert!(counts[150..].iter().all(|count| *count == 1), "{counts:?}");

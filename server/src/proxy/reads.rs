@@ -1,11 +1,12 @@
-//! Reads of connections that have no write under way: asked for with others, and executed when the replica lets them pass.
+//! Reads of connections with no write in flight: batched behind one read barrier and executed when it releases them.
 //!
 //! ```text
-//! submit_read --> the connection's queue --one unit at a time--> question with those of others --> passes --> mailbox
+//! submit_read --> connection's queue --one unit at a time--> read batch (`Question`) --> passes --> mailbox
 //! ```
 //!
-//! What a connection has asked for behind each other is a *unit*: one read of all their keys. The replica may execute ahead of order, or by several threads, so that a key
-//! shows something newer than another one; then a unit sees one state, and the next one is asked for when it was answered. So no read sees less than one before it on its connection.
+//! Consecutive reads of a connection form a *unit*, which is treated as one read of all their keys. The replica may
+//! execute out of order or in parallel, so one key can be newer than another. A unit sees a single state, and the next
+//! unit is issued only after it is answered. Reads on a connection are therefore monotonic.
 
 use super::at_once::{AtOnce, UnitReplies};
 use super::{Delivery, Mailbox, Outcome, Proxy, at_once};
@@ -22,18 +23,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Questions for reads of which nothing is known yet, at the same time.
+/// Maximum number of read batches that the replica has not acknowledged yet.
 const MAX_QUESTIONS: usize = 4;
-/// Reads of a unit, at most: at a replica that comes back they wait for each other.
+/// Maximum number of reads in a unit. On a recovering replica they wait for each other.
 const MAX_UNIT: usize = 512;
 
-/// Whether a read takes the clock's word that a key has expired: it may be stale, or the order can't be asked, as the disk is full.
+/// Returns whether a read decides expiry by the local clock: if it may be stale, or if a full disk blocks the log.
 pub fn goes_by_clock(replica: &Replica, is_stale: bool) -> bool {
     is_stale || replica.lacks_room()
 }
 
-/// Reads at the present time. `None`, from `read` and from this, says that a key's expiry is in doubt. `settled_ms` is a time that the
-/// order was known to have before the read was asked for.
+/// Runs `read` at the current time. `None`, from `read` or from this function, means that a key's expiry is in doubt.
+/// `settled_ms` is an ordered time that the log had reached before the read was issued.
 pub fn read_at_present<T>(
     replica: &Replica,
     is_stale: bool,
@@ -48,15 +49,15 @@ pub fn read_at_present<T>(
     }
 }
 
-/// A read that no question was asked for yet.
+/// A read that is not in a read batch yet.
 struct PendingRead {
     command: Command,
     touches: Touches,
-    /// Where its reply goes in the mailbox.
+    /// The position of its reply in the mailbox.
     place: u64,
-    /// What its connection counts for it.
+    /// Bytes charged to its connection.
     bytes: usize,
-    /// It may be answered from the state as it is.
+    /// Whether the local state may serve it without consulting other replicas.
     is_present: bool,
 }
 
@@ -64,28 +65,28 @@ struct PendingRead {
 #[derive(Default)]
 pub(super) struct ReadQueue {
     pending: RefCell<VecDeque<PendingRead>>,
-    /// Reads that were asked for and whose replies are not taken.
+    /// Number of issued reads whose replies have not been taken.
     under_way: Cell<usize>,
-    /// Whether the next flush looks here.
+    /// Whether the connection is listed for the next flush.
     is_listed: Cell<bool>,
 }
 
 impl ReadQueue {
-    /// The reply to one was taken.
+    /// Records that the reply to a read was taken.
     pub(super) fn taken(&self) {
         self.under_way.set(self.under_way.get().saturating_sub(1));
     }
 
-    /// Whether the next unit may be answered from the state as it is.
+    /// Returns whether the local state may serve the next unit without consulting other replicas.
     fn is_next_present(&self) -> bool {
         self.pending.borrow().front().is_some_and(|first| first.is_present)
     }
 
-    /// The next unit, if all before it was answered.
+    /// Removes and returns the next unit. The caller must have answered all earlier ones.
     fn next_unit(&self) -> Vec<PendingRead> {
         let mut pending = self.pending.borrow_mut();
         let Some(first) = pending.front() else { return Vec::new() };
-        // What touches everything waits for everything, and nothing else should.
+        // A read of the whole state forms its own unit, so that other reads do not wait with it.
         let is_wide = |read: &PendingRead| read.touches == Touches::Everything;
         let (is_present, is_alone) = (first.is_present, is_wide(first));
         let joins = |read: &&PendingRead| !is_alone && !is_wide(read) && read.is_present == is_present;
@@ -95,37 +96,37 @@ impl ReadQueue {
     }
 }
 
-/// Where the replies of a unit's reads go, and what its connection counts for each.
+/// An issued unit: its mailbox, and the reply position and charged bytes of each read.
 struct WaitingUnit {
     owner: Rc<Mailbox>,
     reads: SmallVec<[(u64, usize); 1]>,
 }
 
-/// Units that were asked for together.
+/// The units of one read batch.
 struct Asked {
-    /// `None` are those that have their pass.
+    /// An entry becomes `None` once its unit is released.
     units: Vec<Option<WaitingUnit>>,
     waiting: usize,
-    /// Whether anything was heard of it: then more may be asked.
+    /// Whether the replica has acknowledged the batch, which allows issuing another.
     is_known: bool,
 }
 
 /// The reads of an IO thread's connections.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Connections with reads that may be asked for.
+    /// Connections with reads ready to be issued.
     listed: Vec<Rc<Mailbox>>,
-    /// Units that are asked for again.
+    /// Units to retry.
     again: Vec<(Rc<Mailbox>, Vec<PendingRead>)>,
-    /// Those that wait for an answer, by question.
+    /// Read batches in flight, by number.
     asked: BTreeMap<u64, Asked>,
     last_question: u64,
-    /// Questions of which nothing was heard.
+    /// Number of read batches not yet acknowledged.
     unknown: usize,
 }
 
 impl Reads {
-    /// Refuses all that was asked for, and what comes next of each connection; how many bytes these counted for that.
+    /// Refuses all issued reads and the next unit of each listed connection. Returns the bytes charged for them.
     pub(super) fn refuse(&mut self, refusal: &Refusal) -> usize {
         self.unknown = 0;
         let mut freed = 0;
@@ -152,7 +153,7 @@ impl Reads {
     }
 }
 
-/// Units that go into one question.
+/// The units being collected into one read batch.
 #[derive(Default)]
 struct Units {
     waiting: Vec<Option<WaitingUnit>>,
@@ -184,15 +185,16 @@ impl Units {
 }
 
 impl Proxy {
-    /// Takes a read of a connection that has no write under way: the mailbox gets a pass for it. `bytes` is what it takes.
-    /// `is_present` says that the state as it is will do.
+    /// Queues a read of a connection with no write in flight; the mailbox later receives a pass for it. `bytes` is its
+    /// size. `is_present` means that the local state may serve it without consulting other replicas.
     pub fn submit_read(&self, command: &Command, bytes: usize, is_present: bool, mailbox: &Rc<Mailbox>) {
         let pending = self.pending_read(command, bytes, is_present, mailbox.reserve());
         mailbox.reads.pending.borrow_mut().push_back(pending);
         self.go_on_reading(mailbox);
     }
 
-    /// Executes a read at a place in the order, whose time is then at least the present one: that is noted with `of`, a mailbox for which no read is asked meanwhile.
+    /// Executes a read through the replicated log, which advances the ordered time to the present. That time is
+    /// recorded in `of`, for which no other read may be issued until this one returns.
     pub async fn read_in_order(&self, command: Command, of: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
         let (mailbox, mut bytes) = (Rc::<Mailbox>::default(), command.size());
@@ -200,12 +202,12 @@ impl Proxy {
         self.submit(command, false, bytes.min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
         let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
-        // A batch does not get the time of a clock that is far off.
+        // The log ignores the time of a badly skewed clock, so cap it at the ordered time.
         let settled_ms = now_ms.min(self.replica.order_time_ms());
         result.map_err(WriteError::for_read).inspect(|_| of.taker.settled_ms.store(settled_ms, Ordering::Relaxed))
     }
 
-    /// Asks for a connection's next reads if those before them are answered.
+    /// Lists a connection's next reads for the flush, if its earlier ones are answered.
     pub fn go_on_reading(&self, mailbox: &Rc<Mailbox>) {
         let queue = &mailbox.reads;
         if queue.under_way.get() > 0 || queue.is_listed.get() || queue.pending.borrow().is_empty() {
@@ -219,7 +221,7 @@ impl Proxy {
         }
     }
 
-    /// Takes those of a connection's reads again that must be asked for again, out of all that it waits for.
+    /// Reissues the leading reads that are marked for retry. `reads` yields all pending reads of the connection.
     pub fn ask_again<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize, bool)>, mailbox: &Rc<Mailbox>) {
         let reads = reads.take(mailbox.take_again()).zip(mailbox.taken()..);
         let pending = |((command, bytes, is_present), place)| self.pending_read(command, bytes, is_present, place);
@@ -228,7 +230,7 @@ impl Proxy {
         self.has_pending.notify_one();
     }
 
-    /// A connection has ended: nobody waits for what it had not asked for yet.
+    /// Drops the unissued reads of a closed connection.
     pub fn leave(&self, mailbox: &Mailbox) {
         let bytes: usize = mailbox.reads.pending.borrow_mut().drain(..).map(|read| read.bytes).sum();
         self.state.borrow_mut().bytes -= bytes;
@@ -241,11 +243,11 @@ impl Proxy {
         PendingRead { command: command.clone(), touches, place, bytes, is_present }
     }
 
-    /// Asks for all reads that have gathered.
+    /// Issues the queued reads.
     pub(super) fn flush_reads(&self) {
         let reads = &mut self.state.borrow_mut().reads;
         let (mut current, mut present) = (Units::default(), Units::default());
-        // What waits for no other replica does not wait for those who do.
+        // Reads that need no other replica are exempt from the limit on read batches.
         let is_open = reads.unknown < MAX_QUESTIONS;
         let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.is_present);
         for (owner, unit) in reads.again.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
@@ -280,7 +282,7 @@ impl Proxy {
         let tell = move |passes: Passes, result| {
             let replies = match (&result, replica.upgrade()) {
                 (Ok(View::Now), Some(replica)) => {
-                    // Among others, only what may be stale is answered from the state as it is.
+                    // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = is_present && replica.is_among_others();
                     at_once::execute(&at_once, &passes, &held, |command, settled_ms| {
                         read_at_present(&replica, is_stale, settled_ms, |time| {
@@ -295,7 +297,7 @@ impl Proxy {
         self.replica.when_current(Question { touches, is_present, tell: Arc::new(tell) });
     }
 
-    /// Hands out passes.
+    /// Delivers passes, or results, for the reads that the replica has released.
     pub(super) fn pass(&self, number: u64, passes: Passes, result: &Result<View, Refusal>, replies: Vec<UnitReplies>) {
         let state = &mut *self.state.borrow_mut();
         let Some(asked) = state.reads.asked.get_mut(&number) else { return };
@@ -322,7 +324,7 @@ impl Proxy {
                 state.bytes -= bytes;
                 let delivery = match (replies.next(), result) {
                     (Some((reply, held)), _) => Delivery::Read(reply, held),
-                    // It was not executed at once: there was no room for its reply.
+                    // The callback skipped this read because there was no memory for its reply.
                     (None, Ok(View::Now)) => Delivery::Again,
                     (None, result) => Delivery::Pass(result.clone()),
                 };

@@ -1,29 +1,30 @@
-//! Clients of a replica that stands still: it can't tell them that it does, and they are to use another one.
+//! Timeouts for the clients of a stalled or slow replica.
 //!
-//! And of one that is slow: it counts a request's time from when it takes it, and in its own turns.
+//! A stalled replica cannot report its own stall, so the proxy tells clients to use another one. A slow replica times a
+//! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a wall-clock limit.
 
 use super::{Delivery, InFlight, Proxy, State};
 use skink_replication::batch::{Refusal, WriteError};
 use std::time::{Duration, Instant};
 
-/// How often it is looked at.
+/// Interval between stall checks.
 pub const LOOK: Duration = Duration::from_millis(250);
-/// How much longer than the request timeout a command waits at most, by the clock. The replica knows better what is wrong, and so goes first.
+/// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
+/// first.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// What clients of a replica that has stood still for so long are told: those whose commands it may still execute, and the others.
+/// The errors for the clients of a stalled replica.
 pub struct Standstill {
-    /// The request may still be executed.
+    /// For a request that may still be executed.
     pub unknown: WriteError,
-    /// Nothing of the request has happened.
+    /// For a request that was not executed.
     pub untouched: Refusal,
 }
 
 impl Standstill {
-    /// After so long.
+    /// Returns the errors for a stall of this duration.
     pub fn of(duration: Duration) -> Standstill {
-        let why =
-            format!("this replica has stood still for {} s; perhaps its disk does not answer", duration.as_secs());
+        let why = format!("this replica has been stalled for {} s; its disk may be unresponsive", duration.as_secs());
         let untouched = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
         let unknown = WriteError::Uncertain(why);
         Standstill { unknown, untouched }
@@ -31,13 +32,13 @@ impl Standstill {
 }
 
 impl State {
-    /// Refuses the commands that have waited for longer than this; how many.
+    /// Fails the commands that have waited longer than `limit`, and returns their number.
     fn give_up_overdue(&mut self, now: Instant, limit: Duration) -> usize {
         let is_overdue = |since: Instant| now.saturating_duration_since(since) > limit;
         let why =
             || format!("this replica or the others are too slow: the command has waited for {} ms", limit.as_millis());
         let mut count = 0;
-        // Their batches keep their slots, so that no more is handed in than before.
+        // The batches keep their slots, so that timeouts do not increase the load on the replica.
         for batch in self.in_flight.values_mut().filter(|batch| is_overdue(batch.until)) {
             for (owner, place) in batch.owners.drain(..) {
                 owner.fill(place, Delivery::Reply(Err(WriteError::Uncertain(why())), None));
@@ -56,7 +57,7 @@ impl State {
 }
 
 impl Proxy {
-    /// Refuses the commands that have waited far longer than clients are to.
+    /// Fails the commands that have exceeded the request timeout by more than `GRACE`.
     pub(super) fn give_up_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
             let count = self.state.borrow_mut().give_up_overdue(Instant::now(), timeout + GRACE);
@@ -64,7 +65,7 @@ impl Proxy {
         }
     }
 
-    /// Refuses all that waits, if the replica stands still for longer than clients are to wait.
+    /// Fails all pending requests if the replica has been stalled for longer than clients should wait.
     pub(super) fn give_up_if_it_stands_still(&self) {
         let Some(duration) = self.replica.keeps_clients_waiting() else { return };
         let Standstill { unknown, untouched } = Standstill::of(duration);
@@ -95,7 +96,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn what_is_overdue_hears_whether_it_may_be_executed_and_what_is_under_way_keeps_its_slot() {
+    fn overdue_commands_fail_and_batches_keep_slots() {
         let (start, mailbox, mut state) = (Instant::now(), Rc::<Mailbox>::default(), State::default());
         let at = |seconds| start + Duration::from_secs(seconds);
         let owners = vec![(Rc::clone(&mailbox), mailbox.reserve())];

@@ -1,4 +1,4 @@
-//! The server: `INFO`, `CONFIG`, `COMMAND`, checkpoints and the like.
+//! Server commands such as `INFO`, `CONFIG`, `COMMAND` and `CHECKPOINT`.
 
 use super::arguments::{ArgumentReader, is_keyword};
 use super::table::{CommandSpec, Flags, KeyPositions};
@@ -10,7 +10,7 @@ const ANY_TIME: Flags = Flags::LOADING;
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
-/// Most commands or settings that are asked for at a time: the answer for one may take a thousand times its name.
+/// Maximum number of command or setting names per request. The reply for one can be 1000 times the size of its name.
 const MAX_NAMES: usize = 512;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
@@ -24,10 +24,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         CommandSpec::new("command|list", 2, ANY_TIME, NONE, GROUP, "Returns the commands' names.", |_| {
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::List)))
         }),
-        CommandSpec::new("command|info", -2, ANY_TIME, NONE, GROUP, "Describes commands to programs.", |reader| {
+        CommandSpec::new("command|info", -2, ANY_TIME, NONE, GROUP, "Returns command metadata.", |reader| {
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Info(names(reader)?))))
         }),
-        CommandSpec::new("command|docs", -2, ANY_TIME, NONE, GROUP, "Describes commands to people.", |reader| {
+        CommandSpec::new("command|docs", -2, ANY_TIME, NONE, GROUP, "Returns command documentation.", |reader| {
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(names(reader)?))))
         }),
         CommandSpec::new("command|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
@@ -40,7 +40,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("config|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ],
     ),
-    CommandSpec::new("info", -1, ANY_TIME, NONE, GROUP, "Tells how the server is.", |reader| {
+    CommandSpec::new("info", -1, ANY_TIME, NONE, GROUP, "Returns server status and statistics.", |reader| {
         Ok(Request::Connection(ConnectionRequest::Info(reader.all())))
     }),
     CommandSpec::new("time", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the server's time.", |_| {
@@ -56,20 +56,20 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         }),
         CommandSpec::new("checkpoint|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
     ]),
-    CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; as CHECKPOINT.", |_| {
+    CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     }),
-    CommandSpec::new("bgsave", -1, ADMIN, NONE, GROUP, "Begins a checkpoint.", bgsave),
+    CommandSpec::new("bgsave", -1, ADMIN, NONE, GROUP, "Takes a checkpoint in the background.", bgsave),
     CommandSpec::new("lastsave", 1, ADMIN.and(Flags::FAST), NONE, GROUP, "Returns the last checkpoint's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::LastSave))
     }),
-    CommandSpec::new("role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns what the replica is.", |_| {
+    CommandSpec::new("role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the replication role.", |_| {
         Ok(Request::Connection(ConnectionRequest::Role))
     }),
-    CommandSpec::new("cluster", -2, ADMIN, NONE, "cluster", "Is about clusters of Redis, and an error here.", |_| {
+    CommandSpec::new("cluster", -2, ADMIN, NONE, "cluster", "Fails: Redis Cluster is not supported.", |_| {
         Err(RequestError::NoRedisCluster)
     }),
-    CommandSpec::new("wait", 3, Flags::NONE, NONE, "generic", "Waits until replicas have what was written.", wait),
+    CommandSpec::new("wait", 3, Flags::NONE, NONE, "generic", "Waits until earlier writes are replicated.", wait),
     CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", catalog::help_request)
         .with_subcommands(&[
             CommandSpec::new("slowlog|get", -2, ADMIN, NONE, GROUP, "Returns the log's latest entries.", slowlog_get),
@@ -86,7 +86,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("latency|latest", 2, ADMIN, NONE, GROUP, "Returns the latest spikes.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyLatest))
             }),
-            CommandSpec::new("latency|reset", -2, ADMIN, NONE, GROUP, "Forgets the spikes.", |_| {
+            CommandSpec::new("latency|reset", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyReset))
             }),
             CommandSpec::new("latency|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
@@ -118,7 +118,7 @@ fn wait(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::Connection(ConnectionRequest::Wait { replicas, timeout_ms }))
 }
 
-/// `SLOWLOG GET` without a number returns so many entries, as in Redis.
+/// Number of entries that `SLOWLOG GET` returns by default, as in Redis.
 const DEFAULT_SLOW_LOG_ENTRIES: usize = 10;
 
 fn slowlog_get(mut reader: ArgumentReader) -> Result<Request, RequestError> {

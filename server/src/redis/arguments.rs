@@ -1,18 +1,18 @@
-//! Reading a command's arguments in order.
+//! A sequential reader for command arguments.
 
 use super::{CommandSpec, RequestError};
 use crate::resp::{Arguments, parse_integer};
 use bytes::Bytes;
 use skink_engine::command::Expiry;
 
-/// The arguments after a command's name, of a request whose arity is right.
+/// The arguments after the command name. The request's arity has already been checked.
 pub(super) struct ArgumentReader {
     spec: &'static CommandSpec,
     rest: smallvec::IntoIter<[Bytes; 4]>,
 }
 
 impl ArgumentReader {
-    /// A reader behind the name, or behind the names of command and subcommand.
+    /// Creates a reader positioned after the command name and any subcommand name.
     pub(super) fn new(spec: &'static CommandSpec, arguments: Arguments) -> ArgumentReader {
         let mut rest = arguments.into_iter();
         for _ in spec.name.split('|') {
@@ -21,43 +21,43 @@ impl ArgumentReader {
         ArgumentReader { spec, rest }
     }
 
-    /// The command.
+    /// Returns the command's specification.
     pub(super) fn spec(&self) -> &'static CommandSpec {
         self.spec
     }
 
-    /// How many arguments are left.
+    /// Returns the number of remaining arguments.
     pub(super) fn len(&self) -> usize {
         self.rest.len()
     }
 
-    /// The next argument, if there is one.
+    /// Takes the next argument, if any.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         self.rest.next()
     }
 
-    /// The next argument but this many, without taking it.
+    /// Returns the argument `skip` positions ahead, without consuming it.
     pub(super) fn peek(&self, skip: usize) -> Option<&Bytes> {
         self.rest.as_slice().get(skip)
     }
 
-    /// The next argument, which must be there.
+    /// Takes the next argument, or fails with a syntax error.
     pub(super) fn required(&mut self) -> Result<Bytes, RequestError> {
         self.next().ok_or(RequestError::Syntax)
     }
 
-    /// The next argument, a 64-bit integer.
+    /// Takes the next argument as a 64-bit integer.
     pub(super) fn integer(&mut self) -> Result<i64, RequestError> {
         integer(&self.required()?)
     }
 
-    /// The next argument, a time that is later than none.
+    /// Takes the next argument as an expiry, which must be positive.
     pub(super) fn positive_expiry(&mut self, form: TimeForm) -> Result<Expiry, RequestError> {
         let number = self.required()?;
         self.positive_expiry_of(form, &number)
     }
 
-    /// An argument that was taken before, a time that is later than none.
+    /// Parses an argument taken earlier as an expiry, which must be positive.
     pub(super) fn positive_expiry_of(&self, form: TimeForm, number: &[u8]) -> Result<Expiry, RequestError> {
         let number = integer(number)?;
         match form.expiry(number) {
@@ -66,47 +66,47 @@ impl ArgumentReader {
         }
     }
 
-    /// That this command's time is none.
+    /// Returns the "invalid expire time" error for this command.
     pub(super) fn invalid_expire_time(&self) -> RequestError {
         RequestError::InvalidExpireTime(self.spec.name)
     }
 
-    /// That this command does not take so many arguments.
+    /// Returns the "wrong number of arguments" error for this command.
     pub(super) fn wrong_arity(&self) -> RequestError {
         RequestError::WrongArity(self.spec.name)
     }
 
-    /// That no argument is left.
+    /// Fails with a syntax error if any argument remains.
     pub(super) fn end(&self) -> Result<(), RequestError> {
         if self.len() == 0 { Ok(()) } else { Err(RequestError::Syntax) }
     }
 
-    /// All arguments that are left.
+    /// Returns all remaining arguments.
     pub(super) fn all(self) -> Vec<Bytes> {
         self.rest.collect()
     }
 }
 
-/// An argument as a 64-bit integer.
+/// Parses an argument as a 64-bit integer.
 pub(super) fn integer(argument: &[u8]) -> Result<i64, RequestError> {
     parse_integer(argument).ok_or(RequestError::NotAnInteger)
 }
 
-/// Whether an argument is this keyword (given in upper case).
+/// Returns whether an argument equals `keyword`, ignoring case.
 pub(super) fn is_keyword(argument: &[u8], keyword: &str) -> bool {
     argument.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
-/// Longest time from now on, in milliseconds: with a clock up to the year 2248, it ends before time does. What is longer
-/// is refused here, where the error can name the command, as Redis' does.
+/// Maximum relative expiry in milliseconds. Adding it to any time up to the year 2248 does not overflow. Larger values
+/// are rejected here, where the error can name the command as Redis does.
 const MAX_IN_MS: i64 = i64::MAX - (1 << 43);
 
-/// How a time is given.
+/// The unit and origin of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimeForm {
-    /// Seconds from now on.
+    /// Seconds from now.
     InSeconds,
-    /// Milliseconds from now on.
+    /// Milliseconds from now.
     InMs,
     /// Seconds since 1970.
     AtSeconds,
@@ -115,14 +115,14 @@ pub(super) enum TimeForm {
 }
 
 impl TimeForm {
-    /// The form that an option (`EX`, `PX`, `EXAT`, `PXAT`) announces.
+    /// Returns the form for an option (`EX`, `PX`, `EXAT` or `PXAT`).
     pub(super) fn of_option(option: &[u8]) -> Option<TimeForm> {
         [("EX", TimeForm::InSeconds), ("PX", TimeForm::InMs), ("EXAT", TimeForm::AtSeconds), ("PXAT", TimeForm::AtMs)]
             .into_iter()
             .find_map(|(keyword, form)| is_keyword(option, keyword).then_some(form))
     }
 
-    /// The expiry that a number in this form is; `None` past the end of time.
+    /// Converts a number in this form to an expiry. Returns `None` on overflow.
     pub(super) fn expiry(self, number: i64) -> Option<Expiry> {
         Some(match self {
             TimeForm::InSeconds => Expiry::InMs(number.checked_mul(1000).filter(|in_ms| *in_ms <= MAX_IN_MS)?),

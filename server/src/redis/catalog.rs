@@ -1,4 +1,4 @@
-//! The replies to `COMMAND` and `HELP`, from the table.
+//! Builds the replies to `COMMAND` and `HELP` from the command table.
 
 use super::arguments::ArgumentReader;
 use super::table::{self, CommandSpec, Flags};
@@ -6,7 +6,7 @@ use super::{CommandQuery, ConnectionRequest, Request, RequestError};
 use crate::resp::Frame;
 use bytes::Bytes;
 
-/// The answer to `COMMAND` and its subcommands.
+/// Returns the reply to `COMMAND` or one of its subcommands.
 pub fn reply(query: &CommandQuery) -> Frame {
     match query {
         CommandQuery::All => Frame::Array(table::all().map(info).collect()),
@@ -17,12 +17,12 @@ pub fn reply(query: &CommandQuery) -> Frame {
             Frame::Array(names.iter().map(|name| named(name).map_or(Frame::Null, info)).collect())
         }
         CommandQuery::Docs(names) if names.is_empty() => Frame::Map(table::all().map(docs).collect()),
-        // Names that are not there have no entry, as in Redis.
+        // Unknown names are omitted, as in Redis.
         CommandQuery::Docs(names) => Frame::Map(names.iter().filter_map(|name| named(name)).map(docs).collect()),
     }
 }
 
-/// The answer to `HELP` of a command with subcommands.
+/// Returns the `HELP` reply of a command with subcommands.
 pub fn help(spec: &CommandSpec) -> Frame {
     let name = spec.name.to_ascii_uppercase();
     let mut lines = vec![Frame::simple(format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"))];
@@ -33,7 +33,7 @@ pub fn help(spec: &CommandSpec) -> Frame {
     Frame::Array(lines)
 }
 
-/// The request that a container's `help` subcommand is.
+/// Parses the `help` subcommand of a container command.
 pub(super) fn help_request(reader: ArgumentReader) -> Result<Request, RequestError> {
     let (container, _) = reader.spec().name.split_once('|').unwrap_or((reader.spec().name, ""));
     // The table holds a subcommand only below its container.
@@ -41,7 +41,7 @@ pub(super) fn help_request(reader: ArgumentReader) -> Result<Request, RequestErr
     Ok(Request::Connection(ConnectionRequest::Help(container)))
 }
 
-/// A command by name, a subcommand by `command|subcommand`.
+/// Looks up a command by name, or a subcommand by `command|subcommand`.
 fn named(name: &Bytes) -> Option<&'static CommandSpec> {
     match memchr::memchr(b'|', name) {
         None => table::lookup(name),
@@ -56,7 +56,7 @@ fn own_name(spec: &CommandSpec) -> &'static str {
     spec.name.rsplit('|').next().unwrap_or(spec.name)
 }
 
-/// Redis 7's ten elements; hints and key specifications are empty.
+/// Returns the ten-element description of Redis 7, with empty tips and key specifications.
 fn info(spec: &'static CommandSpec) -> Frame {
     let statuses = |names: Vec<String>| Frame::Set(names.into_iter().map(Frame::simple).collect());
     Frame::Array(vec![
@@ -73,7 +73,7 @@ fn info(spec: &'static CommandSpec) -> Frame {
     ])
 }
 
-/// Redis' categories of access: they follow from flags and group.
+/// Derives the Redis ACL categories from the command's flags and group.
 fn categories(spec: &CommandSpec) -> Vec<String> {
     let of_flags = [
         (Flags::READ_ONLY, "@read"),
@@ -99,7 +99,7 @@ fn categories(spec: &CommandSpec) -> Vec<String> {
     categories
 }
 
-/// The version that all of the present commands came with.
+/// The version that introduced all current commands.
 const FIRST_VERSION: &str = "0.1.0";
 
 fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {

@@ -1,4 +1,4 @@
-//! The connection itself: `HELLO`, `AUTH`, `PING`, `CLIENT` and the like.
+//! Connection commands such as `HELLO`, `AUTH`, `PING` and `CLIENT`.
 
 use super::arguments::{ArgumentReader, is_keyword};
 use super::error::quote;
@@ -15,7 +15,7 @@ const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "connection";
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("ping", -1, ANY_TIME, NONE, GROUP, "Answers, to show that the server does.", ping),
+    CommandSpec::new("ping", -1, ANY_TIME, NONE, GROUP, "Checks that the server responds.", ping),
     CommandSpec::new("echo", 2, ANY_TIME, NONE, GROUP, "Returns its argument.", echo),
     CommandSpec::new(
         "hello",
@@ -23,66 +23,58 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         BEFORE_AUTH,
         NONE,
         GROUP,
-        "Agrees on the protocol's version and authenticates.",
+        "Negotiates the protocol version and authenticates.",
         hello,
     ),
     CommandSpec::new("auth", -2, BEFORE_AUTH, NONE, GROUP, "Authenticates the connection.", auth),
-    CommandSpec::new("select", 2, ANY_TIME, NONE, GROUP, "Chooses the database; there is only 0.", select),
+    CommandSpec::new("select", 2, ANY_TIME, NONE, GROUP, "Selects the database; only 0 exists.", select),
     CommandSpec::new("quit", -1, BEFORE_AUTH_AT_ONCE, NONE, GROUP, "Closes the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Quit))
     }),
-    CommandSpec::new("reset", 1, BEFORE_AUTH_AT_ONCE, NONE, GROUP, "Makes the connection as new.", |_| {
+    CommandSpec::new("reset", 1, BEFORE_AUTH_AT_ONCE, NONE, GROUP, "Resets the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Reset))
     }),
-    CommandSpec::new("readonly", 1, ANY_TIME, NONE, "cluster", "Has no meaning here; is accepted.", accept),
-    CommandSpec::new("readwrite", 1, ANY_TIME, NONE, "cluster", "Has no meaning here; is accepted.", accept),
-    CommandSpec::new(
-        "client",
-        -2,
-        ANY_TIME,
-        NONE,
-        GROUP,
-        "What the server knows of this client.",
-        catalog::help_request,
-    )
-    .with_subcommands(&[
-        CommandSpec::new("client|id", 2, ANY_TIME, NONE, GROUP, "Returns the connection's number.", |_| {
-            Ok(Request::Connection(ConnectionRequest::ClientId))
-        }),
-        CommandSpec::new("client|getname", 2, ANY_TIME, NONE, GROUP, "Returns the connection's name.", |_| {
-            Ok(Request::Connection(ConnectionRequest::ClientGetName))
-        }),
-        CommandSpec::new("client|setname", 3, ANY_TIME, NONE, GROUP, "Names the connection.", client_setname),
-        CommandSpec::new("client|setinfo", 4, ANY_TIME, NONE, GROUP, "Tells of the client's library.", client_setinfo),
-        CommandSpec::new(
-            "client|no-evict",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Has no meaning here; is accepted.",
-            accept_switch,
-        ),
-        CommandSpec::new(
-            "client|no-touch",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Has no meaning here; is accepted.",
-            accept_switch,
-        ),
-        CommandSpec::new(
-            "client|stale-reads",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Sets whether reads may be answered from this replica's state, which may be behind.",
-            client_stale_reads,
-        ),
-        CommandSpec::new("client|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
-    ]),
+    CommandSpec::new("readonly", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
+    CommandSpec::new("readwrite", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
+    CommandSpec::new("client", -2, ANY_TIME, NONE, GROUP, "Client connection commands.", catalog::help_request)
+        .with_subcommands(&[
+            CommandSpec::new("client|id", 2, ANY_TIME, NONE, GROUP, "Returns the connection's ID.", |_| {
+                Ok(Request::Connection(ConnectionRequest::ClientId))
+            }),
+            CommandSpec::new("client|getname", 2, ANY_TIME, NONE, GROUP, "Returns the connection's name.", |_| {
+                Ok(Request::Connection(ConnectionRequest::ClientGetName))
+            }),
+            CommandSpec::new("client|setname", 3, ANY_TIME, NONE, GROUP, "Names the connection.", client_setname),
+            CommandSpec::new("client|setinfo", 4, ANY_TIME, NONE, GROUP, "Reports the client library.", client_setinfo),
+            CommandSpec::new(
+                "client|no-evict",
+                3,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Accepted, but has no effect.",
+                accept_switch,
+            ),
+            CommandSpec::new(
+                "client|no-touch",
+                3,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Accepted, but has no effect.",
+                accept_switch,
+            ),
+            CommandSpec::new(
+                "client|stale-reads",
+                3,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Sets whether reads may be served from this replica's possibly stale state.",
+                client_stale_reads,
+            ),
+            CommandSpec::new("client|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+        ]),
 ];
 
 fn ping(mut reader: ArgumentReader) -> Result<Request, RequestError> {
@@ -159,7 +151,7 @@ fn client_setinfo(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::Connection(ConnectionRequest::ClientSetInfo { attribute, value }))
 }
 
-/// The text if all of it is visible ASCII: it stands in lists of clients, one a line, its fields apart by blanks.
+/// Returns the text if it is all visible ASCII. Redis requires this because client lists are space- and line-separated.
 fn visible(text: Bytes) -> Option<Bytes> {
     text.iter().all(u8::is_ascii_graphic).then_some(text)
 }

@@ -1,4 +1,4 @@
-//! From the engine's reply and its shape to bytes.
+//! Encodes an engine reply as RESP, according to its shape.
 
 use super::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use skink_engine::command::{CommandError, Reply, TimeToLive, Versioned};
 use std::fmt::Debug;
 
-/// Writes the reply in this shape behind what `out` holds.
+/// Appends the encoding of `reply` in the given shape to `out`.
 pub fn encode_reply(reply: &Reply, shape: &Shape, version: ProtocolVersion, out: &mut BytesMut) {
     write_reply(reply, shape, &mut ReplyWriter::new(out, version));
 }
@@ -61,10 +61,10 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
         (Shape::Entries(asked) | Shape::Rows(asked), Reply::Entries { entries, next: Some(last) })
             if (entries.len() as u64) < u64::from(*asked) =>
         {
-            // A part would pass for the whole.
+            // A truncated result would be mistaken for a complete one.
             let (count, last) = (entries.len(), Literal(last));
             writer.error(format_args!(
-                "ERR there are more rows than one reply holds, 65536 or 32 MiB: add LIMIT {count}, and read on with AND KEY > {last}"
+                "ERR result exceeds the reply limit of 65536 rows or 32 MiB: add LIMIT {count}, and continue with AND KEY > {last}"
             ));
         }
         (Shape::Entries(_), Reply::Entries { entries, .. }) => {
@@ -109,13 +109,13 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
     }
 }
 
-/// The answer to a bug of the server's, which should cost neither this connection nor others.
+/// Reports a reply that does not fit its shape. This is a server bug, but it should not close any connection.
 fn write_mismatch(reply: &dyn Debug, shape: &Shape, writer: &mut ReplyWriter<'_>) {
     debug_assert!(false, "no reply {reply:?} in the shape {shape:?}");
     writer.error("UNCERTAIN internal error: the command was executed, but its reply has no encoding");
 }
 
-/// The replies of the commands that one shape is for.
+/// Writes the replies of the commands that one shape covers.
 fn write_group(replies: &[Reply], shape: &Shape, writer: &mut ReplyWriter<'_>) {
     match shape {
         Shape::Pick { index, shape, .. } => {
@@ -141,7 +141,7 @@ fn write_row(key: &Bytes, version: &Versioned, writer: &mut ReplyWriter<'_>) {
     }
 }
 
-/// The word that an error's text starts with, by which clients tell errors apart.
+/// Returns the error code: the first word of an error reply, which clients use to classify it.
 fn code(error: &CommandError) -> &'static str {
     match error {
         CommandError::KeyExists => "KEYEXISTS",
@@ -170,7 +170,7 @@ fn time_left(time: &TimeToLive, of: impl Fn(u64, u64) -> u64) -> i64 {
     }
 }
 
-/// Milliseconds as the nearest number of seconds.
+/// Rounds milliseconds to the nearest second.
 fn rounded(ms: u64) -> u64 {
     ms.saturating_add(500) / 1000
 }

@@ -1,10 +1,10 @@
-//! Why a request is refused before it becomes a command.
+//! Errors in parsing a request into a command.
 
 use crate::resp::Arguments;
 use skink_replication::paxos::ReplicaId;
 use thiserror::Error;
 
-/// A request that no command comes of. Its text is the reply, code included; the connection goes on.
+/// An invalid request. The error's text is the reply, including its code; the connection stays open.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RequestError {
     /// There is no such command.
@@ -12,13 +12,13 @@ pub enum RequestError {
     UnknownCommand {
         /// The start of its name.
         name: String,
-        /// The start of its arguments, each in quotes with a blank behind it.
+        /// The start of its arguments, each quoted and followed by a space.
         arguments: String,
     },
     /// The command has no such subcommand.
     #[error("ERR unknown subcommand '{subcommand}'. Try {command} HELP.")]
     UnknownSubcommand {
-        /// The start of what came for one.
+        /// The start of the subcommand name that was sent.
         subcommand: String,
         /// The command's name, in upper case.
         command: String,
@@ -29,46 +29,46 @@ pub enum RequestError {
     /// `CHECKPOINT HOLD` with zero or fewer seconds.
     #[error("ERR the timeout of a hold must be a positive number of seconds")]
     HoldTimeout,
-    /// Options that don't exist or don't go together.
+    /// Unknown or incompatible options.
     #[error("ERR syntax error")]
     Syntax,
-    /// An option that does not exist, where Redis names it.
+    /// An unknown option, for commands where Redis names it in the error.
     #[error("ERR Unsupported option {0}")]
     UnsupportedOption(String),
     /// Not an integer.
     #[error("ERR value is not an integer or out of range")]
     NotAnInteger,
-    /// An expiry of zero or less where that is an error, or one past the end of time.
+    /// An expiry that overflows, or is not positive where it must be.
     #[error("ERR invalid expire time in '{0}' command")]
     InvalidExpireTime(&'static str),
-    /// `DECRBY` of the one number that has no negative.
+    /// `DECRBY` with `i64::MIN`, which cannot be negated.
     #[error("ERR decrement would overflow")]
     DecrementOverflow,
-    /// `SETRANGE` before a value's start.
+    /// `SETRANGE` with a negative offset.
     #[error("ERR offset is out of range")]
     OffsetOutOfRange,
-    /// `SCAN` with a cursor that is no number.
+    /// `SCAN` with a non-numeric cursor.
     #[error("ERR invalid cursor")]
     InvalidCursor,
-    /// `COMMAND INFO`, `COMMAND DOCS` or `CONFIG GET` with more names than so many.
+    /// `COMMAND INFO`, `COMMAND DOCS` or `CONFIG GET` with more names than this limit.
     #[error("ERR at most {0} names can be asked for at a time")]
     TooManyNames(usize),
-    /// `SELECT 0` in a transaction, behind a `SELECT` that has failed.
-    #[error("ERR this connection has asked for another database than 0: send SELECT 0 outside a transaction")]
+    /// `SELECT 0` in a transaction, after a failed `SELECT`.
+    #[error("ERR this connection selected a database other than 0: send SELECT 0 outside a transaction")]
     SelectInTransaction,
-    /// `SELECT` of another database than 0.
+    /// `SELECT` of a database other than 0.
     #[error("ERR DB index is out of range")]
     NoSuchDatabase,
-    /// `CLUSTER`, which is about clusters of Redis.
+    /// `CLUSTER`; Redis Cluster is not supported.
     #[error("ERR This instance has cluster support disabled")]
     NoRedisCluster,
-    /// `SELECT` with a number that no database can have.
+    /// `SELECT` with a number outside the 32-bit range.
     #[error("ERR value is out of range, value must between -2147483648 and 2147483647")]
     DatabaseOutOfRange,
-    /// A subcommand that does not take so many arguments, where Redis says it in this way.
+    /// A wrong argument count, for subcommands where Redis uses this wording.
     #[error("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.")]
     SubcommandArity {
-        /// The subcommand as it came.
+        /// The subcommand's name.
         subcommand: &'static str,
         /// The command's name, in upper case.
         command: &'static str,
@@ -79,13 +79,13 @@ pub enum RequestError {
     /// `EXPIRE` with `GT` and `LT`.
     #[error("ERR GT and LT options at the same time are not compatible")]
     ExpireGtWithLt,
-    /// `EXPIRE` with `XX` and `LT`, which no command of the engine does.
+    /// `EXPIRE` with `XX` and `LT`, a combination that the engine does not support.
     #[error("ERR XX and LT options at the same time are not supported")]
     ExpireXxWithLt,
     /// `DELETE` of several keys with a condition.
     #[error("ERR a condition needs exactly one key; delete keys that are named IFVALUE or IFREVISION with DEL")]
     ConditionOnManyKeys,
-    /// `HELLO` with a version that is no number.
+    /// `HELLO` with a non-numeric version.
     #[error("ERR Protocol version is not an integer or out of range")]
     ProtocolVersionNotAnInteger,
     /// `HELLO` with a version other than 2 and 3.
@@ -94,25 +94,25 @@ pub enum RequestError {
     /// `HELLO` with an option that does not exist or lacks its values.
     #[error("ERR Syntax error in HELLO option '{0}'")]
     HelloOption(String),
-    /// A client's name with other than visible characters.
+    /// A client name with characters other than visible ASCII.
     #[error("ERR Client names cannot contain spaces, newlines or special characters.")]
     InvalidClientName,
-    /// `CLIENT SETINFO` of something else than name and version.
+    /// `CLIENT SETINFO` with an attribute other than the library name or version.
     #[error("ERR Unrecognized option '{0}'")]
     UnknownClientAttribute(String),
-    /// `CLIENT SETINFO` with other than visible characters.
+    /// `CLIENT SETINFO` with characters other than visible ASCII.
     #[error("ERR {0} cannot contain spaces, newlines or special characters.")]
     InvalidClientAttribute(&'static str),
     /// `SLOWLOG GET` of a negative number other than -1.
     #[error("ERR count should be greater than or equal to -1")]
     SlowLogCount,
-    /// `REPLICA` with a number that no replica has.
+    /// `REPLICA` with an ID outside the valid range.
     #[error("ERR a replica's number is from 1 to {max}", max = ReplicaId::MAX)]
     ReplicaNumber,
-    /// `REPLICA ADD` with something that is no address.
+    /// `REPLICA ADD` with an invalid address.
     #[error("ERR the address of a replica is HOST:PORT, with a port from 1 to 65535")]
     ReplicaAddress,
-    /// `WAIT` with a timeout that is no number.
+    /// `WAIT` with a non-numeric timeout.
     #[error("ERR timeout is not an integer or out of range")]
     TimeoutNotAnInteger,
     /// `WAIT` with a timeout below zero.
@@ -120,7 +120,7 @@ pub enum RequestError {
     NegativeTimeout,
 }
 
-/// So much of what a client sent is repeated to it, as in Redis.
+/// Maximum bytes of client input that an error quotes, as in Redis.
 const MAX_QUOTED_LEN: usize = 128;
 
 impl RequestError {
@@ -139,13 +139,13 @@ impl RequestError {
     }
 }
 
-/// The start of what a client sent, to be repeated in an error.
+/// Returns the start of an argument, for quoting in an error.
 pub(super) fn quote(argument: &[u8]) -> String {
     start_of(argument, MAX_QUOTED_LEN)
 }
 
 fn start_of(argument: &[u8], max: usize) -> String {
     let start = argument.get(..max).unwrap_or(argument);
-    // Errors are one line of text; what is not text is shown by a sign.
+    // An error is one line of text, so replace invalid UTF-8 and control characters.
     String::from_utf8_lossy(start).replace(|c: char| c.is_control(), " ")
 }

@@ -1,4 +1,4 @@
-//! When keys expire: `EXPIRE`, `TTL` and the like.
+//! Expiry commands such as `EXPIRE` and `TTL`.
 
 use super::arguments::{ArgumentReader, TimeForm, integer, is_keyword};
 use super::error::quote;
@@ -11,10 +11,10 @@ const WRITE: Flags = Flags::WRITE.and(Flags::FAST);
 const KEY: KeyPositions = KeyPositions::FIRST;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("ttl", 2, READ, KEY, "generic", "Returns the seconds that a key has left.", |reader| {
+    CommandSpec::new("ttl", 2, READ, KEY, "generic", "Returns a key's time to live in seconds.", |reader| {
         time_to_live(reader, Shape::TtlSeconds)
     }),
-    CommandSpec::new("pttl", 2, READ, KEY, "generic", "Returns the milliseconds that a key has left.", |reader| {
+    CommandSpec::new("pttl", 2, READ, KEY, "generic", "Returns a key's time to live in milliseconds.", |reader| {
         time_to_live(reader, Shape::TtlMs)
     }),
     CommandSpec::new(
@@ -35,10 +35,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns when a key expires, in milliseconds since 1970.",
         |reader| time_to_live(reader, Shape::ExpireTimeMs),
     ),
-    CommandSpec::new("expire", -3, WRITE, KEY, "generic", "Lets a key expire in so many seconds.", |reader| {
+    CommandSpec::new("expire", -3, WRITE, KEY, "generic", "Sets a key's time to live in seconds.", |reader| {
         expire(reader, TimeForm::InSeconds)
     }),
-    CommandSpec::new("pexpire", -3, WRITE, KEY, "generic", "Lets a key expire in so many milliseconds.", |reader| {
+    CommandSpec::new("pexpire", -3, WRITE, KEY, "generic", "Sets a key's time to live in milliseconds.", |reader| {
         expire(reader, TimeForm::InMs)
     }),
     CommandSpec::new(
@@ -47,7 +47,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         WRITE,
         KEY,
         "generic",
-        "Lets a key expire at a time in seconds since 1970.",
+        "Sets a key's expiry to a Unix time in seconds.",
         |reader| expire(reader, TimeForm::AtSeconds),
     ),
     CommandSpec::new(
@@ -56,10 +56,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         WRITE,
         KEY,
         "generic",
-        "Lets a key expire at a time in milliseconds since 1970.",
+        "Sets a key's expiry to a Unix time in milliseconds.",
         |reader| expire(reader, TimeForm::AtMs),
     ),
-    CommandSpec::new("persist", 2, WRITE, KEY, "generic", "Takes a key's expiry away.", persist),
+    CommandSpec::new("persist", 2, WRITE, KEY, "generic", "Removes a key's expiry.", persist),
 ];
 
 fn time_to_live(mut reader: ArgumentReader, shape: Shape) -> Result<Request, RequestError> {
@@ -88,14 +88,14 @@ fn expire(mut reader: ArgumentReader, form: TimeForm) -> Result<Request, Request
         (true, false, false, false) => ExpiryRule::IfNone,
         (true, ..) => return Err(RequestError::ExpireNxWithOthers),
         (_, _, true, true) => return Err(RequestError::ExpireGtWithLt),
-        // A key that never expires does not get an earlier expiry by GT, so that XX adds nothing to it.
+        // GT never sets an expiry on a key that has none, so XX is redundant.
         (_, _, true, _) => ExpiryRule::IfLater,
         (_, true, _, true) => return Err(RequestError::ExpireXxWithLt),
         (_, _, _, true) => ExpiryRule::IfEarlier,
         (_, true, ..) => ExpiryRule::IfSome,
         (false, false, false, false) => ExpiryRule::Always,
     };
-    // Zero and less are times that have passed: they delete the key.
+    // Zero and negative values are times in the past, which delete the key.
     let expiry = form.expiry(integer(&number)?).ok_or_else(|| reader.invalid_expire_time())?;
     Ok(Request::execute(Command::SetExpiry { key, expiry, rule }, Shape::Integer))
 }

@@ -1,4 +1,4 @@
-//! Keys whatever their values: `DEL`, `EXISTS`, `SCAN`, `FLUSHALL` and the like.
+//! Generic key commands such as `DEL`, `EXISTS`, `SCAN` and `FLUSHALL`.
 
 use super::arguments::{ArgumentReader, is_keyword};
 use super::table::{CommandSpec, Flags, KeyPositions};
@@ -21,12 +21,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         Flags::WRITE.and(Flags::FAST),
         KeyPositions::FIRST,
         "string",
-        "Deletes a key, if it has the value behind IFEQ.",
+        "Deletes a key, optionally only if it has the IFEQ value.",
         delete_if,
     ),
     CommandSpec::new("exists", -2, FAST_READ, ALL, "generic", "Counts how many of the keys exist.", exists),
-    CommandSpec::new("touch", -2, FAST_READ, ALL, "generic", "Counts how many of the keys exist; as EXISTS.", exists),
-    CommandSpec::new("scan", -2, READ, NONE, "generic", "Walks the keys, some with each call.", scan),
+    CommandSpec::new("touch", -2, FAST_READ, ALL, "generic", "Counts existing keys; same as EXISTS.", exists),
+    CommandSpec::new("scan", -2, READ, NONE, "generic", "Iterates over the keys incrementally.", scan),
     CommandSpec::new("keys", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys),
     CommandSpec::new(
         "type",
@@ -34,19 +34,19 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         FAST_READ,
         KeyPositions::FIRST,
         "generic",
-        "Tells the type of a key's value: string, or none.",
+        "Returns the type of a key's value: string, or none.",
         key_type,
     ),
     CommandSpec::new("dbsize", 1, FAST_READ, NONE, "server", "Returns the number of keys.", dbsize),
     CommandSpec::new("flushall", -1, Flags::WRITE, NONE, "server", "Deletes all keys.", flush),
-    CommandSpec::new("flushdb", -1, Flags::WRITE, NONE, "server", "Deletes all keys; as FLUSHALL.", flush),
+    CommandSpec::new("flushdb", -1, Flags::WRITE, NONE, "server", "Deletes all keys; same as FLUSHALL.", flush),
 ];
 
 fn del(reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::execute(delete(reader.all()), Shape::Integer))
 }
 
-/// `DELEX key [IFEQ value]`, of Redis 8.4.
+/// Parses `DELEX key [IFEQ value]`, introduced in Redis 8.4.
 fn delete_if(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     let key = reader.required()?;
     let condition = match reader.next() {
@@ -58,7 +58,7 @@ fn delete_if(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::execute(Command::Delete { key, condition }, Shape::Deleted))
 }
 
-/// Deletes keys; one alone by the simpler command.
+/// Builds a delete command, using the single-key form where possible.
 pub(super) fn delete(mut keys: Vec<Bytes>) -> Command {
     match keys.len() {
         1 => Command::Delete { key: keys.swap_remove(0), condition: None },
@@ -71,11 +71,11 @@ fn exists(reader: ArgumentReader) -> Result<Request, RequestError> {
 }
 
 fn key_type(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    // Values are strings: whether there is a time to live to tell is all that is to know.
+    // All values are strings, so only existence matters, and a TTL query reveals that.
     Ok(Request::execute(Command::TimeToLive { key: reader.required()? }, Shape::Type))
 }
 
-/// `SCAN` without `COUNT` looks at so many keys, as in Redis.
+/// Number of keys that `SCAN` examines without `COUNT`, as in Redis.
 const DEFAULT_SCAN_COUNT: u32 = 10;
 
 fn scan(mut reader: ArgumentReader) -> Result<Request, RequestError> {
@@ -110,7 +110,7 @@ fn keys(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::execute(Command::ReadRange(query), Shape::Keys))
 }
 
-/// A pattern; none for the one that matches everything, which clients send often.
+/// Converts a glob to a pattern. Returns `None` for `*`, which is common and needs no matching.
 fn glob(text: Bytes) -> Option<Pattern> {
     (text != "*").then_some(Pattern::Glob(text))
 }

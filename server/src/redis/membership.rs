@@ -1,4 +1,4 @@
-//! The members of a cluster: `REPLICA ADD` and `REPLICA REMOVE`, which no Redis has.
+//! Cluster membership commands: `REPLICA ADD` and `REPLICA REMOVE`, which are Skink extensions.
 
 use super::arguments::ArgumentReader;
 use super::table::{CommandSpec, Flags, KeyPositions};
@@ -12,8 +12,8 @@ const GROUP: &str = "server";
 pub(super) static COMMANDS: &[CommandSpec] =
     &[CommandSpec::new("replica", -2, ADMIN, NONE, GROUP, "The members of the cluster.", catalog::help_request)
         .with_subcommands(&[
-            CommandSpec::new("replica|add", 4, ADMIN, NONE, GROUP, "Lets a replica come in.", add),
-            CommandSpec::new("replica|remove", 3, ADMIN, NONE, GROUP, "Lets a replica go.", remove),
+            CommandSpec::new("replica|add", 4, ADMIN, NONE, GROUP, "Adds a replica.", add),
+            CommandSpec::new("replica|remove", 3, ADMIN, NONE, GROUP, "Removes a replica.", remove),
             CommandSpec::new(
                 "replica|help",
                 2,
@@ -43,7 +43,7 @@ fn number(reader: &mut ArgumentReader) -> Result<ReplicaId, RequestError> {
     u8::try_from(number).ok().and_then(ReplicaId::new).ok_or(RequestError::ReplicaNumber)
 }
 
-/// Whether something may be `HOST:PORT`; who dials it finds out whether it is.
+/// Returns whether the text looks like `HOST:PORT`. The host is resolved only when a peer connects to it.
 fn is_address(text: &str) -> bool {
     let is_short = text.len() <= MAX_ADDRESS_LEN && text.bytes().all(|byte| byte.is_ascii_graphic());
     let port =

@@ -1,4 +1,4 @@
-//! Parts of values, and values that are numbers: `INCR`, `APPEND`, `GETRANGE` and the like.
+//! Commands on numeric values and substrings, such as `INCR`, `APPEND` and `GETRANGE`.
 
 use super::arguments::ArgumentReader;
 use super::table::{CommandSpec, Flags, KeyPositions};
@@ -28,7 +28,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         strlen,
     ),
     CommandSpec::new("getrange", 4, READ, KEY, "string", "Returns part of a value.", getrange),
-    CommandSpec::new("substr", 4, READ, KEY, "string", "Returns part of a value; as GETRANGE.", getrange),
+    CommandSpec::new("substr", 4, READ, KEY, "string", "Returns part of a value; same as GETRANGE.", getrange),
     CommandSpec::new("setrange", 4, WRITE, KEY, "string", "Overwrites part of a value.", setrange),
 ];
 

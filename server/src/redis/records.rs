@@ -1,7 +1,7 @@
 //! Skink's own commands: `CREATE`, `READ`, `UPDATE`, `DELETE`, and `STATEMENT`.
 //!
-//! They differ from Redis' commands in that a write whose key is there, or is not there, is an error, and in
-//! that writes can depend on the present value or revision.
+//! Unlike the Redis commands, these report an error if a key unexpectedly exists or is missing, and their writes can be
+//! conditional on the current value or revision.
 
 use super::arguments::{ArgumentReader, TimeForm, is_keyword};
 use super::keys::delete;
@@ -96,8 +96,8 @@ fn update(mut reader: ArgumentReader) -> Result<Request, RequestError> {
 }
 
 fn delete_records(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    // A condition taken for two keys would delete what it was to protect. So a key behind the first one that
-    // has a condition's name is an error, where it does not start a condition on the first.
+    // Mistaking a condition for two keys would delete the key that it was meant to protect. So a later key that is
+    // named like a condition is an error, unless it starts a condition on the first key.
     if reader.len() == 3 && reader.peek(1).is_some_and(|option| is_condition(option)) {
         let (key, option) = (reader.required()?, reader.required()?);
         let condition = Some(condition(&option, &mut reader)?);

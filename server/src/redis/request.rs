@@ -1,4 +1,4 @@
-//! What a client can ask for.
+//! Parsed client requests.
 
 use super::{CommandSpec, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
@@ -7,7 +7,7 @@ use skink_engine::command::Command;
 use skink_replication::paxos::MembershipChange;
 use std::fmt;
 
-/// A request that was understood.
+/// A parsed request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
     /// A command on the state, and how its reply is encoded.
@@ -17,7 +17,7 @@ pub enum Request {
         /// For [`encode_reply`](super::encode_reply).
         shape: Shape,
     },
-    /// Something about the connection or the server.
+    /// A request about the connection or the server.
     Connection(ConnectionRequest),
 }
 
@@ -27,7 +27,7 @@ impl Request {
     }
 }
 
-/// What the connection answers without the state, or knows how to.
+/// A request that the connection handles itself instead of passing it to the engine.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConnectionRequest {
     /// `PING`: `PONG` as a status, or the argument as a string.
@@ -42,13 +42,13 @@ pub enum ConnectionRequest {
     Select(i32),
     /// `QUIT`: answer with OK and close.
     Quit,
-    /// `RESET`: as a new connection, protocol version included; answer with the status `RESET`.
+    /// `RESET`: reset the connection, including its protocol version; answer with the status `RESET`.
     Reset,
-    /// A hint that has no meaning here (`READONLY`, `READWRITE`, `CLIENT NO-EVICT`, `CLIENT NO-TOUCH`): answer with OK.
+    /// A hint with no effect (`READONLY`, `READWRITE`, `CLIENT NO-EVICT`, `CLIENT NO-TOUCH`): answer with OK.
     Accepted,
     /// `CLIENT SETINFO`.
     ClientSetInfo {
-        /// What of the client's library.
+        /// The attribute to set.
         attribute: ClientAttribute,
         /// Its value.
         value: Bytes,
@@ -59,7 +59,7 @@ pub enum ConnectionRequest {
     ClientGetName,
     /// `CLIENT ID`.
     ClientId,
-    /// `CLIENT STALE-READS`: whether this connection's reads may be answered from what this replica has.
+    /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
     /// `COMMAND`: [`catalog::reply`](super::catalog::reply) answers it.
     Command(CommandQuery),
@@ -67,7 +67,7 @@ pub enum ConnectionRequest {
     Help(&'static CommandSpec),
     /// `CONFIG GET` of settings that match one of these globs: a map.
     ConfigGet(Vec<Bytes>),
-    /// `INFO` with these sections; none stands for the default ones.
+    /// `INFO` with these sections; an empty list means the default ones.
     Info(Vec<Bytes>),
     /// `MULTI`.
     Multi,
@@ -98,18 +98,18 @@ pub enum ConnectionRequest {
     BackgroundSave,
     /// `LASTSAVE`: the time of the last checkpoint in seconds since 1970.
     LastSave,
-    /// `ROLE`: what this replica is, in Redis' words.
+    /// `ROLE`: this replica's role, in Redis terms.
     Role,
-    /// `WAIT`: for so many replicas, for so many milliseconds (0 for no limit); answers how many there were.
+    /// `WAIT`: wait for earlier writes to be replicated; answer with the number of other replicas known to have them.
     Wait {
-        /// How many replicas.
+        /// The number of replicas to wait for.
         replicas: i64,
-        /// How long.
+        /// The timeout in milliseconds; 0 means no limit.
         timeout_ms: u64,
     },
     /// `TIME`: seconds and microseconds, as an array of two strings.
     Time,
-    /// `SLOWLOG GET` of so many entries (all with `None`).
+    /// `SLOWLOG GET` with a number of entries; `None` means all.
     SlowLogGet(Option<usize>),
     /// `SLOWLOG LEN`.
     SlowLogLen,
@@ -122,7 +122,7 @@ pub enum ConnectionRequest {
 }
 
 impl ConnectionRequest {
-    /// The answer where it is the same at any time and for every client, and nothing is done besides.
+    /// Returns the reply if it is the same for every client at any time and the request has no side effect.
     pub fn fixed_answer(&self) -> Option<Frame> {
         Some(match self {
             ConnectionRequest::Ping(None) => Frame::simple("PONG"),
@@ -142,17 +142,17 @@ pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or us
 /// The arguments of `HELLO`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {
-    /// The version to speak from now on; without one, it stays.
+    /// The protocol version to switch to; `None` keeps the current one.
     pub version: Option<ProtocolVersion>,
     /// `AUTH`.
     pub auth: Option<Credentials>,
     /// `SETNAME`.
     pub name: Option<Bytes>,
-    /// What is wrong behind `AUTH`: as in Redis, the answer to who says so wrongly does not tell it.
+    /// An error in the options after `AUTH`. As in Redis, it is reported only if authentication succeeds.
     pub error: Option<RequestError>,
 }
 
-/// Who a client says it is.
+/// A client's credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The user; `None` for `AUTH` with a password alone, which means `default`.
@@ -161,17 +161,17 @@ pub struct Credentials {
     pub password: Password,
 }
 
-/// A password, which no log line shows.
+/// A password, redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(Bytes);
 
 impl Password {
-    /// This password.
+    /// Wraps a password.
     pub fn new(password: Bytes) -> Password {
         Password(password)
     }
 
-    /// What the client sent, for comparing it.
+    /// Returns the password's bytes, for comparison.
     pub fn reveal(&self) -> &[u8] {
         &self.0
     }
@@ -183,7 +183,7 @@ impl fmt::Debug for Password {
     }
 }
 
-/// What a client tells of its library.
+/// An attribute of the client library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientAttribute {
     /// `LIB-NAME`.
@@ -192,17 +192,17 @@ pub enum ClientAttribute {
     LibraryVersion,
 }
 
-/// What a client asks of the commands that there are.
+/// A query about the supported commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandQuery {
-    /// `COMMAND`: all of them, as [`CommandQuery::Info`].
+    /// `COMMAND`: all commands, in the format of [`CommandQuery::Info`].
     All,
     /// `COMMAND COUNT`.
     Count,
     /// `COMMAND LIST`.
     List,
-    /// `COMMAND INFO` of these, or of all if there are none.
+    /// `COMMAND INFO` for these names, or for all commands if the list is empty.
     Info(Vec<Bytes>),
-    /// `COMMAND DOCS` of these, or of all if there are none.
+    /// `COMMAND DOCS` for these names, or for all commands if the list is empty.
     Docs(Vec<Bytes>),
 }

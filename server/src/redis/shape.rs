@@ -1,4 +1,4 @@
-//! How the reply to a command is to look.
+//! Reply shapes: how the reply to a command is encoded.
 
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -6,59 +6,60 @@ use bytes::Bytes;
 /// How the engine's reply to a command becomes RESP. Failures are errors whatever the shape.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
-    /// `OK`, or nil where the write was not to happen.
+    /// `OK`, or nil if the write's condition was not met.
     Status,
-    /// 1, or 0 where the write was not to happen.
+    /// 1, or 0 if the write's condition was not met.
     Flag,
     /// A value, or nil.
     Value,
-    /// An array of values, nil for those that are not there.
+    /// An array of values, with nil for missing keys.
     Values,
     /// Part of a value.
     Bytes,
     /// A number.
     Integer,
-    /// How many keys were deleted; 0, too, where a condition did not hold.
+    /// The number of keys deleted; 0 if a condition was not met.
     Deleted,
-    /// Seconds to live; -1 for ever, -2 without the key. Rounded, as Redis does.
+    /// Time to live in seconds, rounded as in Redis; -1 if there is no expiry, -2 if the key is missing.
     TtlSeconds,
-    /// Milliseconds to live; -1 for ever, -2 without the key.
+    /// Time to live in milliseconds; -1 if there is no expiry, -2 if the key is missing.
     TtlMs,
-    /// When the key expires, in seconds since 1970; -1 for never, -2 without the key.
+    /// The expiry as Unix time in seconds; -1 if there is none, -2 if the key is missing.
     ExpireTimeSeconds,
-    /// When the key expires, in milliseconds since 1970; -1 for never, -2 without the key.
+    /// The expiry as Unix time in milliseconds; -1 if there is none, -2 if the key is missing.
     ExpireTimeMs,
-    /// Of a time to live: the status `string`, or `none` without the key.
+    /// For a time-to-live reply: the status `string`, or `none` if the key is missing.
     Type,
     /// The next cursor as a string, and an array of keys.
     Scan,
     /// As [`Shape::Scan`], but without the keys (`SCAN … TYPE` of a type that no key has).
     ScanOfNone,
-    /// An array of a range's keys. An error if there are more, for a part would pass for the whole.
+    /// An array of a range's keys. An error if they do not all fit, since a truncated list would look complete.
     Keys,
-    /// A range as an array of [key, value], of which so many were asked for. An error if there are more than one reply holds.
+    /// A range as an array of [key, value], with the requested limit. An error if the result exceeds one reply.
     Entries(u32),
     /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]; otherwise as [`Shape::Entries`].
     Rows(u32),
-    /// As [`Shape::Rows`], of a read of these keys (one or many); keys that are not there have no row.
+    /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
-    /// Of `of` commands that stand for one (`GETDEL` is a read and a delete), the reply of one; the first failure if there is any.
+    /// One reply out of the engine commands that implement a Redis command (`GETDEL` is a read and a delete), or the
+    /// first failure among them.
     Pick {
-        /// Whose reply it is.
+        /// The index of the command whose reply is used.
         index: usize,
-        /// How many commands there are.
+        /// The number of commands.
         of: usize,
-        /// What that reply looks like.
+        /// The shape of that reply.
         shape: Box<Shape>,
     },
-    /// This, whatever the state: the place in a transaction of what is no command of the engine.
+    /// A fixed reply, for a transaction entry that is not an engine command.
     Answer(Frame),
     /// An array of the replies of a transaction's commands, each with its shape; nil if it was aborted.
     Transaction(Vec<Shape>),
 }
 
 impl Shape {
-    /// How many of a transaction's commands the shape is for.
+    /// Returns the number of engine commands that this shape covers in a transaction.
     pub(super) fn width(&self) -> usize {
         match self {
             Shape::Pick { of, .. } => *of,
@@ -67,7 +68,7 @@ impl Shape {
         }
     }
 
-    /// The number, from 1, of the command as the client counts, for the command with this index in a transaction.
+    /// Maps the index of an engine command in a transaction to the client's command number, starting at 1.
     pub(super) fn command_number(&self, index: usize) -> usize {
         let Shape::Transaction(shapes) = self else { return index + 1 };
         let mut end = 0;

@@ -1,7 +1,7 @@
-//! The table of commands: what is known of each, and how it is found by its name.
+//! The command table: each command's metadata, and lookup by name.
 //!
-//! Names are found without allocating and in the same time whatever their number: up to 16 bytes of
-//! the name, in upper case, make one number, whose hash is a slot of a table that the compiler fills.
+//! Lookup takes constant time and does not allocate. The upper-cased name, at most 16 bytes, is packed into an integer
+//! and hashed into a table that is built at compile time.
 
 use super::arguments::ArgumentReader;
 use super::{
@@ -10,36 +10,36 @@ use super::{
 };
 use crate::resp::Arguments;
 
-/// What is known of a command.
+/// A command's metadata and parser.
 pub struct CommandSpec {
-    /// Its name in lower case; a subcommand's with its command's (`client|setname`).
+    /// The lower-case name. A subcommand's includes its parent's (`client|setname`).
     pub name: &'static str,
-    /// How many arguments it takes, names included; `-n` for at least `n`.
+    /// The number of arguments, including the names; `-n` means at least `n`.
     pub arity: i32,
-    /// Its traits.
+    /// The command's flags.
     pub flags: Flags,
     /// Which arguments are keys.
     pub keys: KeyPositions,
-    /// Redis' name for the group of commands that it is in.
+    /// The Redis command group.
     pub group: &'static str,
-    /// What it does, in a line.
+    /// A one-line description.
     pub summary: &'static str,
     /// Its subcommands.
     pub subcommands: &'static [CommandSpec],
     pub(super) parser: Parser,
 }
 
-/// Makes a request of the arguments behind the names.
+/// Parses the arguments after the command and subcommand names.
 pub(super) type Parser = fn(ArgumentReader) -> Result<Request, RequestError>;
 
-/// Which of a command's arguments are keys, counted from its name, which is 0.
+/// The positions of a command's key arguments. The command name is at position 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyPositions {
     /// The first one; 0 if there is none.
     pub first: i64,
     /// The last one; -1 is the last argument, -2 the one before it.
     pub last: i64,
-    /// From one to the next.
+    /// The distance between consecutive keys.
     pub step: i64,
 }
 
@@ -54,41 +54,41 @@ impl KeyPositions {
     pub const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 }
 
-/// Traits of a command; a set.
+/// A set of command flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flags(u16);
 
 impl Flags {
-    /// None.
+    /// The empty set.
     pub const NONE: Flags = Flags(0);
-    /// It may change the state.
+    /// The command may change the state.
     pub const WRITE: Flags = Flags(1);
-    /// It reads the state and does not change it.
+    /// The command reads the state without changing it.
     pub const READ_ONLY: Flags = Flags(1 << 1);
-    /// It may make the state larger: refused when the disk is nearly full.
+    /// The command may grow the state, and is refused when the disk is nearly full.
     pub const DENY_OOM: Flags = Flags(1 << 2);
-    /// Its time does not depend on the size of the state.
+    /// The command's running time does not depend on the size of the state.
     pub const FAST: Flags = Flags(1 << 3);
-    /// It is for administrators.
+    /// The command is administrative.
     pub const ADMIN: Flags = Flags(1 << 4);
-    /// It is allowed before authentication.
+    /// The command is allowed before authentication.
     pub const NO_AUTH: Flags = Flags(1 << 5);
-    /// It takes effect at once inside `MULTI` too, or is refused there; it is not queued.
+    /// Inside `MULTI`, the command is executed or rejected immediately instead of being queued.
     pub const NOT_QUEUED: Flags = Flags(1 << 6);
-    /// It is answered while the server recovers, whatever the recovery's state.
+    /// The command is served at any stage of recovery.
     pub const LOADING: Flags = Flags(1 << 7);
 
-    /// All of both.
+    /// Returns the union of both sets.
     pub const fn and(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
-    /// Whether it has all of `other`.
+    /// Returns whether this set contains all flags of `other`.
     pub const fn has(self, other: Flags) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Redis' names of those that Redis has.
+    /// Returns the Redis names of the flags, omitting those that Redis does not have.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         const NAMES: [(Flags, &str); 7] = [
             (Flags::WRITE, "write"),
@@ -104,7 +104,7 @@ impl Flags {
 }
 
 impl CommandSpec {
-    /// A command without subcommands.
+    /// Creates a command without subcommands.
     pub(super) const fn new(
         name: &'static str,
         arity: i32,
@@ -117,15 +117,15 @@ impl CommandSpec {
         CommandSpec { name, arity, flags, keys, group, summary, subcommands: &[], parser }
     }
 
-    /// The command with these subcommands.
+    /// Adds subcommands to the command.
     pub(super) const fn with_subcommands(self, subcommands: &'static [CommandSpec]) -> CommandSpec {
         CommandSpec { subcommands, ..self }
     }
 
-    /// Makes a request of all of a request's arguments, for which [`find`] gave this command.
+    /// Parses the complete argument list for which [`find`] returned this command.
     ///
     /// # Errors
-    /// The command does not take these arguments.
+    /// The arguments are invalid for this command.
     pub fn parse(&'static self, arguments: Arguments) -> Result<Request, RequestError> {
         (self.parser)(ArgumentReader::new(self, arguments))
     }
@@ -158,7 +158,7 @@ impl PartialEq for CommandSpec {
     }
 }
 
-/// The command or subcommand that these arguments name, which takes as many as there are.
+/// Finds the command or subcommand that the arguments name, and checks its arity.
 ///
 /// # Errors
 /// There is no such command or subcommand, or the number of arguments is wrong.
@@ -179,13 +179,13 @@ pub fn find(arguments: &Arguments) -> Result<&'static CommandSpec, RequestError>
     }
 }
 
-/// The command with this name, in whatever case.
+/// Looks up a command by name, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     let packed = pack(name)?;
     let mut slot = slot_of(packed);
     loop {
         match SLOTS[slot] {
-            // A NUL at the end packs as nothing does, so that the lengths must agree too.
+            // Trailing NUL bytes do not change the packed value, so compare the lengths too.
             Some((own, spec)) if own == packed => return (spec.name.len() == name.len()).then_some(spec),
             Some(_) => slot = (slot + 1) % SLOT_COUNT,
             None => return None,
@@ -193,7 +193,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     }
 }
 
-/// All commands, family by family.
+/// Returns all commands, grouped by family.
 pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
     FAMILIES.iter().flat_map(|family| family.iter())
 }
@@ -211,7 +211,7 @@ static FAMILIES: [&[CommandSpec]; 9] = [
 ];
 
 const MAX_NAME_LEN: usize = 16;
-/// More than twice the number of commands, so that most are found at once and a search for what is not there ends soon.
+/// More than twice the number of commands, which keeps probe sequences short for hits and misses.
 const SLOT_COUNT: usize = 256;
 
 type Slot = Option<(u128, &'static CommandSpec)>;
@@ -226,7 +226,7 @@ static SLOTS: [Slot; SLOT_COUNT] = {
             let Some(packed) = pack(commands[index].name.as_bytes()) else { panic!("a command's name is too long") };
             let mut slot = slot_of(packed);
             while let Some((other, _)) = slots[slot] {
-                assert!(other != packed, "two commands have one name");
+                assert!(other != packed, "duplicate command name");
                 slot = (slot + 1) % SLOT_COUNT;
             }
             slots[slot] = Some((packed, &commands[index]));
@@ -239,7 +239,7 @@ static SLOTS: [Slot; SLOT_COUNT] = {
     slots
 };
 
-/// A name as a number, in upper case; `None` for the empty name and ones longer than any command's.
+/// Packs an upper-cased name into an integer. Returns `None` if it is empty or too long to be a command.
 const fn pack(name: &[u8]) -> Option<u128> {
     if name.is_empty() || name.len() > MAX_NAME_LEN {
         return None;

@@ -1,4 +1,4 @@
-//! Tests over all families: what requests become, what replies look like, and that the two fit together.
+//! Tests across all command families: request parsing, reply encoding, and their consistency.
 
 mod meaning;
 mod replies;
@@ -8,7 +8,7 @@ mod table;
 use crate::resp::Arguments;
 use bytes::Bytes;
 
-/// The words of a line, as arguments.
+/// Splits a line into arguments.
 fn arguments(line: &str) -> Arguments {
     line.split(' ').filter(|word| !word.is_empty()).map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }

@@ -1,4 +1,4 @@
-//! Several commands as one: `MULTI`, `EXEC`, `WATCH`, and the command that comes of them.
+//! Transaction commands (`MULTI`, `EXEC`, `WATCH`) and the engine command that they produce.
 
 use super::arguments::ArgumentReader;
 use super::table::{CommandSpec, Flags, KeyPositions};
@@ -24,10 +24,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         FLAGS,
         KeyPositions::ALL,
         "transactions",
-        "Lets the next transaction do nothing if one of the keys changes before.",
+        "Aborts the next transaction if any of the keys changes first.",
         watch,
     ),
-    CommandSpec::new("unwatch", 1, Flags::FAST, NONE, "transactions", "Forgets the keys of WATCH.", |_| {
+    CommandSpec::new("unwatch", 1, Flags::FAST, NONE, "transactions", "Stops watching all keys.", |_| {
         Ok(Request::Connection(ConnectionRequest::Unwatch))
     }),
 ];
@@ -36,11 +36,11 @@ fn watch(reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::Connection(ConnectionRequest::Watch(reader.all())))
 }
 
-/// One command of several, and the shape of its reply.
+/// Combines several commands into one transaction, and returns it with the shape of its reply.
 ///
-/// With `all_or_nothing`, the first command that fails undoes the others (a statement's `BEGIN … COMMIT`); without,
-/// they stand (`EXEC`). What has no command is answered by its shape alone. Commands that are transactions themselves since they stand for one of Redis'
-/// (`GETDEL`) are taken apart: the engine knows no transactions in transactions.
+/// With `all_or_nothing`, the first failure undoes the other commands (`BEGIN … COMMIT`); otherwise they keep their
+/// effect (`EXEC`). An entry without a command is answered from its shape. Redis commands that are implemented as
+/// transactions, such as `GETDEL`, are flattened because the engine does not nest transactions.
 pub fn transaction(
     commands: Vec<(Option<Command>, Shape)>,
     preconditions: Vec<Precondition>,

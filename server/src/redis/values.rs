@@ -18,7 +18,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         WRITE,
         KeyPositions::FIRST,
         "string",
-        "Sets the value of a key, whether it exists or not, or only if it does or does not.",
+        "Sets the value of a key, optionally only if it exists or does not exist.",
         set,
     ),
     CommandSpec::new(
@@ -54,7 +54,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         FAST_WRITE,
         KeyPositions::FIRST,
         "string",
-        "Sets the value of a key and returns the one before.",
+        "Sets the value of a key and returns the previous value.",
         getset,
     ),
     CommandSpec::new(
@@ -98,7 +98,7 @@ fn mget(reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::execute(Command::ReadMany { keys: reader.all() }, Shape::Values))
 }
 
-/// A put as Redis has it: what is not met is answered with nil.
+/// Builds a put with Redis semantics: an unmet condition is answered with nil.
 fn upsert(key: Bytes, value: Bytes) -> Put {
     Put { unmet: Unmet::Missing, ..Put::new(PutMode::Upsert, key, value) }
 }
@@ -113,7 +113,7 @@ fn set(mut reader: ArgumentReader) -> Result<Request, RequestError> {
         } else if is_keyword(&option, "XX") && put.mode != PutMode::Create && !has_condition {
             put.mode = PutMode::Update;
         } else if is_keyword(&option, "IFEQ") && !has_mode && !has_condition {
-            // Of Redis 8.4.
+            // Introduced in Redis 8.4.
             put.condition = Some(Condition::ValueIs(reader.required()?));
         } else if is_keyword(&option, "GET") {
             put.return_previous = true;
@@ -166,14 +166,14 @@ fn getex(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     })
 }
 
-/// What options say of an expiry. As in Redis, an option may come again, then the last one counts; others may not come
-/// beside it; and numbers are looked at when all options are known to be some.
+/// The expiry option of a command. As in Redis, an option may be repeated and the last one wins, different options
+/// conflict, and numbers are validated only after all options are recognized.
 #[derive(Default)]
 enum ExpiryOption {
-    /// Nothing.
+    /// No expiry option was given.
     #[default]
     None,
-    /// The command's option that is no time.
+    /// The command's option that takes no time (`KEEPTTL` or `PERSIST`).
     Other,
     /// A time.
     Time(TimeForm, Bytes),
@@ -208,7 +208,7 @@ impl ExpiryOption {
     }
 }
 
-/// Reads a key, then does something to it, as one; answers with what was read.
+/// Builds a request that atomically reads a key, runs `then`, and replies with the value read.
 fn read_then(key: Bytes, then: Command) -> Request {
     let commands = vec![Command::Read { key }, then];
     let shape = Shape::Pick { index: 0, of: commands.len(), shape: Box::new(Shape::Value) };

@@ -1,9 +1,9 @@
-//! Integers as Redis takes them in arguments.
+//! Parsing of integer arguments, by the rules of Redis.
 
-/// A decimal 64-bit integer: an optional minus, no plus, no blanks, no leading zeros.
+/// Parses a decimal 64-bit integer: an optional minus, no plus, no spaces, no leading zeros.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    // The standard library's parser takes "+1", "007" and "-0"; Redis takes none of them.
+    // The standard library accepts "+1", "007" and "-0"; Redis rejects them.
     match digits {
         [b'0'] => (digits.len() == text.len()).then_some(0),
         [b'1'..=b'9', ..] => std::str::from_utf8(text).ok()?.parse().ok(),
@@ -16,7 +16,7 @@ mod tests {
     use super::parse_integer;
 
     #[test]
-    fn only_the_canonical_text_of_an_integer_is_one() {
+    fn only_canonical_integers_parse() {
         for number in [0, 1, -1, 10, i64::MAX, i64::MIN] {
             assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
         }

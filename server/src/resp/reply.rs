@@ -1,4 +1,4 @@
-//! The encoder of replies, for both versions of the protocol.
+//! The reply encoder for RESP2 and RESP3.
 //!
 //! | reply | RESP2 | RESP3 |
 //! | --- | --- | --- |
@@ -27,15 +27,15 @@ use std::fmt::{self, Write};
 /// The version of the protocol that a connection speaks; `HELLO` changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProtocolVersion {
-    /// What a connection starts with.
+    /// The default for a new connection.
     #[default]
     Resp2,
-    /// With maps, sets, booleans and one kind of nil.
+    /// Adds maps, sets and booleans, and has a single null type.
     Resp3,
 }
 
 impl ProtocolVersion {
-    /// The version's number, as `HELLO` has it.
+    /// Returns the version number used by `HELLO`.
     pub fn number(self) -> i64 {
         match self {
             ProtocolVersion::Resp2 => 2,
@@ -44,7 +44,7 @@ impl ProtocolVersion {
     }
 }
 
-/// Writes replies behind what a buffer holds.
+/// Appends replies to a buffer.
 #[derive(Debug)]
 pub struct ReplyWriter<'a> {
     out: &'a mut BytesMut,
@@ -52,32 +52,32 @@ pub struct ReplyWriter<'a> {
 }
 
 impl<'a> ReplyWriter<'a> {
-    /// A writer to this buffer.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut BytesMut, version: ProtocolVersion) -> ReplyWriter<'a> {
         ReplyWriter { out, version }
     }
 
-    /// `+OK`.
+    /// Writes `+OK`.
     pub fn ok(&mut self) {
         self.out.put_slice(b"+OK\r\n");
     }
 
-    /// A status; one line.
+    /// Writes a single-line status.
     pub fn simple(&mut self, text: impl fmt::Display) {
         self.line(b'+', text);
     }
 
-    /// An error; its text starts with the error's code (`ERR`, `NOPROTO`, ...).
+    /// Writes an error. The text must start with the error code (`ERR`, `NOPROTO`, ...).
     pub fn error(&mut self, text: impl fmt::Display) {
         self.line(b'-', text);
     }
 
-    /// An integer.
+    /// Writes an integer.
     pub fn integer(&mut self, number: i64) {
         self.header(b':', number);
     }
 
-    /// A string of any bytes.
+    /// Writes a binary-safe string.
     pub fn bulk(&mut self, bytes: &[u8]) {
         // Sigil, up to 20 digits, twice CRLF.
         self.out.reserve(bytes.len() + 25);
@@ -86,7 +86,7 @@ impl<'a> ReplyWriter<'a> {
         self.out.put_slice(b"\r\n");
     }
 
-    /// A string of any bytes, or that there is none.
+    /// Writes a binary-safe string, or null.
     pub fn optional_bulk(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),
@@ -94,7 +94,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// That there is no value.
+    /// Writes a null value.
     pub fn null(&mut self) {
         self.out.put_slice(match self.version {
             ProtocolVersion::Resp2 => b"$-1\r\n",
@@ -102,7 +102,7 @@ impl<'a> ReplyWriter<'a> {
         });
     }
 
-    /// That there is no array, where one could have been (an aborted `EXEC`).
+    /// Writes a null array, as for an aborted `EXEC`.
     pub fn null_array(&mut self) {
         self.out.put_slice(match self.version {
             ProtocolVersion::Resp2 => b"*-1\r\n",
@@ -110,12 +110,12 @@ impl<'a> ReplyWriter<'a> {
         });
     }
 
-    /// The start of an array; `len` replies must follow.
+    /// Starts an array; `len` replies must follow.
     pub fn array(&mut self, len: usize) {
         self.len_header(b'*', len);
     }
 
-    /// The start of a map; `len` pairs of replies must follow.
+    /// Starts a map; `len` pairs of replies must follow.
     pub fn map(&mut self, len: usize) {
         match self.version {
             ProtocolVersion::Resp2 => self.len_header(b'*', 2 * len),
@@ -123,7 +123,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// The start of a set; `len` replies must follow.
+    /// Starts a set; `len` replies must follow.
     pub fn set(&mut self, len: usize) {
         match self.version {
             ProtocolVersion::Resp2 => self.len_header(b'*', len),
@@ -131,7 +131,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// A boolean.
+    /// Writes a boolean.
     pub fn boolean(&mut self, value: bool) {
         self.out.put_slice(match (self.version, value) {
             (ProtocolVersion::Resp2, true) => b":1\r\n",
@@ -141,7 +141,7 @@ impl<'a> ReplyWriter<'a> {
         });
     }
 
-    /// A number with a fraction.
+    /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
         let text = if number.is_nan() {
             "nan".to_string()
@@ -167,11 +167,11 @@ impl<'a> ReplyWriter<'a> {
         self.out.put_slice(b"\r\n");
     }
 
-    /// A line in which line ends, which would start a further reply, have become blanks.
+    /// Writes one line, replacing CR and LF with spaces so that the text cannot inject another reply.
     fn line(&mut self, sigil: u8, text: impl fmt::Display) {
         self.out.put_u8(sigil);
         let start = self.out.len();
-        // Writing to memory fails only if a `Display` does; what it wrote until then is the text.
+        // Writing to memory fails only if the `Display` implementation does; keep what it wrote.
         let _ = write!(self.out, "{text}");
         for byte in &mut self.out[start..] {
             if matches!(byte, b'\r' | b'\n') {

@@ -1,4 +1,4 @@
-//! The decoder of requests: from a growing buffer to arguments.
+//! The incremental request decoder.
 //!
 //! ```text
 //!             *N\r\n                  $L\r\n                  L bytes \r\n
@@ -7,10 +7,10 @@
 //!     +--> Inline --- \n ---> a request
 //! ```
 //!
-//! What is understood is taken out of the buffer at once, so that nothing is looked at twice however
-//! small the pieces are in which a request comes. Arguments are slices of the buffer, not copies. A
-//! count or a length that a client claims is held against the limits and then only compared with; memory
-//! is taken for what has arrived. After an error the decoder stays failed: the framing is lost.
+//! Decoded bytes are removed from the buffer immediately, so no byte is scanned twice however the request is
+//! fragmented. Arguments are slices of the buffer, not copies. Counts and lengths declared by a client are checked
+//! against the limits but never used to allocate; memory grows only with the bytes received. After an error the decoder
+//! stays failed, because the framing is lost.
 
 mod error;
 mod header;
@@ -26,25 +26,25 @@ use bytes::{Buf, Bytes, BytesMut};
 use header::{Header, parse_header};
 use smallvec::SmallVec;
 
-/// Most arguments of one request, as in Redis.
+/// Maximum number of arguments in a request, as in Redis.
 pub const MAX_ARGUMENTS: usize = 1 << 20;
-/// Longest line of an inline command, as in Redis.
+/// Maximum length of an inline command in bytes, as in Redis.
 pub const MAX_INLINE_LEN: usize = 64 << 10;
 
 /// The arguments of a request, the command's name first; never empty when it comes from the decoder.
 pub type Arguments = SmallVec<[Bytes; 4]>;
 
-/// What a request may measure.
+/// Size limits for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestLimits {
-    /// Most arguments, the command's name included.
+    /// Maximum number of arguments, including the command name.
     pub max_arguments: usize,
-    /// Longest argument, in bytes.
+    /// Maximum length of an argument, in bytes.
     pub max_bulk_len: usize,
-    /// Longest request as it is on the wire, in bytes.
+    /// Maximum length of a request on the wire, in bytes.
     ///
-    /// In memory an argument takes 32 bytes more than its text, and the least one has 6 bytes on the wire: a
-    /// connection holds at most some six times this much, and `max_arguments * 32` bytes more than this.
+    /// An argument has 32 bytes of overhead in memory and takes at least 6 bytes on the wire. A connection therefore
+    /// holds at most about six times this limit, and at most `max_arguments * 32` bytes more than it.
     pub max_request_len: usize,
 }
 
@@ -53,8 +53,8 @@ impl RequestLimits {
     pub const UNAUTHENTICATED: RequestLimits =
         RequestLimits { max_arguments: 10, max_bulk_len: 16 << 10, max_request_len: 64 << 10 };
 
-    /// Arguments a little longer than the longest value, so that a value which is too long is answered with an
-    /// error of the command's in place of the end of the connection; requests of up to `max_request_len` bytes.
+    /// Returns limits for requests of up to `max_request_len` bytes. Arguments may slightly exceed `max_value_len`, so
+    /// that an oversized value gets a command error instead of closing the connection.
     pub fn new(max_value_len: usize, max_request_len: usize) -> RequestLimits {
         RequestLimits {
             max_arguments: MAX_ARGUMENTS,
@@ -69,11 +69,11 @@ impl RequestLimits {
 pub struct RequestDecoder {
     limits: RequestLimits,
     state: State,
-    /// What has arrived of a request that is not complete.
+    /// The arguments received so far of an incomplete request.
     arguments: Arguments,
-    /// How many more arguments the request has.
+    /// Number of arguments still expected.
     remaining: usize,
-    /// Bytes of the request that were taken out of the buffer.
+    /// Bytes of the request consumed from the buffer.
     taken: usize,
 }
 
@@ -81,34 +81,34 @@ pub struct RequestDecoder {
 enum State {
     /// Before a request.
     Start,
-    /// In an inline command, so many bytes of which hold no end of line.
+    /// In an inline command whose first `searched` bytes contain no line end.
     Inline { searched: usize },
     /// Before an argument's length.
     Arguments,
     /// In an argument of this length.
     Bulk(usize),
-    /// Not in step with the client any more.
+    /// The framing is lost.
     Failed(ProtocolError),
 }
 
 impl RequestDecoder {
-    /// A decoder for a new connection.
+    /// Creates a decoder for a new connection.
     pub fn new(limits: RequestLimits) -> RequestDecoder {
         RequestDecoder { limits, state: State::Start, arguments: Arguments::new(), remaining: 0, taken: 0 }
     }
 
-    /// Other limits, from the next argument on (a client has authenticated, or is no longer).
+    /// Changes the limits, starting with the next argument. Used when a client's authentication state changes.
     pub fn set_limits(&mut self, limits: RequestLimits) {
         self.limits = limits;
     }
 
-    /// Takes the next request out of the buffer; `None` where the buffer does not hold all of it yet.
+    /// Takes the next request from the buffer. Returns `None` if it is still incomplete.
     ///
-    /// Call it until it gives `None`, then read more behind what it left in the buffer.
+    /// Call this until it returns `None`, then append more input to the buffer.
     ///
     /// # Errors
-    /// What came is not a request within the limits. Answer with the error and close the connection: every
-    /// further call gives the same error.
+    /// The input is malformed or exceeds the limits. Reply with the error and close the connection; every further call
+    /// returns the same error.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
         let outcome = self.step(buffer);
         if let Err(error) = &outcome {
@@ -118,10 +118,10 @@ impl RequestDecoder {
         outcome
     }
 
-    /// How much room to make in the buffer before the next read, at least `least`.
+    /// Returns how many bytes to reserve in the buffer before the next read, at least `least`.
     ///
-    /// It is what the present argument lacks, but never more than has arrived of it: a client that
-    /// announces much and sends little costs little, and a long argument is still read in few steps.
+    /// This is the missing part of the current argument, capped at the amount already received. A client that declares
+    /// a large length but sends little costs little, and a large argument still takes few reads.
     pub fn room(&self, buffer: &BytesMut, least: usize) -> usize {
         match self.state {
             State::Bulk(len) => (len + CRLF.len()).saturating_sub(buffer.len()).min(buffer.len()).max(least),
@@ -129,7 +129,7 @@ impl RequestDecoder {
         }
     }
 
-    /// Bytes that it holds of a request that is not complete, beside what is in the buffer.
+    /// Returns the bytes held for an incomplete request, excluding those still in the buffer.
     pub fn held(&self) -> usize {
         let announced = match self.state {
             State::Arguments => 0,
@@ -196,7 +196,7 @@ impl RequestDecoder {
         }
     }
 
-    /// Begins a request of `count` arguments; one of none is passed over, as in Redis.
+    /// Starts a request of `count` arguments. An empty request is skipped, as in Redis.
     fn begin(&mut self, count: i64, header_len: usize) -> Result<(), ProtocolError> {
         if count <= 0 {
             return Ok(());
@@ -210,7 +210,7 @@ impl RequestDecoder {
         Ok(())
     }
 
-    /// An argument's length, if it and the request with it are within the limits.
+    /// Validates an argument's length against the argument and request limits, and returns it.
     fn bulk_len(&mut self, number: i64, header_len: usize) -> Result<usize, ProtocolError> {
         let len = usize::try_from(number).map_err(|_| ProtocolError::InvalidBulkLength)?;
         if len > self.limits.max_bulk_len {
@@ -228,7 +228,7 @@ impl RequestDecoder {
         if buffer.get(len..len + CRLF.len()) != Some(CRLF) {
             return Err(ProtocolError::UnterminatedBulk);
         }
-        // An empty slice would hold the buffer's memory for nothing.
+        // An empty slice would needlessly keep the buffer alive.
         let argument = if len == 0 { Bytes::new() } else { buffer.split_to(len).freeze() };
         buffer.advance(CRLF.len());
         self.arguments.push(argument);
@@ -256,7 +256,7 @@ impl RequestDecoder {
         }
         match arguments.first() {
             None => Ok(Inline::Empty),
-            // A browser that was talked into sending a form here: its body would be taken for commands.
+            // Cross-protocol attack: a browser tricked into posting here would have its body run as commands.
             Some(name) if name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:") => {
                 Err(ProtocolError::CrossProtocol)
             }

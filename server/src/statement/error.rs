@@ -13,25 +13,25 @@ use std::fmt;
 use winnow::error::ParserError;
 use winnow::stream::Location;
 
-/// Most characters of the line that are shown before the caret, and after it.
+/// Maximum number of characters shown on each side of the caret.
 const EXCERPT_CHARS: usize = 60;
 
-/// Why a text is not statements, and where.
+/// A syntax error and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatementError {
     /// What is wrong.
     pub message: String,
-    /// What to do about it, where one can guess.
+    /// A suggested fix, if there is a likely one.
     pub hint: Option<String>,
-    /// The place, in bytes from the text's start.
+    /// The position, in bytes from the start of the text.
     pub offset: usize,
     /// Its line, from 1.
     pub line: usize,
     /// Its column in characters, from 1.
     pub column: usize,
-    /// What surrounds the place in its line, printable.
+    /// A printable excerpt of the line around the position.
     excerpt: String,
-    /// Characters of the excerpt before the place.
+    /// Number of characters in the excerpt before the position.
     caret: usize,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Display for StatementError {
     }
 }
 
-/// An error while the text is read; it gets its line when it leaves the parser.
+/// An error inside the parser. Its line and column are computed when it becomes a [`StatementError`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
     offset: usize,
@@ -74,7 +74,7 @@ impl Failure {
         let line_before = before.get(line_start..).unwrap_or_default();
         let line_after = after.split(|&byte| byte == b'\n').next().unwrap_or_default();
 
-        // A character has at most four bytes: no more of a long line need be looked at.
+        // A character has at most four bytes, so the rest of a long line can be skipped.
         let near = line_before.len().saturating_sub(4 * (EXCERPT_CHARS + 1));
         let shown_before = printable(line_before.get(near..).unwrap_or_default());
         let too_many = shown_before.chars().count().saturating_sub(EXCERPT_CHARS);
@@ -113,7 +113,7 @@ impl<'a> ParserError<Input<'a>> for Failure {
     }
 }
 
-/// Text that can be shown in one line: what is not UTF-8, invisible, or moves the cursor is replaced.
+/// Makes text safe to show on one line by replacing invalid UTF-8, invisible characters and control characters.
 pub(super) fn printable(text: &[u8]) -> String {
     String::from_utf8_lossy(text).chars().map(|shown| if is_printable(shown) { shown } else { ' ' }).collect()
 }

@@ -1,4 +1,4 @@
-//! The grammar: statements out of tokens, looking one token ahead and never nesting.
+//! The statement parser. It uses one token of lookahead and no recursion.
 
 use super::error::Failure;
 use super::token::{Token, Tokens, shown};
@@ -11,14 +11,14 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-/// All statements up to the text's end.
+/// Parses all statements up to the end of the text.
 pub(super) fn statements(tokens: &mut Tokens<'_>) -> Result<Vec<Located>, Failure> {
     let mut statements = Vec::new();
     loop {
         let (token, offset) = tokens.peek()?;
         match token {
             Token::End => return Ok(statements),
-            // Nothing between two semicolons is no statement.
+            // Skip empty statements.
             Token::Symbol(";") => {
                 tokens.require_symbol(";")?;
                 continue;
@@ -65,7 +65,7 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
         tokens.require_keyword("TO")?;
         let (folder, offset) = tokens.text("a folder in single quotes", "folder", MAX_FOLDER_LEN)?;
         if folder.is_empty() || folder.contains(&0) {
-            return Err(Failure::new(offset, "a folder's name is not empty and has no zero byte"));
+            return Err(Failure::new(offset, "a folder name must not be empty or contain a NUL byte"));
         }
         Ok(Statement::Backup { folder: PathBuf::from(OsStr::from_bytes(&folder)) })
     } else {
@@ -73,7 +73,7 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     }
 }
 
-/// What follows `CHECKPOINT`.
+/// Parses the rest of a `CHECKPOINT` statement.
 fn checkpoint(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     if !tokens.keyword("HOLD")? {
         return Ok(if tokens.keyword("RELEASE")? { Statement::Release } else { Statement::Checkpoint });
@@ -85,13 +85,13 @@ fn checkpoint(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     }
 }
 
-/// Most keys in a text, as there are arguments in a request: a short one takes twenty times its length in memory.
+/// Maximum number of keys in a text, equal to the argument limit. A short key takes 20 times its length in memory.
 const MAX_KEYS_PER_TEXT: usize = 1 << 20;
 
-/// Longest folder; that of a path in Linux.
+/// Maximum folder length in bytes: the Linux path limit.
 const MAX_FOLDER_LEN: usize = 4095;
 
-/// A statement that is a command on keys, if one comes next.
+/// Parses a statement on keys, if one comes next.
 fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
     let (command, kind) = if tokens.keyword("CREATE")? {
         (put(tokens, PutMode::Create)?, StatementKind::Create)
@@ -156,14 +156,14 @@ fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
 fn delete(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
     if tokens.is_at("WHERE")? {
         let (_, offset) = tokens.peek()?;
-        return Err(Failure::new(offset, "DELETE takes keys, and no WHERE")
-            .hint("READ WHERE shows which there are; several can be deleted at once: DELETE 'a', 'b'"));
+        return Err(Failure::new(offset, "DELETE does not support WHERE")
+            .hint("find the keys with READ WHERE, then list them: DELETE 'a', 'b'"));
     }
     let (key, keys) = keys(tokens)?;
     if !keys.is_empty() {
         if tokens.is_at("IF")? {
             let (_, offset) = tokens.peek()?;
-            return Err(Failure::new(offset, "IF stands with one key only")
+            return Err(Failure::new(offset, "IF requires exactly one key")
                 .hint("delete each key with a condition of its own, between BEGIN and COMMIT"));
         }
         return Ok(Command::DeleteMany { keys: [vec![key], keys].concat() });
@@ -184,7 +184,7 @@ fn increment(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
     Ok(Command::Increment { key, by })
 }
 
-/// What follows `IF`.
+/// Parses the condition after `IF`.
 fn condition(tokens: &mut Tokens<'_>) -> Result<Condition, Failure> {
     if tokens.keyword("VALUE")? {
         tokens.require_symbol("=")?;
@@ -201,7 +201,7 @@ fn condition(tokens: &mut Tokens<'_>) -> Result<Condition, Failure> {
     }
 }
 
-/// What follows `EXPIRE`.
+/// Parses the expiry after `EXPIRE`.
 fn expiry(tokens: &mut Tokens<'_>) -> Result<Expiry, Failure> {
     if tokens.keyword("NEVER")? {
         return Ok(Expiry::Never);
@@ -223,13 +223,13 @@ fn expiry(tokens: &mut Tokens<'_>) -> Result<Expiry, Failure> {
     };
     let in_ms = number.parse().ok().and_then(|number: i64| number.checked_mul(unit_ms));
     match in_ms {
-        None => Err(failure("is too long a duration")),
-        Some(0) => Err(failure("is no time at all").hint("the shortest duration is 1ms; DELETE removes a key at once")),
+        None => Err(failure("exceeds the maximum duration")),
+        Some(0) => Err(failure("is too short").hint("the shortest duration is 1ms; DELETE removes a key at once")),
         Some(in_ms) => Ok(Expiry::InMs(in_ms)),
     }
 }
 
-/// A first key, and those that follow it after commas.
+/// Parses a comma-separated list of keys, and returns the first and the rest.
 fn keys(tokens: &mut Tokens<'_>) -> Result<(Bytes, Vec<Bytes>), Failure> {
     let first = key(tokens)?;
     let mut more = Vec::new();

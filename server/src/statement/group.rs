@@ -4,40 +4,40 @@ use super::{Statement, StatementKind};
 use skink_engine::command::{Command, Transaction};
 use thiserror::Error;
 
-/// Which statement does not fit, and why.
+/// A statement that violates the transaction structure.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("statement {}: {problem}", .index + 1)]
 pub struct GroupError {
     /// Its index among the statements.
     pub index: usize,
-    /// Why.
+    /// The kind of violation.
     pub problem: GroupProblem,
 }
 
-/// Why statements don't make transactions.
+/// A violation of the transaction structure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum GroupProblem {
-    /// `COMMIT` alone.
+    /// `COMMIT` without `BEGIN`.
     #[error("COMMIT without a BEGIN before it")]
     CommitWithoutBegin,
-    /// `ROLLBACK` alone.
+    /// `ROLLBACK` without `BEGIN`.
     #[error("ROLLBACK without a BEGIN before it")]
     RollbackWithoutBegin,
-    /// `BEGIN` alone.
+    /// `BEGIN` without `COMMIT` or `ROLLBACK`.
     #[error("this BEGIN has no COMMIT or ROLLBACK after it")]
     BeginWithoutCommit,
     /// `BEGIN` after `BEGIN`.
     #[error("BEGIN inside a transaction; transactions don't nest")]
     BeginInsideTransaction,
-    /// A statement that is no command, such as `SHOW`, in a transaction.
-    #[error("only statements that read or write keys can stand between BEGIN and COMMIT")]
+    /// A statement other than a key command, such as `SHOW`, in a transaction.
+    #[error("only statements that read or write keys are allowed between BEGIN and COMMIT")]
     NotACommand,
     /// A read that may be stale, in a transaction.
-    #[error("READ STALE can't stand between BEGIN and COMMIT: all of a transaction is at one point; leave out STALE")]
+    #[error("READ STALE is not allowed between BEGIN and COMMIT: a transaction reads one state; remove STALE")]
     StaleRead,
 }
 
-/// A transaction that has begun.
+/// An open transaction.
 struct Begun {
     index: usize,
     commands: Vec<Command>,
@@ -46,10 +46,10 @@ struct Begun {
 
 /// Turns `BEGIN; ...; COMMIT` into one all-or-nothing [`Command::Transaction`], and leaves other statements as they are.
 ///
-/// What was rolled back is dropped; the [`Statement::Rollback`] stays, so that it can be answered.
+/// Rolled-back statements are dropped. The [`Statement::Rollback`] stays, so that it gets a reply.
 ///
 /// # Errors
-/// The first statement that is out of place; of a `BEGIN` that is never ended, the `BEGIN`.
+/// Returns the first misplaced statement. For an unterminated transaction, that is its `BEGIN`.
 pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
     let mut grouped = Vec::with_capacity(statements.len());
     let mut begun: Option<Begun> = None;

@@ -1,6 +1,6 @@
-//! Guesses at what somebody meant who wrote something else.
+//! "Did you mean" suggestions for unknown keywords.
 
-/// What other languages call a statement of this one.
+/// Keywords of other languages and their equivalents in this one.
 const SYNONYMS: &[(&str, &str)] = &[
     ("SELECT", "READ"),
     ("GET", "READ"),
@@ -28,10 +28,10 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("WHEN", "IF"),
 ];
 
-/// Longer words are nobody's misspelling of a keyword.
+/// Longer words are not considered misspelled keywords.
 const MAX_WORD_LEN: usize = 16;
 
-/// The expected keyword that the word was most likely meant to be.
+/// Returns the expected keyword that `word` was most likely meant to be.
 pub(super) fn meant<'k>(word: &[u8], expected: &[&'k str]) -> Option<&'k str> {
     let word = std::str::from_utf8(word).ok().filter(|word| word.len() <= MAX_WORD_LEN)?.to_ascii_uppercase();
     let synonym = SYNONYMS.iter().find(|(other, _)| *other == word).map(|(_, keyword)| *keyword);
@@ -41,13 +41,13 @@ pub(super) fn meant<'k>(word: &[u8], expected: &[&'k str]) -> Option<&'k str> {
     let keywords = expected.iter().filter(|keyword| keyword.bytes().all(|byte| byte.is_ascii_uppercase()));
     keywords
         .map(|keyword| (distance(word.as_bytes(), keyword.as_bytes()), *keyword))
-        // One slip in a short word, two in a long one: more is another word.
+        // Allow one edit for a short keyword and two for a long one.
         .filter(|(distance, keyword)| *distance <= if keyword.len() < 5 { 1 } else { 2 })
         .min()
         .map(|(_, keyword)| keyword)
 }
 
-/// How many slips lie between two words: a letter too many, too few, wrong, or swapped with its neighbour.
+/// Returns the edit distance, counting insertions, deletions, substitutions and adjacent transpositions.
 fn distance(a: &[u8], b: &[u8]) -> usize {
     let mut rows = vec![vec![0_usize; b.len() + 1]; a.len() + 1];
     for i in 0..=a.len() {
@@ -72,7 +72,7 @@ mod tests {
     use super::{distance, meant};
 
     #[test]
-    fn slips_are_counted() {
+    fn distance_counts_edits() {
         assert_eq!(distance(b"DELETE", b"DELETE"), 0);
         assert_eq!(distance(b"DELTE", b"DELETE"), 1);
         assert_eq!(distance(b"DLEETE", b"DELETE"), 1);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_expected_and_near_is_meant() {
+    fn suggests_only_close_expected_keywords() {
         assert_eq!(meant(b"delet", &["CREATE", "DELETE"]), Some("DELETE"));
         assert_eq!(meant(b"select", &["CREATE", "READ"]), Some("READ"));
         assert_eq!(meant(b"select", &["EXPIRE"]), None);

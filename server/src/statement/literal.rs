@@ -19,8 +19,8 @@ impl fmt::Display for Literal<'_> {
     }
 }
 
-/// Whether a terminal shows the character as itself: no control characters, nothing invisible, nothing that turns
-/// the direction of what follows.
+/// Returns whether a terminal shows the character as itself. Control, invisible and bidirectional formatting characters
+/// are not printable.
 pub fn is_printable(character: char) -> bool {
     let unseen = matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
         | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}');
@@ -32,7 +32,7 @@ mod tests {
     use super::Literal;
 
     #[test]
-    fn what_is_printable_is_quoted_and_the_rest_is_hexadecimal() {
+    fn printable_text_is_quoted_and_rest_is_hex() {
         let cases: [(&[u8], &str); 6] = [
             (b"user:1", "'user:1'"),
             (b"", "''"),

@@ -1,4 +1,4 @@
-//! Statements as text: what parses to the same statement again.
+//! Prints statements as text that parses back to the same statement.
 
 use super::{Literal, Statement};
 use bytes::Bytes;
@@ -7,8 +7,8 @@ use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 
 impl Statement {
-    /// The statement's text, without a semicolon at its end; `None` if its command is one that the language has no
-    /// words for, such as an append.
+    /// Returns the statement's text without a trailing semicolon, or `None` if the language cannot express its command
+    /// (an append, for example).
     pub fn to_text(&self) -> Option<String> {
         Some(match self {
             Statement::Command { command, is_stale: false, .. } => command_text(command)?,
@@ -82,7 +82,7 @@ fn put_text(put: &Put) -> Option<String> {
     Some(format!("{keyword} {} = {}{expiry}{condition}", Literal(&put.key), Literal(&put.value)))
 }
 
-/// In the longest unit that gives a whole number.
+/// Formats a duration in the largest unit that gives a whole number.
 fn duration(in_ms: i64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match units.into_iter().find(|(unit_ms, _)| in_ms % unit_ms == 0) {
@@ -99,7 +99,7 @@ fn condition_text(condition: Option<&Condition>) -> String {
     }
 }
 
-/// `None` for all keys, which no condition says.
+/// Formats the `WHERE` conditions of a query. Returns `None` if no condition expresses it, as for all keys.
 fn conditions(query: &RangeQuery) -> Option<String> {
     let mut conditions = Vec::new();
     match &query.pattern {

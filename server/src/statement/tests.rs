@@ -1,4 +1,4 @@
-//! The statement language by examples, by its error texts, and by what holds of every text.
+//! Tests of the statement language: examples, error texts and properties.
 
 mod errors;
 mod properties;
@@ -6,7 +6,7 @@ mod statements;
 
 use super::{Limits, Statement, parse};
 
-/// The one statement of a text that is right.
+/// Parses a valid text that has exactly one statement.
 fn one(text: impl AsRef<[u8]>) -> Statement {
     match parse(text.as_ref(), Limits::default()) {
         Ok(mut statements) if statements.len() == 1 => statements.remove(0),

@@ -1,7 +1,7 @@
-//! Tokens: the text's words, strings and symbols, one ahead of the grammar.
+//! The lexer: splits text into words, strings and symbols, one token ahead of the parser.
 //!
-//! What the grammar asks for at a place and does not find is remembered until it goes on, so that an error there
-//! can tell everything that was expected. Only one token is held at a time: memory is bounded by the statements.
+//! Every alternative that the parser tries at a position is recorded until it advances, so an error can list everything
+//! that was expected. Only one token is held at a time, so memory is bounded by the parsed statements.
 
 use super::Limits;
 use super::error::{Failure, printable};
@@ -15,23 +15,23 @@ use winnow::token::{any, take_till, take_while};
 /// The text, with its position.
 pub(super) type Input<'a> = LocatingSlice<&'a [u8]>;
 
-/// Most characters of a token that an error shows.
+/// Maximum number of characters of a token that an error shows.
 const SHOWN_CHARS: usize = 40;
 
 /// One token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token<'a> {
-    /// Keywords, numbers, durations, and whatever else stands without quotes.
+    /// A keyword, number, duration or other unquoted word.
     Word(&'a [u8]),
     /// A string, without its quotes.
     Text(Bytes),
-    /// What stands in double quotes, which is nothing in this language.
+    /// Text in double quotes, which is not valid in this language.
     DoubleQuoted(&'a [u8]),
     /// Commas, comparisons, semicolons.
     Symbol(&'static str),
     /// A byte that starts no token.
     Stray(u8),
-    /// There is no more.
+    /// The end of the text.
     End,
 }
 
@@ -39,9 +39,9 @@ pub(super) enum Token<'a> {
 pub(super) struct Tokens<'a> {
     input: Input<'a>,
     limits: Limits,
-    /// The next token and where it starts, once it was looked at.
+    /// The peeked token and its offset.
     next: Option<(Token<'a>, usize)>,
-    /// What was asked for at this place, in vain.
+    /// The alternatives tried without success at this position.
     expected: Vec<&'static str>,
     /// How many keys the text has named so far.
     pub(super) keys: usize,
@@ -56,7 +56,7 @@ impl<'a> Tokens<'a> {
         self.limits
     }
 
-    /// The next token, and where it starts.
+    /// Returns the next token and its offset, without consuming it.
     pub(super) fn peek(&mut self) -> Result<(&Token<'a>, usize), Failure> {
         let next = match self.next.take() {
             Some(next) => next,
@@ -70,7 +70,7 @@ impl<'a> Tokens<'a> {
         Ok((token, *offset))
     }
 
-    /// Takes the next token if `wanted` makes something of it; else remembers that `what` was expected.
+    /// Takes the next token if `wanted` accepts it; otherwise records that `what` was expected.
     pub(super) fn take<T>(
         &mut self,
         what: &'static str,
@@ -88,7 +88,7 @@ impl<'a> Tokens<'a> {
         Ok(Some((taken, offset)))
     }
 
-    /// As [`Tokens::take`], but an error if it is not there.
+    /// Like [`Tokens::take`], but fails if the token is not accepted.
     pub(super) fn require<T>(
         &mut self,
         what: &'static str,
@@ -120,7 +120,7 @@ impl<'a> Tokens<'a> {
         self.require(symbol, |token| (*token == Token::Symbol(symbol)).then_some(())).map(|_| ())
     }
 
-    /// Takes a string, which must come next and be short enough; `what` says what it is for.
+    /// Takes a required string of at most `max_len` bytes. `what` and `noun` describe it in errors.
     pub(super) fn text(&mut self, what: &'static str, noun: &str, max_len: usize) -> Result<(Bytes, usize), Failure> {
         let (text, offset) = self.require(what, |token| match token {
             Token::Text(text) => Some(text.clone()),
@@ -135,7 +135,7 @@ impl<'a> Tokens<'a> {
         Ok((text, offset))
     }
 
-    /// Takes a word that starts like a number, which must come next; `what` says what it is for.
+    /// Takes a required word that starts like a number. `what` describes it in errors.
     pub(super) fn number(&mut self, what: &'static str) -> Result<(&'a str, usize), Failure> {
         self.require(what, |token| match token {
             Token::Word(word) if word.first().is_some_and(|byte| byte.is_ascii_digit() || *byte == b'-') => {
@@ -145,12 +145,12 @@ impl<'a> Tokens<'a> {
         })
     }
 
-    /// Whether the next token is this keyword, without expecting it.
+    /// Returns whether the next token is this keyword, without recording it as expected.
     pub(super) fn is_at(&mut self, keyword: &str) -> Result<bool, Failure> {
         Ok(is_word(self.peek()?.0, keyword))
     }
 
-    /// The error that nothing of what was expected comes next.
+    /// Builds the error for a token that matches none of the expected alternatives.
     pub(super) fn unexpected(&mut self) -> Failure {
         let expected = std::mem::take(&mut self.expected);
         let (token, offset) = match self.peek() {
@@ -196,7 +196,7 @@ fn described(token: &Token<'_>) -> String {
     }
 }
 
-/// The start of a token, so that an error shows it.
+/// Returns the printable start of a token, for an error message.
 pub(super) fn shown(token: &[u8]) -> String {
     let near = token.get(..4 * (SHOWN_CHARS + 1)).unwrap_or(token);
     let near = printable(near);
@@ -204,14 +204,14 @@ pub(super) fn shown(token: &[u8]) -> String {
     if cut.len() < near.len() { cut + "…" } else { cut }
 }
 
-/// Blanks and comments.
+/// Skips whitespace and comments.
 fn blanks(input: &mut Input<'_>) -> Result<(), Failure> {
     let blank = take_while(1.., |byte: u8| byte.is_ascii_whitespace()).void();
     let comment = ("--", take_till(0.., b'\n')).void();
     repeat(0.., alt((blank, comment))).parse_next(input)
 }
 
-/// The token that starts here.
+/// Lexes one token.
 fn token<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     let symbol = |symbol: &'static str| symbol.value(Token::Symbol(symbol));
     match *input.as_ref() {
@@ -232,18 +232,19 @@ fn token<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     }
 }
 
-/// Bytes of words. Colons and the like are none in this language, but people write keys without quotes.
+/// Returns whether a byte can be part of a word. Colons and the like are included so that unquoted keys get a good
+/// hint.
 fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_:./@".contains(&byte) || byte >= 0x80
 }
 
-/// A word; a minus may stand before it and, unless it is the start of a comment, in it.
+/// Lexes a word. It may start with a minus, and may contain one unless that starts a comment.
 fn word<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     let run = || take_while(1.., is_word_byte);
     (opt('-'), run(), repeat::<_, _, (), _, _>(0.., ('-', run()))).take().map(Token::Word).parse_next(input)
 }
 
-/// A string in single quotes; two of them are one.
+/// Lexes a string in single quotes, where `''` stands for one quote.
 fn quoted<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     let start = input.current_token_start();
     '\''.parse_next(input)?;
@@ -251,8 +252,9 @@ fn quoted<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     loop {
         text.extend_from_slice(take_till(0.., b'\'').parse_next(input)?);
         if opt('\'').parse_next(input)?.is_none() {
-            return Err(Failure::new(start, "the string that starts here has no end")
-                .hint("a quote inside a string is written twice: 'it''s'"));
+            return Err(
+                Failure::new(start, "unterminated string").hint("a quote inside a string is written twice: 'it''s'")
+            );
         }
         if opt('\'').parse_next(input)?.is_none() {
             return Ok(Token::Text(text.into()));
@@ -261,7 +263,7 @@ fn quoted<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     }
 }
 
-/// A string of hexadecimal digits: `X'00ff'`.
+/// Lexes a hexadecimal string such as `X'00ff'`.
 fn hexadecimal<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     let start = input.current_token_start();
     (any, '\'').void().parse_next(input)?;
@@ -269,7 +271,7 @@ fn hexadecimal<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
     let end = input.current_token_start();
     if opt('\'').parse_next(input)?.is_none() {
         return Err(match input.first() {
-            None => Failure::new(start, "the string that starts here has no end"),
+            None => Failure::new(start, "unterminated string"),
             Some(_) => Failure::new(end, "expected a hexadecimal digit or the quote that ends the string"),
         });
     }

@@ -1,4 +1,4 @@
-//! `WHERE`: which keys.
+//! The parser for `WHERE` and `LIMIT` clauses.
 
 use super::error::Failure;
 use super::token::Tokens;
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use skink_engine::command::{MAX_KEY_LEN, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery};
 use std::ops::Bound;
 
-/// What follows `WHERE`: conditions joined by `AND`, without a limit.
+/// Parses the conditions after `WHERE`, joined by `AND`. The limit is parsed separately.
 pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure> {
     let mut query = RangeQuery::new(Range::all(), MAX_RANGE_LIMIT);
     loop {
@@ -14,7 +14,7 @@ pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure>
         let (_, offset) = tokens.peek()?;
         let range = if tokens.keyword("LIKE")? {
             if query.pattern.is_some() {
-                return Err(Failure::new(offset, "there can be one LIKE only"));
+                return Err(Failure::new(offset, "only one LIKE is allowed"));
             }
             let (pattern, _) = tokens.text("a pattern in single quotes", "pattern", MAX_KEY_LEN)?;
             query.pattern = Some(Pattern::Like(pattern));
@@ -29,7 +29,7 @@ pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure>
     }
 }
 
-/// `LIMIT n`; without it all are asked for.
+/// Parses an optional `LIMIT n`. Without one, all rows are requested.
 pub(super) fn limit(tokens: &mut Tokens<'_>) -> Result<u32, Failure> {
     if !tokens.keyword("LIMIT")? {
         return Ok(u32::MAX);
@@ -37,7 +37,7 @@ pub(super) fn limit(tokens: &mut Tokens<'_>) -> Result<u32, Failure> {
     let (number, offset) = tokens.number("a number")?;
     number.parse().ok().filter(|limit| *limit <= MAX_RANGE_LIMIT).ok_or_else(|| {
         Failure::new(offset, format!("a limit is a number from 0 to {MAX_RANGE_LIMIT}"))
-            .hint("to read on, add AND KEY > the last key read")
+            .hint("to continue, add AND KEY > the last key read")
     })
 }
 

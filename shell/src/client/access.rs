@@ -1,4 +1,4 @@
-//! How a client shows a server who it is, and how it knows the server.
+//! Client authentication and verification of the server's TLS certificate.
 
 use crate::settings::secret::{self, SecretError};
 use clap::Args;
@@ -13,34 +13,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// What a client of a server that others can reach is started with.
+/// Password and TLS options shared by the client subcommands.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AccessArguments {
-    /// A file with the password of clients, in its first line.
+    /// File whose first line is the client password.
     #[arg(long, global = true, value_name = "FILE", env = "SKINK_PASSWORD_FILE")]
     pub password_file: Option<PathBuf>,
-    /// Talk in TLS, with a server whose certificate is in this file, or comes from an authority that is.
+    /// Connect with TLS, trusting the server or CA certificates in this PEM file.
     #[arg(long, global = true, value_name = "FILE", env = "SKINK_TLS_CA")]
     pub tls_ca: Option<PathBuf>,
 }
 
-/// Why they are of no use.
+/// An error in loading the password or certificates.
 #[derive(Debug, Error)]
 pub enum AccessError {
-    /// There is no password.
+    /// The password file is unreadable or invalid.
     #[error(transparent)]
     Password(#[from] SecretError),
-    /// There are no certificates.
-    #[error("{path} holds no certificates that servers can be known by: {what}")]
+    /// The certificate file is unreadable or invalid.
+    #[error("cannot load certificates from {path}: {what}")]
     Certificates {
-        /// Which file.
+        /// The certificate file.
         path: PathBuf,
-        /// What is wrong.
+        /// The reason.
         what: String,
     },
 }
 
-/// What a client shows, and what it trusts.
+/// A client's password and TLS configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     password: Option<Arc<secret::Line>>,
@@ -48,17 +48,17 @@ pub struct Access {
 }
 
 impl Access {
-    /// Reads the files.
+    /// Loads the files named in `arguments`.
     ///
     /// # Errors
-    /// One can't be read, or does not hold what it should.
+    /// Fails if a file is unreadable or invalid.
     pub fn read(arguments: &AccessArguments) -> Result<Access, AccessError> {
         let password = arguments.password_file.as_deref().map(secret::read_line).transpose()?;
         let encryption = arguments.tls_ca.clone().map(trust).transpose()?;
         Ok(Access { password: password.map(Arc::new), encryption: encryption.map(Arc::new) })
     }
 
-    /// The first request of a connection.
+    /// Returns the `HELLO` request that opens a connection.
     pub(super) fn greeting(&self) -> Vec<&[u8]> {
         match &self.password {
             None => vec![b"HELLO", b"3"],
@@ -71,13 +71,13 @@ impl Access {
     }
 }
 
-/// A client that knows servers by the certificates in this file.
+/// Builds a TLS configuration that trusts the certificates in `path`.
 fn trust(path: PathBuf) -> Result<ClientConfig, AccessError> {
     let wrong = |what: &dyn Display| AccessError::Certificates { path: path.clone(), what: what.to_string() };
     let read = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect::<Result<Vec<_>, pem::Error>>);
     let named = read.map_err(|error| wrong(&error))?;
     if named.is_empty() {
-        return Err(wrong(&"there is none"));
+        return Err(wrong(&"the file contains no certificate"));
     }
     let mut authorities = RootCertStore::empty();
     for certificate in &named {
@@ -91,8 +91,8 @@ fn trust(path: PathBuf) -> Result<ClientConfig, AccessError> {
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(trusted)).with_no_client_auth())
 }
 
-/// Knows the very certificates that are named, and those that they vouch for. What `openssl req -x509` makes says that it is an
-/// authority's, so that it would be no server's.
+/// Accepts the listed certificates themselves, and any certificate that they signed. The exact match is needed because
+/// `openssl req -x509` marks self-signed certificates as CAs, which WebPKI rejects as server certificates.
 #[derive(Debug)]
 struct Trusted {
     named: Vec<CertificateDer<'static>>,
@@ -137,7 +137,7 @@ impl ServerCertVerifier for Trusted {
     }
 }
 
-/// The name that the certificate of a server at `HOST:PORT` must have.
+/// Returns the name that the certificate of the server at `HOST:PORT` must match.
 pub(super) fn name_of(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -149,7 +149,7 @@ mod tests {
     use super::{Access, AccessArguments, name_of};
 
     #[test]
-    fn names_are_hosts_or_addresses() {
+    fn server_name_is_host_or_ip() {
         let name = |address| name_of(address).map(|name| name.to_str().into_owned()).ok();
         assert_eq!(name("skink-1.example:7379").as_deref(), Some("skink-1.example"));
         assert_eq!(name("10.0.0.1:7379").as_deref(), Some("10.0.0.1"));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_of_the_file_is_the_password() {
+    fn password_is_first_line_of_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("passwords");
         std::fs::write(&path, "\n the first password \nthe second password\n").unwrap();
@@ -166,6 +166,6 @@ mod tests {
         assert_eq!(access.greeting().last(), Some(&b"the first password".as_slice()));
         assert!(!format!("{access:?}").contains("the first"));
         let error = Access::read(&AccessArguments { password_file: None, tls_ca: Some(path) }).unwrap_err();
-        assert!(error.to_string().contains("there is none"), "{error}");
+        assert!(error.to_string().contains("contains no certificate"), "{error}");
     }
 }

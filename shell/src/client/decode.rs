@@ -1,53 +1,53 @@
-//! The decoder of replies, which trusts no server: depth, lengths and memory are bounded, and nothing panics.
+//! RESP reply decoder. It treats the server as untrusted: depth, lengths and memory are bounded, and it never panics.
 //!
 //! | first byte | reply | | first byte | reply |
 //! | --- | --- | --- | --- | --- |
 //! | `+` | status | | `#` | boolean |
 //! | `-` | error, one line | | `(` | big number |
-//! | `!` | error of any bytes | | `*` | array |
+//! | `!` | bulk error | | `*` | array |
 //! | `:` | integer | | `~` | set |
 //! | `$` | string | | `%` | map |
 //! | `=` | verbatim string | | `>` | push |
-//! | `_` | null | | `\|` | attributes of the reply that follows; passed over |
+//! | `_` | null | | `\|` | attributes of the next reply; skipped |
 //! | `,` | double | | | |
 //!
-//! Lengths that are not known beforehand (`$?`, `*?`) are refused: no server sends them. Memory is taken for what has
-//! arrived, never for what is announced.
+//! Streamed types (`$?`, `*?`) are rejected, because the server never sends them. Memory is allocated as bytes arrive,
+//! never from a declared length.
 
 use super::Reply;
 use std::io::{self, BufRead, Read};
 use thiserror::Error;
 
-/// What a reply may measure.
+/// Size limits for one reply.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplyLimits {
-    /// How deep arrays and the like may nest.
+    /// Maximum nesting depth of aggregates.
     pub depth: usize,
-    /// Strings, numbers and arrays of a reply, all together.
+    /// Maximum total number of values, including aggregates.
     pub values: usize,
-    /// Bytes of a line.
+    /// Maximum length of a line, in bytes.
     pub line: usize,
-    /// Bytes of a reply's strings and lines, all together.
+    /// Maximum total length of all strings and lines, in bytes.
     pub bytes: usize,
 }
 
 impl Default for ReplyLimits {
     fn default() -> ReplyLimits {
-        // A range has up to 65,536 rows of 5 values; a value may have 512 MiB.
+        // A range read returns up to 65,536 rows of 5 values, and a value can be up to 512 MiB.
         ReplyLimits { depth: 32, values: 4 << 20, line: 1 << 20, bytes: 1 << 30 }
     }
 }
 
-/// Why no reply could be read.
+/// An error in reading a reply.
 #[derive(Debug, Error)]
 pub enum DecodeError {
-    /// The connection failed or ended.
+    /// The connection failed or was closed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// This is not the protocol.
+    /// The input is not valid RESP.
     #[error("expected a reply, but found {0}")]
     Malformed(&'static str),
-    /// A limit is passed.
+    /// The reply exceeds a limit.
     #[error("the reply has {0}")]
     TooLarge(&'static str),
 }
@@ -59,22 +59,22 @@ pub struct Decoder<'a, R> {
 }
 
 impl<'a, R: BufRead> Decoder<'a, R> {
-    /// For the next reply of this reader.
+    /// Creates a decoder for the next reply from `reader`.
     pub fn new(reader: &'a mut R, limits: ReplyLimits) -> Decoder<'a, R> {
         Decoder { reader, limits }
     }
 
-    /// The reply; waits until all of it has come.
+    /// Reads the reply, blocking until it is complete.
     ///
     /// # Errors
-    /// The reader fails or ends, or what it gives is no reply within the limits.
+    /// Fails on an I/O error, end of input, invalid RESP, or an exceeded limit.
     pub fn reply(mut self) -> Result<Reply, DecodeError> {
         self.value(0)
     }
 
     fn value(&mut self, depth: usize) -> Result<Reply, DecodeError> {
         if depth > self.limits.depth {
-            return Err(DecodeError::TooLarge("arrays that nest too deep"));
+            return Err(DecodeError::TooLarge("too many levels of nesting"));
         }
         let (sigil, line) = loop {
             let (sigil, line) = self.line()?;
@@ -95,10 +95,10 @@ impl<'a, R: BufRead> Decoder<'a, R> {
             b'!' => Reply::Error(text(self.bytes(&line)?)),
             b'=' => {
                 let bytes = self.bytes(&line)?;
-                // `txt:` or the like stands before the text.
+                // The text has a format prefix such as `txt:`.
                 match bytes.get(3) {
                     Some(b':') => Reply::Verbatim(bytes.get(4..).unwrap_or_default().to_vec()),
-                    _ => return Err(DecodeError::Malformed("a verbatim string without its kind")),
+                    _ => return Err(DecodeError::Malformed("a verbatim string without a format prefix")),
                 }
             }
             b'_' if line.is_empty() => Reply::Null,
@@ -107,7 +107,7 @@ impl<'a, R: BufRead> Decoder<'a, R> {
                 b"f" => Reply::Boolean(false),
                 _ => return Err(DecodeError::Malformed("a boolean that is neither true nor false")),
             },
-            b',' => Reply::Double(parse(&line, "a double that is no number")?),
+            b',' => Reply::Double(parse(&line, "an invalid double")?),
             b'(' => Reply::BigNumber(text(line)),
             b'*' => Reply::Array(self.values(&line, depth)?),
             b'~' => Reply::Set(self.values(&line, depth)?),
@@ -119,7 +119,7 @@ impl<'a, R: BufRead> Decoder<'a, R> {
                 }
                 Reply::Map(pairs)
             }
-            _ => return Err(DecodeError::Malformed("something that starts no reply")),
+            _ => return Err(DecodeError::Malformed("an unknown type byte")),
         })
     }
 
@@ -131,7 +131,7 @@ impl<'a, R: BufRead> Decoder<'a, R> {
         Ok(values)
     }
 
-    /// The first byte of a line, and the rest of it without its end.
+    /// Reads a line and returns its type byte and the remainder without the CRLF.
     fn line(&mut self) -> Result<(u8, Vec<u8>), DecodeError> {
         self.limits.values = self.limits.values.checked_sub(1).ok_or(DecodeError::TooLarge("too many values"))?;
         let mut line = Vec::new();
@@ -145,7 +145,7 @@ impl<'a, R: BufRead> Decoder<'a, R> {
         }
     }
 
-    /// As many bytes as the line says, and the line's end after them.
+    /// Reads a bulk string of the length given in `line`, and its trailing CRLF.
     fn bytes(&mut self, line: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let len = length(line)?;
         self.count(len)?;
@@ -159,7 +159,7 @@ impl<'a, R: BufRead> Decoder<'a, R> {
         if end == *b"\r\n" { Ok(bytes) } else { Err(DecodeError::Malformed("a string longer than its length")) }
     }
 
-    /// Counts bytes against what is left of the limit.
+    /// Charges `bytes` against the remaining byte limit.
     fn count(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.limits.bytes = self.limits.bytes.checked_sub(bytes).ok_or(DecodeError::TooLarge("too many bytes"))?;
         Ok(())
@@ -171,11 +171,11 @@ fn ended() -> DecodeError {
 }
 
 fn number(line: &[u8]) -> Result<i64, DecodeError> {
-    parse(line, "something else than a number")
+    parse(line, "an invalid integer")
 }
 
 fn length(line: &[u8]) -> Result<usize, DecodeError> {
-    parse(line, "something else than a length")
+    parse(line, "an invalid length")
 }
 
 fn parse<T: std::str::FromStr>(line: &[u8], otherwise: &'static str) -> Result<T, DecodeError> {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_reply_is_read() {
+    fn decodes_every_reply_type() {
         let cases: Vec<(&[u8], Reply)> = vec![
             (b"+OK\r\n", Reply::Status("OK".to_string())),
             (b"-ERR no\r\n", Reply::Error("ERR no".to_string())),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn rejects_malformed_replies() {
         let cases: &[&[u8]] = &[
             b"HTTP/1.1 200 OK\r\n",
             b"\r\n",
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn announced_sizes_beyond_the_limits_are_refused_before_memory_is_taken() {
+    fn rejects_oversized_replies_before_allocating() {
         let deep = b"*1\r\n".repeat(6);
         let attributes = [b"|9223372036854775807\r\n".as_slice(), &b":1\r\n".repeat(100)].concat();
         let long_line = [b"+".as_slice(), &[b'x'; 300], b"\r\n"].concat();
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_ends_early_is_an_end_and_no_reply() {
+    fn truncated_reply_is_io_error() {
         let whole: &[u8] = b"*3\r\n$3\r\nabc\r\n%1\r\n+k\r\n:12\r\n=5\r\ntxt:x\r\n";
         decoded(whole).unwrap();
         for end in 0..whole.len() {
@@ -288,7 +288,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_of_the_protocols_own_letters_never_panics(text in r"([-+:$*!=_,#(~%>|][-0-9?tf]{0,3}\r\n){0,20}") {
+        fn resp_like_garbage_never_panics(text in r"([-+:$*!=_,#(~%>|][-0-9?tf]{0,3}\r\n){0,20}") {
             let limits = ReplyLimits { depth: 4, values: 64, line: 256, bytes: 1024 };
             let _ = Decoder::new(&mut text.as_bytes(), limits).reply();
         }

@@ -1,100 +1,100 @@
-//! Why a server can't be talked to.
+//! Client connection errors.
 
 use super::{DEFAULT_ADDRESS, DecodeError};
 use std::io;
 use thiserror::Error;
 
-/// A failure of the connection, not of the server.
+/// A connection failure, as opposed to an error reply from the server.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// No process has the port.
-    #[error("nothing listens on {address}; start a server with: skink serve --data DIR{}", listen_option(.address))]
+    /// No process is listening on the port.
+    #[error("no server is listening on {address}; start one with: skink serve --data DIR{}", listen_option(.address))]
     NothingListens {
-        /// Where.
+        /// The server's address.
         address: String,
     },
-    /// The address stands for no host and port.
-    #[error("{address} is no address to connect to; it is a host and a port, such as {DEFAULT_ADDRESS}")]
+    /// The address does not resolve to a host and port.
+    #[error("cannot resolve {address}; expected HOST:PORT, such as {DEFAULT_ADDRESS}")]
     UnknownHost {
-        /// The address.
+        /// The address as given.
         address: String,
-        /// What the system said.
+        /// The resolver's error.
         source: io::Error,
     },
-    /// The host does not answer.
-    #[error("can't connect to {address}")]
+    /// The connection could not be established.
+    #[error("cannot connect to {address}")]
     Unreachable {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The server does not want this client.
-    #[error("{address} refuses the connection: {text}")]
+    /// The server rejected this client.
+    #[error("{address} refused the connection: {text}")]
     Refused {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// What it said.
+        /// The server's error reply.
         text: String,
     },
-    /// The server wants to know who this client is.
-    #[error("{address} needs a password: name the file that has it with --password-file")]
+    /// The server requires authentication, and no password was given.
+    #[error("{address} needs a password: pass it with --password-file")]
     NeedsPassword {
-        /// Where.
+        /// The server's address.
         address: String,
     },
-    /// There is no encrypted connection.
-    #[error("no TLS with {address}: {what}; {}", handshake_advice(what))]
+    /// The TLS handshake failed.
+    #[error("TLS handshake with {address} failed: {what}; {}", handshake_advice(what))]
     Handshake {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// What is wrong.
+        /// The handshake error.
         what: io::Error,
     },
-    /// No answer came in time.
-    #[error("no answer from {address} for {seconds} s; whether the request took effect is not known")]
+    /// The request timed out.
+    #[error("no reply from {address} within {seconds} s; the request may or may not have taken effect")]
     Silent {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// For how long.
+        /// The timeout, in seconds.
         seconds: u64,
     },
-    /// The connection ended.
-    #[error("{address} closed the connection; whether a request without an answer took effect is not known")]
+    /// The server closed the connection.
+    #[error("{address} closed the connection; an unanswered request may or may not have taken effect")]
     Closed {
-        /// Where.
+        /// The server's address.
         address: String,
     },
-    /// The connection failed otherwise.
-    #[error("the connection to {address} failed; whether a request without an answer took effect is not known")]
+    /// The connection failed with another I/O error.
+    #[error("the connection to {address} failed; an unanswered request may or may not have taken effect")]
     Lost {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// What came back is no reply.
-    #[error("what listens on {address} does not speak the protocol of Redis, or the answer is damaged")]
+    /// The response is not a valid reply.
+    #[error("invalid reply from {address}: the server does not speak the Redis protocol, or the reply is corrupt")]
     Garbled {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// What is wrong with the reply.
+        /// The decoding error.
         source: DecodeError,
     },
 }
 
-/// The option with which a server would listen there.
+/// Returns the `--listen` flag for `address`, or an empty string for the default address.
 fn listen_option(address: &str) -> String {
     if address == DEFAULT_ADDRESS { String::new() } else { format!(" --listen {address}") }
 }
 
-/// What to do where there is no encrypted connection.
+/// Suggests a fix for a failed TLS handshake.
 fn handshake_advice(error: &io::Error) -> &'static str {
     let error = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     match error {
         Some(rustls::Error::InvalidCertificate(_)) => {
             "--tls-ca must name the server's certificate, or that of the authority that signed it"
         }
-        _ => "it may have no certificate (--tls-cert), or not have started yet; its log says so",
+        _ => "the server may have no certificate (--tls-cert) or may still be starting; check its log",
     }
 }

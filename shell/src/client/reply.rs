@@ -1,32 +1,32 @@
-//! What a server answers with, in either version of the protocol.
+//! Server replies, in RESP2 or RESP3.
 
-/// A reply.
+/// A decoded reply.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// A status, such as `OK`.
     Status(String),
-    /// An error; its first word is its code.
+    /// An error, whose first word is the error code.
     Error(String),
-    /// A number.
+    /// An integer.
     Integer(i64),
-    /// A string of any bytes.
+    /// A binary-safe string.
     Bulk(Vec<u8>),
-    /// A string that is meant to be shown as it is.
+    /// A string to be displayed without quoting.
     Verbatim(Vec<u8>),
-    /// That there is nothing.
+    /// The null value.
     Null,
     /// A boolean.
     Boolean(bool),
-    /// A number with a fraction.
+    /// A floating-point number.
     Double(f64),
-    /// A number of any size, in decimal.
+    /// An arbitrarily large integer, in decimal.
     BigNumber(String),
-    /// Replies in order.
+    /// An ordered list of replies.
     Array(Vec<Reply>),
-    /// Replies without an order.
+    /// An unordered collection of replies.
     Set(Vec<Reply>),
-    /// Pairs.
+    /// Key-value pairs.
     Map(Vec<(Reply, Reply)>),
-    /// A message that answers no request.
+    /// An out-of-band message that does not answer a request.
     Push(Vec<Reply>),
 }

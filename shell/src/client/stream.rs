@@ -1,4 +1,4 @@
-//! A client's connection, encrypted or not.
+//! A client's connection, over plain TCP or TLS.
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -16,15 +16,15 @@ pub(super) enum Stream {
 }
 
 impl Stream {
-    /// Over this connection, encrypted if there is a configuration for that.
+    /// Wraps `socket`, and performs a TLS handshake if `config` is given.
     ///
     /// # Errors
-    /// The server does not speak TLS, or is not the one that it should be. `ConnectionRefused` carries the text of its refusal.
+    /// Fails if the server does not speak TLS or is not trusted. `ConnectionRefused` carries the server's refusal text.
     pub(super) fn open(mut socket: TcpStream, address: &str, config: Option<&Arc<ClientConfig>>) -> io::Result<Stream> {
         let Some(config) = config else { return Ok(Stream::Plain(socket)) };
         let name = super::access::name_of(address)?;
         let mut connection = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
-        // A server at its connection limit answers with an error in plain text, which no TLS record begins like.
+        // A server at its connection limit sends a plain-text error. No TLS record starts with `-`.
         connection.write_tls(&mut socket)?;
         let mut first = [0];
         if socket.peek(&mut first)? == 1 && first == *b"-" {

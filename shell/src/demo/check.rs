@@ -1,37 +1,37 @@
-//! Reading back: every key that was written, against what its client knows.
+//! Reads back every written key and compares it with its client's ledger.
 
 use super::ledger::{Ledger, Loss};
 use super::{DemoError, TIMEOUTS, interrupted};
 use crate::client::{Client, Reply};
 use std::sync::atomic::AtomicUsize;
 
-/// Keys of one request.
+/// Number of keys per `MGET`.
 const KEYS_PER_REQUEST: usize = 64;
-/// Lost keys that are named.
+/// Maximum number of lost keys to name in the error.
 const EXAMPLES: usize = 5;
 
-/// How keys are read.
+/// The consistency level of the reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reads {
-    /// As any client reads.
+    /// The default for all clients.
     Linearizable,
-    /// From what this replica has by itself.
+    /// Served from the replica's local state.
     Stale,
 }
 
-/// What a check found that is no loss.
+/// The result of a successful check.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// Keys that were read.
+    /// Number of keys read.
     pub keys: usize,
-    /// Of them, those that hold a write whose answer had not arrived.
+    /// Number of keys that hold a write that was executed but not acknowledged.
     pub unanswered_but_done: usize,
 }
 
-/// Reads every key that was written, from one client for each ledger.
+/// Reads back every written key, using one connection per ledger.
 ///
 /// # Errors
-/// A key does not hold what it must, or the server fails.
+/// Fails if a key has the wrong value or a request fails.
 pub fn check(address: &str, ledgers: &mut [Ledger], reads: Reads, signal: &AtomicUsize) -> Result<Checked, DemoError> {
     let outcomes: Vec<Result<(Checked, Vec<Loss>), DemoError>> = std::thread::scope(|scope| {
         let clients: Vec<_> = ledgers
@@ -81,7 +81,7 @@ fn check_ledger(
     Ok((checked, lost))
 }
 
-/// What the server holds for these keys.
+/// Reads the values of the keys at `indices`.
 fn held(client: &mut Client, ledger: &Ledger, indices: &[usize]) -> Result<Vec<Option<Vec<u8>>>, DemoError> {
     let names: Vec<String> = indices.iter().map(|index| ledger.key_name(*index)).collect();
     let mut request: Vec<&[u8]> = vec![b"MGET"];

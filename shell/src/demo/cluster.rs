@@ -1,9 +1,9 @@
-//! `skink demo`: three replicas on this machine, of which one and then another is killed under load.
+//! The cluster demo: three local replicas, two of which are killed in turn under load.
 //!
 //! ```text
-//! start three -> load -> kill -9 of the leader, load goes on -> start it again: first correct answer, caught up
-//!                     -> kill -9 of a follower, load goes on -> start it again: first correct answer, caught up
-//!  -> the load ends -> every key at every replica: linearizable, and from its own state -> SIGTERM -> verify
+//! start three -> load -> kill -9 the leader, load continues -> restart it: first correct reply, caught up
+//!                     -> kill -9 a follower, load continues -> restart it: first correct reply, caught up
+//!  -> stop the load -> read every key on every replica, linearizable and stale -> SIGTERM -> verify
 //! ```
 
 mod load;
@@ -28,39 +28,39 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Clients that write at the same time, each its own keys, a third of them at each replica.
+/// Number of concurrent writers. Each has its own keys, and each replica serves a third of them.
 const CLIENTS: u32 = 24;
-/// How long the replicas may take until they have a leader, or until all of them have executed everything.
+/// Timeout for electing a leader, and for all replicas to execute the decided log.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The demo's course.
+/// Runs the cluster demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
     say(&format!(
-        "{MEMBERS} replicas, {} keys, values of {}, {CLIENTS} clients; data in {} until the end\n",
+        "{MEMBERS} replicas, {} keys, values of {}, {CLIENTS} clients; temporary data in {}\n",
         thousands(u64::from(arguments.keys)),
         bytes(VALUE_LEN as u64),
         folder.display(),
     ));
     let started = Instant::now();
     let mut members = Members::start(folder)?;
-    patiently("the replicas have no leader", PATIENCE, signal, || {
+    patiently("no leader was elected", PATIENCE, signal, || {
         let replicas = members.ask()?;
         Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))
     })?;
-    step("three new replicas", &format!("all of them serve after {}", ms(started.elapsed())));
+    step("start cluster", &format!("all three replicas serving after {}", ms(started.elapsed())));
     let mut ledgers = load_and_kill(arguments, &mut members, signal)?;
     check_all(&members, &mut ledgers, signal)?;
     let started = Instant::now();
     members.stop()?;
-    step("clean stop (SIGTERM)", &format!("of all three after {}", ms(started.elapsed())));
+    step("shut down (SIGTERM)", &format!("all three replicas stopped in {}", ms(started.elapsed())));
     for member in 0..MEMBERS {
         verify(&format!("verify replica {}", member + 1), members.data(member))?;
     }
-    say("\nEverything that was acknowledged was there, at every replica.");
+    say("\nEvery acknowledged write is present on every replica.");
     Ok(())
 }
 
-/// Writes from all clients, kills two replicas in turn meanwhile, and returns what each client knows.
+/// Runs the write load while killing two replicas in turn, and returns each client's ledger.
 fn load_and_kill(
     arguments: &DemoArguments,
     members: &mut Members,
@@ -69,7 +69,7 @@ fn load_and_kill(
     let load = Load::new(members.addresses());
     let screen = Screen::new();
     let ledgers = std::thread::scope(|scope| {
-        // However this scope is left, its threads end.
+        // Stops the threads on every exit from this scope.
         let _end = load.end_on_drop();
         let (shared, shown) = (&load, &screen);
         let clients: Vec<_> = (0..CLIENTS)
@@ -94,7 +94,7 @@ fn load_and_kill(
         }
         let ledgers: Result<Vec<Ledger>, DemoError> =
             clients.into_iter().map(|client| client.join().map_err(|_| DemoError::Panicked)?).collect();
-        // What a client says is why the rounds failed, if they did.
+        // A client's error is the root cause of a failed round, so report it first.
         let ledgers = ledgers?;
         rounds.map(|()| ledgers)
     })?;
@@ -102,13 +102,13 @@ fn load_and_kill(
     if load.acknowledged() == 0 {
         return Err(DemoError::NothingWritten);
     }
-    step("load, all in all", &rate(load.acknowledged(), load.elapsed()));
+    step("total load", &rate(load.acknowledged(), load.elapsed()));
     let retried = load.pace.retried.load(Ordering::Relaxed);
-    step("", &format!("{} writes had to be tried again at another replica", thousands(retried)));
+    step("", &format!("{} writes were retried on another replica", thousands(retried)));
     Ok(ledgers)
 }
 
-/// Reads every key at every replica: as any client, and, once all is executed everywhere, from its own state.
+/// Reads every key on every replica: first linearizably, then from local state once all replicas have caught up.
 fn check_all(members: &Members, ledgers: &mut [Ledger], signal: &AtomicUsize) -> Result<(), DemoError> {
     let started = Instant::now();
     let mut keys = 0;
@@ -116,14 +116,14 @@ fn check_all(members: &Members, ledgers: &mut [Ledger], signal: &AtomicUsize) ->
         keys += check(&address, ledgers, Reads::Linearizable, signal)?.keys;
     }
     let elapsed = ms(started.elapsed());
-    step("read back", &format!("{} values from all three in {elapsed}: nothing is lost", thousands(keys as u64)));
+    step("read back", &format!("{} values from three replicas in {elapsed}: none lost", thousands(keys as u64)));
     let decided = members.ask()?.iter().map(|replica| replica.decided).max().unwrap_or_default();
-    patiently("a replica has not executed what is decided", PATIENCE, signal, || {
+    patiently("a replica did not execute the decided log", PATIENCE, signal, || {
         Ok(members.ask()?.iter().all(|replica| replica.executed >= decided))
     })?;
     for address in members.addresses() {
         check(&address, ledgers, Reads::Stale, signal)?;
     }
-    step("read back by itself", "each replica holds all of it in its own state, too");
+    step("read back locally", "each replica also has every value in its local state");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Why the demo fails.
+//! Errors of the demo.
 
 use super::server::ServerError;
 use crate::client::ClientError;
@@ -10,81 +10,81 @@ use thiserror::Error;
 /// Why the demo failed.
 #[derive(Debug, Error)]
 pub enum DemoError {
-    /// There is no place for the data.
-    #[error("can't make a temporary folder")]
+    /// The temporary directory cannot be created.
+    #[error("cannot create a temporary directory")]
     Folder(#[source] io::Error),
-    /// The system does not let signals be taken.
-    #[error("can't take signals")]
+    /// Signal handlers cannot be installed.
+    #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
-    /// There are no ports to listen on.
-    #[error("can't find a free port on 127.0.0.1")]
+    /// There are not enough free ports.
+    #[error("cannot find a free port on 127.0.0.1")]
     Ports,
-    /// The server process fails.
+    /// A server process failed.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// A client's connection fails while the server should be up.
+    /// A client's connection failed while the server should have been up.
     #[error("a client failed while the server should have been up")]
     Client(#[from] ClientError),
-    /// A replica does not tell how the others stand, while it should.
-    #[error("a replica does not tell how the others stand")]
+    /// A running replica did not report the cluster's status.
+    #[error("a replica did not report the cluster status")]
     Replicas(#[from] ReplicasError),
-    /// The server answers something else than it should.
+    /// The server sent an unexpected reply.
     #[error("the server answered {request} with {reply}")]
     Unexpected {
-        /// What was asked.
+        /// The name of the command.
         request: &'static str,
-        /// What it said.
+        /// The reply.
         reply: String,
     },
-    /// Something that the replicas should get to does not come.
+    /// A step timed out.
     #[error("{what} within {seconds} s")]
     TooLate {
-        /// What did not happen.
+        /// A description of the event that did not happen.
         what: String,
-        /// How long it was waited for.
+        /// The timeout, in seconds.
         seconds: u64,
     },
-    /// A read does not see a write that was acknowledged before it.
+    /// A read missed a write that was acknowledged before the read began.
     #[error("STALE: replica {replica} answered a read with {found} after {acknowledged} was acknowledged")]
     Stale {
-        /// Which replica.
+        /// The replica's number.
         replica: u64,
-        /// What it said.
+        /// The reply.
         found: String,
-        /// What it should have said.
+        /// The expected value.
         acknowledged: String,
     },
-    /// A thread of the demo's panicked, which is a bug.
-    #[error("a client's thread panicked")]
+    /// A demo thread panicked, which is a bug.
+    #[error("a client thread panicked")]
     Panicked,
     /// Nothing was acknowledged before the kill.
-    #[error("not one write was acknowledged; there is nothing to check")]
+    #[error("no write was acknowledged, so there is nothing to check")]
     NothingWritten,
-    /// What was acknowledged is not there.
-    #[error("LOST: of {checked} keys, {count} do not hold what was acknowledged, for example: {examples}")]
+    /// Acknowledged writes were lost.
+    #[error("LOST: {count} of {checked} keys do not have their acknowledged value, for example: {examples}")]
     Lost {
-        /// How many keys were looked at.
+        /// Number of keys checked.
         checked: usize,
-        /// How many are wrong.
+        /// Number of keys with a wrong value.
         count: usize,
-        /// Some of them.
+        /// Descriptions of the first few.
         examples: String,
     },
-    /// The data directory can't be verified.
-    #[error("can't verify the data directory")]
+    /// The data directory cannot be verified.
+    #[error("cannot verify the data directory")]
     Verify(#[source] Fault),
-    /// The data directory is damaged.
-    #[error("the data directory is damaged in {0} places, for example")]
+    /// The data directory is corrupt. Holds the number of errors and the first one.
+    #[error("the data directory is corrupt in {0} places")]
     Damaged(usize, #[source] Fault),
-    /// A signal came.
+    /// The demo received a signal.
     #[error("interrupted")]
     Interrupted,
-    /// One of the above, with what the servers logged; their logs go with the folder.
-    #[error("the demo failed; what the servers logged ends with:\n{log}")]
+    /// Another error, together with the tails of the server logs, which are deleted with the temporary directory.
+    #[error("the demo failed; the server logs end with:\n{log}")]
     Failed {
-        /// The ends of the logs.
+        /// The tails of the logs.
         log: String,
-        /// What failed.
+        /// The underlying error.
         source: Box<DemoError>,
     },
 }

@@ -1,18 +1,17 @@
-//! What one client knows of its keys: the last write that was acknowledged, and one that may be in flight.
+//! A client's record of its keys: for each, the last acknowledged write and possibly one in flight.
 //!
-//! Every value names its key and a number that no other write of the key has, so that a value read tells which write
-//! it is of. After a crash a key must hold its last acknowledged write, or the one that was in flight then:
-//! that one may have happened without its answer arriving.
+//! Every value contains its key and a unique write number, so a read identifies the write it sees. After a crash, a key
+//! must hold either its last acknowledged write or the one in flight, which may have been executed without a reply.
 //!
-//! A client that tries again elsewhere sends the same write. Once it is acknowledged, an earlier try of it may still
-//! be under way: the key is *retired*, or that try could undo a later write, and rightly so.
+//! On failover a client resends the same write. After it is acknowledged, an earlier attempt may still be in flight and
+//! could legitimately overwrite a later write. The client therefore *retires* the key and never writes it again.
 
 use std::fmt;
 
 /// Length of a value, in bytes.
 pub const VALUE_LEN: usize = 1024;
 
-/// What one client knows of its keys.
+/// One client's record of its writes.
 #[derive(Debug)]
 pub struct Ledger {
     entries: Vec<Entry>,
@@ -27,11 +26,11 @@ struct Entry {
     acknowledged: u64,
     /// Number of the last write that was sent, 0 for none.
     sent: u64,
-    /// An earlier try of a write may still be under way: it is not written any more.
+    /// Set if an earlier attempt of a write may still be in flight, so that the key must not be written again.
     is_retired: bool,
 }
 
-/// A key that does not hold what it must.
+/// A key with the wrong value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     key: String,
@@ -43,7 +42,7 @@ pub struct Loss {
 enum Found {
     Nothing,
     Write(u64),
-    /// Not a value that this key was given.
+    /// A value that was never written to this key.
     Foreign,
 }
 
@@ -51,15 +50,15 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Loss { key, acknowledged, .. } = self;
         match &self.found {
-            Found::Nothing => write!(f, "{key} is missing, its write {acknowledged} was acknowledged"),
-            Found::Write(found) => write!(f, "{key} holds write {found}, its write {acknowledged} was acknowledged"),
+            Found::Nothing => write!(f, "{key} is missing, but write {acknowledged} was acknowledged"),
+            Found::Write(found) => write!(f, "{key} holds write {found}, but write {acknowledged} was acknowledged"),
             Found::Foreign => write!(f, "{key} holds a value that was never written to it"),
         }
     }
 }
 
 impl Ledger {
-    /// Of keys to which nothing was written yet.
+    /// Creates a ledger for keys that have not been written yet.
     pub fn new(keys: impl Iterator<Item = u32>) -> Ledger {
         Ledger {
             entries: keys.map(|key| Entry { key, acknowledged: 0, sent: 0, is_retired: false }).collect(),
@@ -67,58 +66,58 @@ impl Ledger {
         }
     }
 
-    /// Number of keys.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// A key's name.
+    /// Returns the name of the key at `index`.
     pub fn key_name(&self, index: usize) -> String {
         format!("demo:{:08}", self.entries[index].key)
     }
 
-    /// The value of the next write to a key, which is in flight from now on.
+    /// Records a new write to a key as in flight, and returns its value.
     pub fn send(&mut self, index: usize) -> Vec<u8> {
         self.last += 1;
         self.entries[index].sent = self.last;
         value(self.entries[index].key, self.last)
     }
 
-    /// The write in flight to a key was acknowledged.
+    /// Records that the key's in-flight write was acknowledged.
     pub fn acknowledge(&mut self, index: usize) {
         self.entries[index].acknowledged = self.entries[index].sent;
     }
 
-    /// A write was acknowledged, and an earlier try of it may still be under way.
+    /// Retires a key whose write was acknowledged while an earlier attempt may still be in flight.
     pub fn retire(&mut self, index: usize) {
         self.entries[index].is_retired = true;
     }
 
-    /// The keys that can be written.
+    /// Returns the indices of the keys that are not retired.
     pub fn writable(&self) -> Vec<usize> {
         (0..self.len()).filter(|index| !self.entries[*index].is_retired).collect()
     }
 
-    /// How many writes were sent and not acknowledged.
+    /// Returns the number of writes that were sent but not acknowledged.
     pub fn in_flight(&self) -> usize {
         self.entries.iter().filter(|entry| entry.sent != entry.acknowledged).count()
     }
 
-    /// The key of the last acknowledged write.
+    /// Returns the index of the key with the most recent acknowledged write.
     pub fn an_acknowledged_key(&self) -> Option<usize> {
         let acknowledged = self.entries.iter().enumerate().filter(|(_, entry)| entry.acknowledged > 0);
         acknowledged.max_by_key(|(_, entry)| entry.acknowledged).map(|(index, _)| index)
     }
 
-    /// The keys to which something was written.
+    /// Returns the indices of the keys to which a write was sent.
     pub fn written(&self) -> Vec<usize> {
         (0..self.len()).filter(|index| self.entries[*index].sent > 0).collect()
     }
 
-    /// The number of the write that a key holds (0 for none), if it may hold that one.
+    /// Checks a value read from the server, and returns its write number (0 for a missing key).
     ///
     /// # Errors
-    /// It must hold another.
+    /// Fails unless the value is the last acknowledged write or the one in flight.
     pub fn judge(&self, index: usize, held: Option<&[u8]>) -> Result<u64, Loss> {
         let Entry { key, acknowledged, sent, .. } = self.entries[index];
         let found = match held.map(|held| (number(held), held)) {
@@ -138,7 +137,7 @@ impl Ledger {
         })
     }
 
-    /// A key was seen to hold this write: it must from now on. Returns whether its answer had not arrived.
+    /// Records that a read saw write `number`, which later reads must also see. Returns whether it was unacknowledged.
     pub fn settle(&mut self, index: usize, number: u64) -> bool {
         let entry = &mut self.entries[index];
         let was_in_flight = entry.acknowledged != number;
@@ -148,7 +147,7 @@ impl Ledger {
     }
 }
 
-/// The value of a key's write with this number: both, then what a generator makes of both.
+/// Builds the value `key:number:`, padded with pseudo-random bytes seeded by both.
 fn value(key: u32, number: u64) -> Vec<u8> {
     let mut value = format!("{key}:{number}:").into_bytes();
     let mut state = (u64::from(key) << 40) ^ number;
@@ -164,7 +163,7 @@ fn value(key: u32, number: u64) -> Vec<u8> {
     value
 }
 
-/// The number of the write that a value says it is of.
+/// Parses the write number from a value.
 fn number(value: &[u8]) -> Option<u64> {
     std::str::from_utf8(value.split(|byte| *byte == b':').nth(1)?).ok()?.parse().ok()
 }
@@ -174,7 +173,7 @@ mod tests {
     use super::{Ledger, VALUE_LEN, value};
 
     #[test]
-    fn a_key_must_hold_its_last_acknowledged_write_or_the_one_in_flight() {
+    fn key_holds_acknowledged_or_in_flight_write() {
         let mut ledger = Ledger::new([7].into_iter());
         assert_eq!(ledger.judge(0, None), Ok(0));
         let first = ledger.send(0);
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_once_must_stay() {
+    fn observed_write_must_persist() {
         let mut ledger = Ledger::new([7].into_iter());
         let (first, second) = (ledger.send(0), ledger.send(0));
         assert!(ledger.settle(0, 2));
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_whose_write_was_tried_twice_is_not_written_again() {
+    fn retired_key_is_not_writable() {
         let mut ledger = Ledger::new([7, 8].into_iter());
         let value = ledger.send(0);
         ledger.acknowledge(0);
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_no_value() {
+    fn corrupt_value_is_detected() {
         let mut ledger = Ledger::new([7].into_iter());
         let mut sent = ledger.send(0);
         sent[VALUE_LEN - 1] ^= 1;

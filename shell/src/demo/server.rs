@@ -1,4 +1,4 @@
-//! The demo's servers: this program, as other processes, which never outlive their handles.
+//! The demo's servers: child processes of this binary that are killed when their handle is dropped.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{File, OpenOptions};
@@ -9,36 +9,36 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// How long a server may take until it listens, and until it has stopped.
+/// Timeout for a server to start listening, and to shut down.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Longest line that says where a server listens; the path in it has up to 4096 bytes.
+/// Maximum length of the ready line, which contains a path of up to 4096 bytes.
 const MAX_READY_LEN: u64 = 8192;
-/// Bytes of the server's log that an error shows, from its end.
+/// Number of bytes from the end of a server's log to include in an error.
 const SHOWN_LOG_LEN: usize = 6000;
 
-/// Why there is no server, or no end of it.
+/// An error in starting or stopping a server.
 #[derive(Debug, Error)]
 pub enum ServerError {
-    /// The process can't be made, watched or ended.
-    #[error("{action} the server's process")]
+    /// An operation on the process failed.
+    #[error("error {action} the server process")]
     Process {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// It does not say where it listens.
-    #[error("the server did not get ready")]
+    /// The server did not print its ready line.
+    #[error("the server did not become ready")]
     NotReady,
-    /// It does not stop.
+    /// The graceful shutdown timed out.
     #[error("the server did not stop within {} s of SIGTERM", PATIENCE.as_secs())]
     NotStopped,
-    /// It ended by itself, or not cleanly.
-    #[error("the server ended with {0}")]
+    /// The server exited unexpectedly or with an error.
+    #[error("the server exited with {0}")]
     Ended(ExitStatus),
 }
 
-/// Where a server keeps its data, and its log.
+/// The paths of a server's data directory and log file.
 #[derive(Debug, Clone)]
 pub struct Place {
     /// The data directory.
@@ -47,7 +47,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// Under this name in a folder.
+    /// Returns the paths for the server called `name` in `folder`.
     pub fn new(folder: &Path, name: &str) -> Place {
         Place { data: folder.join(name), log: folder.join(name).with_extension("log") }
     }
@@ -57,34 +57,34 @@ impl Place {
 #[derive(Debug)]
 pub struct Server {
     child: Child,
-    /// Gives the line that says where it listens.
+    /// Receives the ready line.
     ready: mpsc::Receiver<String>,
     address: String,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both fail only if it has ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 impl Server {
-    /// Starts a server there with these arguments, and waits until it listens.
+    /// Starts a server and waits until it listens.
     ///
     /// # Errors
-    /// It does not start.
+    /// Fails if the server does not start.
     pub fn start(place: &Place, arguments: &[String]) -> Result<Server, ServerError> {
         let mut server = Server::launch(place, arguments)?;
         server.wait_until_ready()?;
         Ok(server)
     }
 
-    /// Starts a server there with these arguments. It may wait for others before it listens.
+    /// Starts a server without waiting for it. A replica may need its peers before it listens.
     ///
     /// # Errors
-    /// There is no process.
+    /// Fails if the process cannot be spawned.
     pub fn launch(place: &Place, arguments: &[String]) -> Result<Server, ServerError> {
         let process = |action| move |source| ServerError::Process { action, source };
         let program = std::env::current_exe().map_err(process("finding the program of"))?;
@@ -103,31 +103,31 @@ impl Server {
             .map_err(process("starting"))?;
         let (sender, ready) = mpsc::channel();
         if let Some(stdout) = child.stdout.take() {
-            // It ends with the line or with the server.
+            // The thread ends when the line arrives or the server exits.
             std::thread::spawn(move || drop(sender.send(first_line(stdout))));
         }
         Ok(Server { child, ready, address: String::new() })
     }
 
-    /// Waits until it listens.
+    /// Waits until the server listens.
     ///
     /// # Errors
-    /// It does not, or has ended.
+    /// Fails if the server exits or times out first.
     pub fn wait_until_ready(&mut self) -> Result<(), ServerError> {
         let line = self.ready.recv_timeout(PATIENCE).unwrap_or_default();
         self.address = address_in(&line).ok_or(ServerError::NotReady)?.to_string();
         Ok(())
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Kills the process, as `kill -9` does.
+    /// Kills the process with SIGKILL.
     ///
     /// # Errors
-    /// The system refuses, or the server had ended by itself.
+    /// Fails on an OS error, or if the server had already exited.
     pub fn kill(&mut self) -> Result<(), ServerError> {
         if let Some(status) =
             self.child.try_wait().map_err(|source| ServerError::Process { action: "watching", source })?
@@ -139,10 +139,10 @@ impl Server {
         Ok(())
     }
 
-    /// Asks the server to stop, and waits until it has.
+    /// Sends SIGTERM and waits for the server to exit.
     ///
     /// # Errors
-    /// It does not stop, or not cleanly.
+    /// Fails if the server times out or exits with an error.
     pub fn stop(&mut self) -> Result<(), ServerError> {
         kill_process(Pid::from_child(&self.child), Signal::TERM)
             .map_err(|error| ServerError::Process { action: "signalling", source: error.into() })?;
@@ -159,9 +159,9 @@ impl Server {
     }
 }
 
-/// The ends of the logs in a folder.
+/// Returns the tail of each log file in `folder`.
 pub fn log_ends(folder: &Path) -> String {
-    // What can't be read is not shown.
+    // Unreadable entries are skipped.
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut logs: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     logs.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
@@ -172,21 +172,21 @@ pub fn log_ends(folder: &Path) -> String {
         let end = log.get(log.len().saturating_sub(SHOWN_LOG_LEN)..).unwrap_or_default();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         match String::from_utf8_lossy(end).trim() {
-            "" => format!("{name}: (it is empty)"),
+            "" => format!("{name}: (empty)"),
             end => format!("{name}:\n{end}"),
         }
     });
     ends.collect::<Vec<String>>().join("\n")
 }
 
-/// The first line that the server prints, empty where there is none.
+/// Reads the server's first line of output, or an empty string if there is none.
 fn first_line(stdout: ChildStdout) -> String {
     let mut line = String::new();
     let _ = BufReader::new(stdout.take(MAX_READY_LEN)).read_line(&mut line);
     line
 }
 
-/// The address in `skink 0.1.0 ready on 127.0.0.1:7379 (data DIR)`.
+/// Extracts the address from `skink 0.1.0 ready on 127.0.0.1:7379 (data DIR)`.
 fn address_in(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(" ready on ")?;
     rest.split_once(" (data").map(|(address, _)| address)
@@ -197,7 +197,7 @@ mod tests {
     use super::address_in;
 
     #[test]
-    fn the_ready_line_tells_the_address() {
+    fn parses_address_from_ready_line() {
         assert_eq!(address_in("skink 0.1.0 ready on 127.0.0.1:40001 (data /tmp/a b)\n"), Some("127.0.0.1:40001"));
         assert_eq!(address_in("error: the port is taken\n"), None);
         assert_eq!(address_in(""), None);

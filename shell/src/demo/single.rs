@@ -1,8 +1,8 @@
-//! `skink demo --single`: what durability means with one server.
+//! `skink demo --single`: demonstrates the durability of a standalone server.
 //!
 //! ```text
-//! start -> load from many clients -> kill -9 -> start: first answer, check -> SIGTERM -> start: first answer, check
-//!       -> SIGTERM -> verify -> everything acknowledged was there, or exit 1
+//! start -> concurrent writes -> kill -9 -> restart: first reply, check -> SIGTERM -> restart: first reply, check
+//!       -> SIGTERM -> verify -> exit 0 if every acknowledged write is present, otherwise 1
 //! ```
 
 mod load;
@@ -22,15 +22,15 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-/// Clients that write at the same time, each its own keys.
+/// Number of concurrent writers, each with its own keys.
 const CLIENTS: u32 = 16;
-/// How long a server that answers that it is not ready yet is asked again.
+/// How long to retry while a restarted server replies that it is not ready.
 const FIRST_ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The demo's course.
+/// Runs the standalone demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
     say(&format!(
-        "{} keys, values of {}, {CLIENTS} clients; data in {} until the end\n",
+        "{} keys, values of {}, {CLIENTS} clients; temporary data in {}\n",
         thousands(u64::from(arguments.keys)),
         bytes(VALUE_LEN as u64),
         folder.display(),
@@ -39,7 +39,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     let place = Place::new(folder, "data");
     let mut server = start_server(&place)?;
     Client::connect(server.address(), TIMEOUTS)?;
-    step("new data directory", &format!("first answer after {}", ms(started.elapsed())));
+    step("new data directory", &format!("first reply after {}", ms(started.elapsed())));
 
     let mut ledgers = load_and_kill(arguments, &mut server, signal)?;
 
@@ -50,11 +50,11 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     check_all(&server, &mut ledgers, signal)?;
     stop(&mut server)?;
     verify("verify", &place.data)?;
-    say("\nEverything that was acknowledged was there.");
+    say("\nEvery acknowledged write is present.");
     Ok(())
 }
 
-/// Writes from all clients, kills the server under that load, and returns what each client knows.
+/// Runs the write load, kills the server under it, and returns each client's ledger.
 fn load_and_kill(
     arguments: &DemoArguments,
     server: &mut Server,
@@ -63,7 +63,7 @@ fn load_and_kill(
     let load = Load::new(server.address().to_string());
     let seconds = Duration::from_secs(u64::from(arguments.seconds));
     let (ledgers, elapsed) = std::thread::scope(|scope| {
-        // However this scope is left, its threads end.
+        // Stops the threads on every exit from this scope.
         let _end = load.end_on_drop();
         let shared = &load;
         let clients: Vec<_> = (0..CLIENTS)
@@ -95,7 +95,7 @@ fn load_and_kill(
     Ok(ledgers)
 }
 
-/// Starts a server on what is there, and measures the time until it gives the right answer about a key.
+/// Restarts the server on its data directory, and reports the time to its first correct reply.
 fn start_again(place: &Place, ledgers: &[Ledger]) -> Result<Server, DemoError> {
     let started = Instant::now();
     let server = start_server(place)?;
@@ -120,7 +120,7 @@ fn start_again(place: &Place, ledgers: &[Ledger]) -> Result<Server, DemoError> {
         count: 1,
         examples: loss.to_string(),
     })?;
-    step("started again", &format!("first correct answer {} after the process was started", ms(elapsed)));
+    step("restart", &format!("first correct reply {} after process start", ms(elapsed)));
     Ok(server)
 }
 
@@ -129,17 +129,17 @@ fn check_all(server: &Server, ledgers: &mut [Ledger], signal: &AtomicUsize) -> R
     let checked = check(server.address(), ledgers, Reads::Linearizable, signal)?;
     let unanswered = match checked.unanswered_but_done {
         0 => String::new(),
-        count => format!("; {count} more had happened without their answer arriving"),
+        count => format!("; {count} unacknowledged writes were also executed"),
     };
     let elapsed = ms(started.elapsed());
-    step("read back", &format!("{} keys in {elapsed}: nothing is lost{unanswered}", thousands(checked.keys as u64)));
+    step("read back", &format!("{} keys in {elapsed}: none lost{unanswered}", thousands(checked.keys as u64)));
     Ok(())
 }
 
 fn stop(server: &mut Server) -> Result<(), DemoError> {
     let started = Instant::now();
     server.stop()?;
-    step("clean stop (SIGTERM)", &format!("after {}", ms(started.elapsed())));
+    step("shut down (SIGTERM)", &format!("stopped in {}", ms(started.elapsed())));
     Ok(())
 }
 
@@ -147,10 +147,10 @@ fn start_server(place: &Place) -> Result<Server, DemoError> {
     Ok(Server::start(place, &["--listen".to_string(), "127.0.0.1:0".to_string()])?)
 }
 
-/// Shown in a terminal only.
+/// Creates a spinner, which is drawn only in a terminal.
 fn progress_bar() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
-    // A template that is wrong leaves the default one.
+    // If the template is invalid, keep the default style.
     if let Ok(style) = ProgressStyle::with_template("  {spinner} load                   {msg}") {
         bar.set_style(style);
     }

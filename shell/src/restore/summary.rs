@@ -14,7 +14,7 @@ const INEXACT_FROM: u64 = 1 << 53;
 
 type Line = (&'static str, String);
 
-/// What was restored, and how to go on.
+/// Formats the report: what was restored, and the next steps.
 pub(super) fn text(arguments: &RestoreArguments, report: &Report, elapsed: Duration) -> String {
     let (source, data, restored) = (arguments.source.display(), arguments.data.display(), &report.restored);
     let mut lines = vec![("checkpoint", format!("instance {}", report.checkpoint))];
@@ -38,7 +38,7 @@ pub(super) fn text(arguments: &RestoreArguments, report: &Report, elapsed: Durat
         _ if report.replay.as_ref().is_some_and(|replay| replay.loss.is_some()) => {
             "restored WITH DATA LOSS; ready for skink serve".to_string()
         }
-        0 => "every checksum held; ready for skink serve".to_string(),
+        0 => "all checksums verified; ready for skink serve".to_string(),
         images => format!("complete, without {images} damaged image(s); ready for skink serve"),
     };
     lines.push(("result", result));
@@ -102,12 +102,12 @@ fn clock_lines(reset: &ClockResetReport) -> Vec<Line> {
     lines
 }
 
-/// What the operator should know before starting a server on the result.
+/// Returns the warnings that the operator should see before starting a server on the result.
 pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     for damage in &report.restored.damaged_images {
         warnings.push(format!(
-            "{damage}; the image is left out, and nothing is lost: its segment is indexed when it is needed"
+            "{damage}; the index image was skipped and no data is lost: the index is rebuilt when needed"
         ));
     }
     for damage in report.replay.iter().flat_map(|replay| &replay.skipped_checkpoints) {
@@ -155,7 +155,7 @@ mod tests {
     use super::{date, span};
 
     #[test]
-    fn dates_and_spans_are_readable_at_any_size() {
+    fn formats_dates_and_spans() {
         assert_eq!(date(1_798_670_789_999), "2026-12-30 22:46:29 UTC");
         assert_eq!(date(u64::MAX), format!("{} ms after 1970", u64::MAX));
         assert_eq!([span(1500), span(31_536_000_000)], ["1.5 s", "31536000 s (365.0 days)"]);

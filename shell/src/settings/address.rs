@@ -1,4 +1,4 @@
-//! Where replicas reach each other: a host, by address or by name, and a port.
+//! Peer addresses: an IP address or host name, and a port.
 
 use serde::Deserialize;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 use thiserror::Error;
 
-/// Longest name of a host, and of the parts between its dots.
+/// Maximum lengths of a host name and of each of its labels, in bytes.
 const MAX_NAME_LEN: usize = 253;
 const MAX_LABEL_LEN: usize = 63;
 
@@ -26,25 +26,25 @@ enum Host {
     Name(String),
 }
 
-/// A text that is no address of a replica's.
+/// An error in parsing a peer address.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AddressError {
-    /// There is no port.
+    /// The port is missing.
     #[error("`{0}` has no port: write HOST:PORT, such as 10.0.0.1:7380")]
     NoPort(String),
-    /// The port is none.
-    #[error("`{0}` ends with no port that others can connect to: they are from 1 to 65535")]
+    /// The port is not a number from 1 to 65535.
+    #[error("`{0}` has an invalid port: expected 1 to 65535")]
     WrongPort(String),
     /// An IPv6 address without brackets.
-    #[error("`{0}`: an IPv6 address stands in brackets, such as [fd00::1]:7380")]
+    #[error("`{0}`: an IPv6 address needs brackets, such as [fd00::1]:7380")]
     NoBrackets(String),
     /// The host is neither an address nor a name.
-    #[error("`{0}` names no host: write an IP address or a host's name, and a port, such as replica-1.example:7380")]
+    #[error("`{0}` has an invalid host: write an IP address or host name and a port, such as replica-1.example:7380")]
     WrongHost(String),
 }
 
 impl PeerAddress {
-    /// Whether only processes of this machine can be meant, whatever names stand for.
+    /// Returns whether the host is a loopback address or `localhost`, without resolving names.
     pub fn is_loopback(&self) -> bool {
         match &self.host {
             Host::Ip(ip) => ip.is_loopback(),
@@ -52,22 +52,22 @@ impl PeerAddress {
         }
     }
 
-    /// Whether it stands for all addresses of a machine, which is one to listen on and none to connect to.
+    /// Returns whether the host is a wildcard address, which is valid for listening but not for connecting.
     pub fn is_unspecified(&self) -> bool {
         matches!(self.host, Host::Ip(ip) if ip.is_unspecified())
     }
 
-    /// The address to listen on; of several that a name stands for, the first.
+    /// Resolves the address, taking the first result if there are several.
     ///
     /// # Errors
-    /// The name stands for none.
+    /// Fails if the name does not resolve.
     pub fn resolve(&self) -> io::Result<SocketAddr> {
         match &self.host {
             Host::Ip(ip) => Ok(SocketAddr::new(*ip, self.port)),
             Host::Name(name) => (name.as_str(), self.port)
                 .to_socket_addrs()?
                 .next()
-                .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name stands for no address")),
+                .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address")),
         }
     }
 }
@@ -112,7 +112,7 @@ impl TryFrom<String> for PeerAddress {
     }
 }
 
-/// Whether it can be a host's name. One that ends with a number was meant to be an address.
+/// Returns whether `text` is a valid host name. A numeric last label indicates a mistyped IP address.
 fn is_name(text: &str) -> bool {
     let is_label = |label: &str| {
         (1..=MAX_LABEL_LEN).contains(&label.len())
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_addresses_or_names() {
+    fn parses_ip_addresses_and_host_names() {
         for text in ["10.0.0.1:7380", "[fd00::1]:7380", "replica-1.example:1", "localhost:65535", "db_1:7380"] {
             assert_eq!(parsed(text).unwrap().to_string(), text);
         }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_addresses_give_specific_errors() {
         let is = |text: &str, expected: fn(String) -> AddressError| {
             assert_eq!(parsed(text), Err(expected(text.to_string())));
         };
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_known_without_asking_for_names() {
+    fn loopback_is_detected_without_dns() {
         for text in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "LOCALHOST:1"] {
             assert!(parsed(text).unwrap().is_loopback(), "{text}");
         }

@@ -1,4 +1,4 @@
-//! Settings that go together, as the server's configuration; and what is allowed and still worth a warning.
+//! Validates the settings as a whole, builds the server's configuration, and warns about risky combinations.
 
 use super::address::PeerAddress;
 use super::file::FileError;
@@ -19,70 +19,72 @@ use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
-/// How long a client waits for a majority unless something else is said.
+/// The default time that a request waits for a quorum.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why there is no configuration.
+/// An error in the settings.
 #[derive(Debug, Error)]
 pub enum SettingsError {
-    /// The file can't be used.
+    /// The configuration file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] FileError),
-    /// There is no data directory.
-    #[error("no data directory is named: give --data DIR, or data = \"DIR\" in the configuration file")]
+    /// No data directory was given.
+    #[error("no data directory given: pass --data DIR, or set data = \"DIR\" in the configuration file")]
     NoData,
-    /// One without the other.
+    /// A cluster setting was given without the others that it requires.
     #[error(
-        "{given} needs {missing}: a replica of a cluster is started with both --replica and --cluster, or in the configuration file with `replica` in \
-         [cluster] and with [cluster.members]"
+        "{given} needs {missing}: a clustered replica requires both --replica and --cluster, or `replica` in \
+         [cluster] and [cluster.members] in the configuration file"
     )]
     Incomplete {
-        /// What is given.
+        /// The flag that was given.
         given: &'static str,
-        /// What is not.
+        /// The missing flags.
         missing: &'static str,
     },
-    /// The replica is no member.
+    /// This replica is not in the member list.
     #[error(
         "replica {own} is not in the cluster, which has {members}: add {own}=HOST:PORT to --cluster, or correct --replica"
     )]
     NotAMember {
-        /// Which replica it is to be.
+        /// This replica's number.
         own: ReplicaId,
         /// The members' numbers.
         members: String,
     },
-    /// The address to listen on is none of this machine's.
+    /// The peer listen address does not resolve.
     #[error(
-        "replica {own} can't tell where to listen for the others: {address} is not known; name an IP address of this machine with --peer-listen"
+        "replica {own} cannot resolve its peer address {address}; give an IP address of this machine with \
+         --peer-listen"
     )]
     Unresolved {
-        /// Which replica it is.
+        /// This replica's number.
         own: ReplicaId,
         /// The address.
         address: String,
-        /// What the system said.
+        /// The resolver's error.
         source: io::Error,
     },
-    /// Clients and replicas in one place.
+    /// The client and peer listeners would use the same port.
     #[error("replica {own} would listen on {address} for clients and for other replicas: give --listen another port")]
     SamePort {
-        /// Which replica it is.
+        /// This replica's number.
         own: ReplicaId,
-        /// Where.
+        /// The conflicting address.
         address: SocketAddr,
     },
     /// Without a secret, other machines could join.
     #[error(
-        "{what} is not on this machine, and without a secret anybody could join the cluster: name a file with --secret-file, or use loopback addresses (127.0.0.1)"
+        "{what} is not a loopback address, and without a secret any host could join the cluster: pass \
+         --secret-file, or use loopback addresses (127.0.0.1)"
     )]
     NoSecret {
-        /// Which address.
+        /// A description of the offending address.
         what: String,
     },
     /// Without a password, other machines could read and write.
     #[error(
-        "{0} can be reached from other machines, and there are no passwords of clients: name a file with --password-file, \
+        "{0} is reachable from other machines, but no client password is set: pass --password-file, \
          or listen on 127.0.0.1 or [::1]"
     )]
     NoPassword(SocketAddr),
@@ -92,33 +94,33 @@ pub enum SettingsError {
          bypass the password. Create one (head -c 32 /dev/urandom | base64 > FILE; chmod 600 FILE) and give it to every replica"
     )]
     PasswordWithoutSecret,
-    /// A key of nothing.
-    #[error("--tls-key needs --tls-cert: a private key is of no use without its certificate")]
+    /// A private key was given without a certificate.
+    #[error("--tls-key needs --tls-cert")]
     KeyAlone,
-    /// The secret can't be used.
+    /// The secret file is unreadable or invalid.
     #[error(transparent)]
     Secret(#[from] SecretError),
 }
 
-/// What is allowed, and likely not meant.
+/// A setting that is allowed but probably unintended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Warning {
-    /// Two are no majority without each other.
+    /// A two-replica cluster needs both replicas for a quorum.
     TwoReplicas,
-    /// Others can read the secret.
+    /// Other users can read a secret.
     OpenSecret {
-        /// Its file.
+        /// The secret's file.
         path: PathBuf,
         /// The file's mode.
         mode: u32,
     },
-    /// Passwords and data go over the network as they are.
+    /// Passwords and data cross the network unencrypted.
     PlainText(SocketAddr),
-    /// The own name stands for a loopback address, as it often does on its own machine.
+    /// The replica's own host name resolves to a loopback address, as it often does on its own machine.
     ListensOnLoopback {
-        /// Where the replica listens.
+        /// The resolved listen address.
         listen: SocketAddr,
-        /// The name.
+        /// The address as configured.
         name: String,
     },
 }
@@ -127,39 +129,39 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Warning::TwoReplicas => {
-                f.write_str("a cluster of two replicas tolerates no failure: without either, nothing can be written")
+                f.write_str("a cluster of two replicas tolerates no failure: writes stop if either one is down")
             }
             Warning::OpenSecret { path, mode } => {
                 let path = path.display();
-                write!(f, "others can read the secret in {path} (mode {mode:o}): do chmod 600 {path}")
+                write!(f, "other users can read the secret in {path} (mode {mode:o}): run chmod 600 {path}")
             }
             Warning::PlainText(listen) => write!(
                 f,
-                "what clients of other machines send to {listen}, their password too, can be read on its way: name a \
-                 certificate with --tls-cert, unless the network is one that you trust"
+                "remote connections to {listen} are unencrypted, including their passwords: pass --tls-cert unless \
+                 you trust the network"
             ),
             Warning::ListensOnLoopback { listen, name } => write!(
                 f,
-                "{name} stands for {listen} on this machine, where other machines can't reach this replica: name \
-                 where it is to listen with --peer-listen, such as 0.0.0.0:{}",
+                "{name} resolves to {listen} on this machine, so other machines cannot reach this replica: set the \
+                 listen address with --peer-listen, such as 0.0.0.0:{}",
                 listen.port()
             ),
         }
     }
 }
 
-/// Settings that were checked.
+/// Validated settings.
 #[derive(Debug)]
 pub struct Checked {
     /// The server's configuration.
     pub config: ServerConfig,
-    /// What to log.
+    /// The log level, if given.
     pub log: Option<LogLevel>,
-    /// What to warn of.
+    /// Warnings to log at start-up.
     pub warnings: Vec<Warning>,
 }
 
-/// Checks what is given; what is not stays at its default.
+/// Validates the settings and applies defaults for those not given.
 pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     let data = settings.data.ok_or(SettingsError::NoData)?;
     let listen = match settings.listen {
@@ -237,7 +239,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
 fn default_listen() -> SocketAddr {
     match DEFAULT_ADDRESS.parse() {
         Ok(address) => address,
-        Err(_) => unreachable!("the default address is one"),
+        Err(_) => unreachable!("the default address is valid"),
     }
 }
 
@@ -256,7 +258,7 @@ fn cluster(
     };
     let members = members.addresses();
     let own = u8::try_from(own.get()).ok().and_then(ReplicaId::new);
-    let Some(own) = own else { unreachable!("replicas' numbers are within their bounds") };
+    let Some(own) = own else { unreachable!("the replica number was range-checked") };
     let Some(own_address) = members.get(&own) else {
         let numbers: Vec<String> = members.keys().map(ToString::to_string).collect();
         return Err(SettingsError::NotAMember { own, members: numbers.join(", ") });
@@ -297,7 +299,7 @@ fn cluster(
     }))
 }
 
-/// Without a secret, all that a replica talks to is on this machine.
+/// Checks that the listen address and all members are loopback addresses, as required without a secret.
 fn need_loopback<'a>(
     own: ReplicaId,
     listen: SocketAddr,
@@ -309,5 +311,5 @@ fn need_loopback<'a>(
     if listen.ip().is_loopback() {
         return Ok(());
     }
-    Err(SettingsError::NoSecret { what: format!("where replica {own} would listen ({listen})") })
+    Err(SettingsError::NoSecret { what: format!("the peer listen address of replica {own} ({listen})") })
 }

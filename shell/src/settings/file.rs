@@ -1,4 +1,4 @@
-//! The configuration file: settings in TOML, under the names of their flags, with `_` for `-`.
+//! The TOML configuration file. Each setting is named after its flag, with `_` in place of `-`.
 //!
 //! ```toml
 //! data = "/var/lib/skink"
@@ -8,8 +8,7 @@
 //! 1 = "10.0.0.1:7380"
 //! ```
 //!
-//! A name that is not known is an error, with its line and what was likely meant: a setting that is misspelt must not
-//! go unnoticed.
+//! An unknown name is an error that gives the line and a suggestion, so that a misspelled setting is never ignored.
 
 use super::{Recovery, Settings};
 use serde::de::{Deserialize, Deserializer, Error as _};
@@ -18,40 +17,40 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Longest file, in bytes.
+/// Maximum file size, in bytes.
 const MAX_LEN: u64 = 1 << 20;
-/// Settings of the section `[cluster]`, which people put elsewhere.
+/// The settings of the `[cluster]` section, which users often put at the top level by mistake.
 const OF_CLUSTER: [&str; 5] = ["replica", "members", "peer_listen", "secret_file", "request_timeout_ms"];
-/// Names nearer to each other than this, of at most 1, are one name misspelt.
+/// Minimum Jaro-Winkler similarity (0 to 1) for suggesting a name.
 const SIMILARITY: f64 = 0.8;
 
-/// Why a configuration file can't be used.
+/// An error in reading the configuration file.
 #[derive(Debug, Error)]
 pub enum FileError {
-    /// It can't be read.
-    #[error("can't read the configuration file {path}")]
+    /// The file cannot be read.
+    #[error("cannot read the configuration file {path}")]
     Unreadable {
-        /// Which file.
+        /// The configuration file.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// It is no file of settings.
+    /// The file is too large to be a configuration file.
     #[error("the configuration file {path} has more than {MAX_LEN} bytes")]
     TooLong {
-        /// Which file.
+        /// The configuration file.
         path: PathBuf,
     },
-    /// Something in it is wrong.
-    #[error("the configuration file {path} is wrong{place}: {message}{hint}")]
+    /// The file's contents are invalid.
+    #[error("the configuration file {path} is invalid{place}: {message}{hint}")]
     Wrong {
-        /// Which file.
+        /// The configuration file.
         path: PathBuf,
-        /// Where, as a text such as ` in line 7`.
+        /// The location, such as ` in line 7`, or empty.
         place: String,
-        /// What is wrong.
+        /// The parser's message.
         message: String,
-        /// What to do, or nothing.
+        /// A suggested fix, or empty.
         hint: String,
     },
 }
@@ -59,7 +58,7 @@ pub enum FileError {
 /// Reads settings from a file.
 ///
 /// # Errors
-/// The file can't be read, or something in it is wrong.
+/// Fails if the file is unreadable or invalid.
 pub fn read(path: &Path) -> Result<Settings, FileError> {
     let unreadable = |source| FileError::Unreadable { path: path.to_path_buf(), source };
     let mut bytes = Vec::new();
@@ -77,7 +76,7 @@ pub fn read(path: &Path) -> Result<Settings, FileError> {
     toml::from_str(text).map_err(|error| wrong(error.span().map(|span| span.start), error.message()))
 }
 
-/// `recovery.mode = "speedy"` as `SHOW CONFIG` has it, or `recovery = "speedy"` as the flag has.
+/// Accepts both `recovery.mode = "speedy"`, as in `SHOW CONFIG`, and `recovery = "speedy"`, like the flag.
 pub(super) fn recovery<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Recovery>, D::Error> {
     #[derive(serde::Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -91,12 +90,12 @@ pub(super) fn recovery<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opt
     mode.map_err(|error| D::Error::custom(error.message()))
 }
 
-/// The number of the line in which this byte is.
+/// Returns the 1-based number of the line that contains byte `offset`.
 fn line_of(text: &[u8], offset: usize) -> usize {
     1 + text.iter().take(offset).filter(|byte| **byte == b'\n').count()
 }
 
-/// What somebody meant who wrote a name that is not known.
+/// Suggests a fix for an "unknown field" error: the right section, or the closest known name.
 fn hint(message: &str) -> Option<String> {
     let names = message.strip_prefix("unknown field ")?;
     let mut names = names.split('`').skip(1).step_by(2);
@@ -113,7 +112,7 @@ fn hint(message: &str) -> Option<String> {
     (similarity(nearest) >= SIMILARITY).then(|| format!("did you mean `{nearest}`?"))
 }
 
-/// Whether a name is that of a setting outside of sections: a file with it has nothing that is unknown.
+/// Returns whether `name` is a top-level setting, by checking that it does not parse as an unknown field.
 fn is_of_server(name: &str) -> bool {
     match toml::from_str::<Settings>(&format!("{name} = []")) {
         Ok(_) => true,
@@ -160,7 +159,7 @@ request_timeout_ms = 250
 "#;
 
     #[test]
-    fn the_way_of_recovery_has_both_of_its_names() {
+    fn recovery_mode_accepts_both_spellings() {
         let speedy = read_text("recovery = 'speedy'").unwrap();
         assert!(speedy.recovery.is_some());
         assert_eq!(read_text("recovery.mode = 'speedy'"), Ok(speedy));
@@ -175,7 +174,7 @@ request_timeout_ms = 250
     }
 
     #[test]
-    fn a_file_has_the_settings_that_flags_have() {
+    fn file_and_flags_give_same_settings() {
         let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                      --checkpoint-log-mb 32 --checkpoint-seconds 9 --scheduler graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --secret-file s --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
@@ -185,7 +184,7 @@ request_timeout_ms = 250
     }
 
     #[test]
-    fn what_is_wrong_has_its_line_and_a_hint() {
+    fn errors_include_line_and_hint() {
         let cases = [
             ("\nlisten = 7379", "in line 2: invalid type: integer `7379`, expected a string"),
             (
@@ -214,6 +213,6 @@ request_timeout_ms = 250
         }
         assert!(read_text(b"data = \"\xff\"").unwrap_err().contains("in line 1: it is not UTF-8"));
         assert!(read_text(vec![b'\n'; (1 << 20) + 1]).unwrap_err().contains("more than"));
-        assert!(read(Path::new("/nowhere/at/all")).unwrap_err().to_string().contains("can't read"));
+        assert!(read(Path::new("/nowhere/at/all")).unwrap_err().to_string().contains("cannot read"));
     }
 }

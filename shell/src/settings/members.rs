@@ -1,6 +1,6 @@
-//! Who makes up a cluster: each replica's number, and where the others reach it.
+//! The cluster's member list: each replica's number and peer address.
 //!
-//! As a flag it is `1=HOST:PORT,2=HOST:PORT`, in a file a table; both are checked entry by entry, by the same code.
+//! The flag takes `1=HOST:PORT,2=HOST:PORT`, and the file takes a table. The same code validates both.
 
 use super::address::{AddressError, PeerAddress};
 use serde::de::{Error, MapAccess, Visitor};
@@ -11,19 +11,19 @@ use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// Fewest replicas of a cluster.
+/// Minimum number of replicas in a cluster.
 const MIN_MEMBERS: usize = 2;
 
-/// The members of a cluster: two or more, each with an address of its own.
+/// The members of a cluster: two or more replicas with distinct addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members(BTreeMap<ReplicaId, PeerAddress>);
 
-/// One replica, and where the others reach it.
+/// One replica and its peer address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewMember {
-    /// Its number.
+    /// The replica's number.
     pub replica: ReplicaId,
-    /// Where.
+    /// The address at which its peers reach it.
     pub address: PeerAddress,
 }
 
@@ -48,7 +48,7 @@ impl FromStr for NewMember {
     }
 }
 
-/// The two sides of `NUMBER=HOST:PORT`.
+/// Splits `NUMBER=HOST:PORT` at the equals sign.
 fn entry(text: &str) -> Result<(String, String), MembersError> {
     match text.split_once('=') {
         Some((number, address)) => Ok((number.trim().to_string(), address.trim().to_string())),
@@ -56,54 +56,54 @@ fn entry(text: &str) -> Result<(String, String), MembersError> {
     }
 }
 
-/// Entries that make no cluster.
+/// An error in the member list.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MembersError {
-    /// An entry has another form.
-    #[error("`{0}` is no replica's entry: write NUMBER=HOST:PORT, such as 1=10.0.0.1:7380")]
+    /// An entry does not have the form `NUMBER=HOST:PORT`.
+    #[error("`{0}` is not a valid member: write NUMBER=HOST:PORT, such as 1=10.0.0.1:7380")]
     NoEntry(String),
-    /// The number is none.
-    #[error("`{0}` is no replica's number: they are from 1 to {max}", max = ReplicaId::MAX)]
+    /// The replica number is invalid.
+    #[error("`{0}` is not a replica number: expected 1 to {max}", max = ReplicaId::MAX)]
     WrongNumber(String),
-    /// The address is none.
+    /// The address is invalid.
     #[error("replica {replica}: {source}")]
     Address {
-        /// Whose.
+        /// The replica's number.
         replica: ReplicaId,
-        /// Why.
+        /// The parse error.
         source: AddressError,
     },
-    /// Nobody can connect there.
+    /// The address is a wildcard, to which peers cannot connect.
     #[error(
-        "replica {replica}: `{address}` stands for all addresses of a machine, which others can't connect to: \
-             name one of them here, and listen on all of them with --peer-listen {address}"
+        "replica {replica}: `{address}` is a wildcard address, which peers cannot connect to: give a specific \
+         address here, and listen on all interfaces with --peer-listen {address}"
     )]
     Unspecified {
-        /// Whose.
+        /// The replica's number.
         replica: ReplicaId,
         /// The address.
         address: PeerAddress,
     },
-    /// Two entries of one replica.
-    #[error("replica {0} is named twice: give each replica a number of its own")]
+    /// Two entries have the same replica number.
+    #[error("replica {0} is listed twice: give each replica a unique number")]
     SameNumber(ReplicaId),
-    /// Two replicas in one place.
+    /// Two replicas have the same address.
     #[error("replicas {first} and {second} both have the address {address}: each needs its own")]
     SameAddress {
-        /// The one.
+        /// The replica listed first.
         first: ReplicaId,
-        /// The other.
+        /// The replica listed second.
         second: ReplicaId,
-        /// Where both would be.
+        /// The shared address.
         address: PeerAddress,
     },
-    /// Too few.
-    #[error("a cluster has {MIN_MEMBERS} to {max} replicas, and this names {0}; a single one needs no --cluster", max = ReplicaId::MAX)]
+    /// The list has too few members.
+    #[error("a cluster needs {MIN_MEMBERS} to {max} replicas, not {0}; omit --cluster to run standalone", max = ReplicaId::MAX)]
     TooFew(usize),
 }
 
 impl Members {
-    /// The members' addresses.
+    /// Returns each member's peer address.
     pub fn addresses(&self) -> &BTreeMap<ReplicaId, PeerAddress> {
         &self.0
     }
@@ -114,7 +114,7 @@ impl Members {
             let NewMember { replica, address } = NewMember::of(number, address)?;
             if let Some((first, _)) = members.iter().find(|(_, other)| **other == address) {
                 let (first, second) = (*first, replica);
-                // Of one entry written twice, the number is what was copied.
+                // Report a fully duplicated entry as a duplicate number.
                 return Err(if first == second {
                     MembersError::SameNumber(replica)
                 } else {
@@ -125,7 +125,7 @@ impl Members {
                 return Err(MembersError::SameNumber(replica));
             }
         }
-        // More than there are numbers can't be.
+        // Unique replica numbers already enforce the upper bound.
         if members.len() < MIN_MEMBERS { Err(MembersError::TooFew(members.len())) } else { Ok(Members(members)) }
     }
 }
@@ -171,27 +171,27 @@ mod tests {
     }
 
     #[test]
-    fn members_have_numbers_and_addresses() {
+    fn parses_member_list() {
         let members: Members = "3=c:7380, 1=10.0.0.1:7380,2=[::1]:7380".parse().unwrap();
         let shown: Vec<String> = members.addresses().iter().map(|(id, address)| format!("{id}={address}")).collect();
         assert_eq!(shown, ["1=10.0.0.1:7380", "2=[::1]:7380", "3=c:7380"]);
     }
 
     #[test]
-    fn the_entry_that_is_wrong_is_named() {
+    fn error_names_invalid_entry() {
         let cases = [
-            ("1=a:1,b:2", "`b:2` is no replica's entry: write NUMBER=HOST:PORT"),
-            ("1=a:1,", "`` is no replica's entry"),
-            ("1=a:1,0=b:2", "`0` is no replica's number: they are from 1 to 15"),
-            ("1=a:1,16=b:2", "`16` is no replica's number"),
-            ("1=a:1,x=b:2", "`x` is no replica's number"),
+            ("1=a:1,b:2", "`b:2` is not a valid member: write NUMBER=HOST:PORT"),
+            ("1=a:1,", "`` is not a valid member"),
+            ("1=a:1,0=b:2", "`0` is not a replica number: expected 1 to 15"),
+            ("1=a:1,16=b:2", "`16` is not a replica number"),
+            ("1=a:1,x=b:2", "`x` is not a replica number"),
             ("1=a:1,2=b", "replica 2: `b` has no port"),
-            ("1=a:1,2=b:0", "replica 2: `b:0` ends with no port"),
-            ("1=a:1,2=0.0.0.0:2", "replica 2: `0.0.0.0:2` stands for all addresses"),
-            ("1=a:1,1=b:2", "replica 1 is named twice"),
-            ("1=a:1,1=a:1", "replica 1 is named twice"),
+            ("1=a:1,2=b:0", "replica 2: `b:0` has an invalid port"),
+            ("1=a:1,2=0.0.0.0:2", "replica 2: `0.0.0.0:2` is a wildcard address"),
+            ("1=a:1,1=b:2", "replica 1 is listed twice"),
+            ("1=a:1,1=a:1", "replica 1 is listed twice"),
             ("1=a:1,2=b:1,3=A:1", "replicas 1 and 3 both have the address a:1"),
-            ("1=a:1", "a cluster has 2 to 15 replicas, and this names 1"),
+            ("1=a:1", "a cluster needs 2 to 15 replicas, not 1"),
         ];
         for (text, expected) in cases {
             assert!(error(text).contains(expected), "{text}: {}", error(text));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn fifteen_is_the_most() {
+    fn at_most_fifteen_members() {
         let entries: Vec<String> = (1..=15).map(|number| format!("{number}=a:{number}")).collect();
         assert_eq!(entries.join(",").parse::<Members>().unwrap().addresses().len(), 15);
         assert!(error(&(entries.join(",") + ",16=a:16")).contains("`16`"));

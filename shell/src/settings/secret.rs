@@ -1,4 +1,4 @@
-//! Secrets, from their files: the cluster's, and a client's password. They are never logged and never shown.
+//! Reads the cluster secret and client passwords from files. Neither is ever logged or displayed.
 
 use std::fmt;
 use std::fs::File;
@@ -7,62 +7,63 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Shortest secret, in bytes: shorter ones can be guessed.
+/// Minimum length of a secret, in bytes. Shorter ones could be guessed.
 const MIN_LEN: usize = 16;
-/// Longest secret, in bytes.
+/// Maximum length of a secret, in bytes.
 const MAX_LEN: usize = 1024;
-/// Longest file: the secret, and some blanks around it.
+/// Number of bytes read from the file: enough for the secret and surrounding whitespace.
 const MAX_FILE_LEN: usize = 4096;
 
-/// Why there is no secret.
+/// An error in reading a secret.
 #[derive(Debug, Error)]
 pub enum SecretError {
-    /// The file can't be read.
-    #[error("can't read the secret in {path}")]
+    /// The file cannot be read.
+    #[error("cannot read the secret in {path}")]
     Unreadable {
-        /// Which file.
+        /// The secret's file.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
     /// A client's password is too short or too long for any server.
     #[error(
-        "{path} holds no password: the first line must have {MIN_LEN} to {MAX_LEN} bytes, and has {len}; ask whoever runs the server for it"
+        "invalid password in {path}: the first line must have {MIN_LEN} to {MAX_LEN} bytes, but has {len}; get the \
+         password from the server's operator"
     )]
     NoPassword {
-        /// Which file.
+        /// The password file.
         path: PathBuf,
-        /// How long it is without blanks at its ends.
+        /// The length in bytes, without surrounding whitespace.
         len: usize,
     },
     /// The secret is too short or too long.
     #[error(
-        "{path} holds no secret: it must have {MIN_LEN} to {MAX_LEN} bytes, and has {len}{more}; \
-         make one with: head -c 32 /dev/urandom | base64 > {path}",
+        "invalid secret in {path}: it must have {MIN_LEN} to {MAX_LEN} bytes, but has {len}{more}; \
+         create one with: head -c 32 /dev/urandom | base64 > {path}",
         more = if *.len > MAX_LEN { " or more" } else { "" }
     )]
     WrongLength {
-        /// Which file.
+        /// The secret's file.
         path: PathBuf,
-        /// How long it is without blanks at its ends.
+        /// The length in bytes, without surrounding whitespace.
         len: usize,
     },
 }
 
-/// A secret, and whether others than its owner can read its file.
+/// A secret, and whether other users can read its file.
 pub struct Secret {
     /// The secret.
     pub bytes: Vec<u8>,
-    /// The file's mode, if it lets others read it.
+    /// The file's mode, if it grants access to other users.
     pub open_mode: Option<u32>,
 }
 
-/// A password, which is not shown.
+/// A password, redacted in `Debug` output.
 #[derive(Clone)]
 pub struct Line(Vec<u8>);
 
 impl Line {
-    /// To be sent.
+    /// Returns the password, for sending to the server.
     pub fn reveal(&self) -> &[u8] {
         &self.0
     }
@@ -74,10 +75,10 @@ impl fmt::Debug for Line {
     }
 }
 
-/// Reads the secret: all of the file, without blanks and line ends around it.
+/// Reads the cluster secret: the whole file, without surrounding whitespace.
 ///
 /// # Errors
-/// The file can't be read, or holds no secret.
+/// Fails if the file is unreadable or the secret's length is out of range.
 pub fn read(path: &Path) -> Result<Secret, SecretError> {
     let text = read_text(path)?;
     let secret = text.trim_ascii();
@@ -87,10 +88,10 @@ pub fn read(path: &Path) -> Result<Secret, SecretError> {
     }
 }
 
-/// Reads a client's password: the first line that is not empty, without blanks around it.
+/// Reads a client password: the first non-empty line, without surrounding whitespace.
 ///
 /// # Errors
-/// The file can't be read, or holds no password.
+/// Fails if the file is unreadable or the password's length is out of range.
 pub fn read_line(path: &Path) -> Result<Line, SecretError> {
     let text = read_text(path)?;
     let line = text.trim_ascii().split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii();
@@ -100,7 +101,7 @@ pub fn read_line(path: &Path) -> Result<Line, SecretError> {
     }
 }
 
-/// The mode of a file, if it lets others than its owner read it.
+/// Returns the file's mode if it grants any access to the group or other users.
 pub fn open_mode(path: &Path) -> Option<u32> {
     let mode = std::fs::metadata(path).ok()?.permissions().mode();
     (mode & 0o077 != 0).then_some(mode & 0o777)
@@ -124,7 +125,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn blanks_around_a_secret_are_no_part_of_it() {
+    fn surrounding_whitespace_is_trimmed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
         for text in ["0123456789abcdef", "0123456789abcdef\n", " 0123456789abcdef \r\n\n"] {
@@ -145,13 +146,13 @@ mod tests {
             assert!(matches!(found, Some(SecretError::WrongLength { len: found, .. }) if found == len), "{len}");
         }
         write(&path, "x".repeat(1 << 20)).unwrap();
-        assert!(read(&path).err().unwrap().to_string().contains("and has 4096 or more"));
+        assert!(read(&path).err().unwrap().to_string().contains("but has 4096 or more"));
         assert!(matches!(read(&folder.path().join("none")), Err(SecretError::Unreadable { .. })));
         assert!(matches!(read(folder.path()), Err(SecretError::Unreadable { .. })));
     }
 
     #[test]
-    fn a_file_that_others_can_read_is_noticed() {
+    fn detects_file_readable_by_others() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
         write(&path, "0123456789abcdef").unwrap();

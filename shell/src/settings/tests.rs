@@ -1,4 +1,4 @@
-//! What comes of flags and files together, and which of them don't go together.
+//! Tests of merging flags with the configuration file, and of invalid combinations.
 
 use super::{Checked, Settings, SettingsError};
 use crate::cli::{Cli, Command};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const LOCAL: &str = "1=127.0.0.1:7401,2=127.0.0.1:7402,3=localhost:7403";
 
-/// The settings that `skink serve` is given.
+/// Parses `line` as the flags of `skink serve`, ignoring its first word.
 pub(super) fn flags(line: &str) -> Settings {
     let line = ["skink", "serve"].into_iter().chain(line.split_whitespace().skip(1));
     match Cli::try_parse_from(line).map(|cli| cli.command) {
@@ -31,7 +31,7 @@ fn warnings(line: &str) -> Vec<String> {
     checked(line).unwrap().warnings.iter().map(ToString::to_string).collect()
 }
 
-/// A file with a secret, which its owner alone can read, and the flag that names it.
+/// Writes a secret file with mode 600, and returns the flag that names it.
 fn secret(folder: &Path) -> String {
     let path = folder.join("secret");
     std::fs::write(&path, "a secret of a cluster\n").unwrap();
@@ -40,14 +40,14 @@ fn secret(folder: &Path) -> String {
 }
 
 #[test]
-fn without_any_flag_all_is_at_its_default() {
+fn defaults_apply_without_flags() {
     let Checked { config, log, warnings } = checked("").unwrap();
     assert_eq!((config.listen.to_string().as_str(), log, warnings), ("127.0.0.1:7379", None, vec![]));
     assert!(config.replica.cluster.is_none());
 }
 
 #[test]
-fn a_replica_knows_its_place() {
+fn cluster_flags_build_cluster_options() {
     let checked = checked(&format!("--replica 2 --cluster {LOCAL} --request-timeout-ms 250")).unwrap();
     assert_eq!(checked.warnings, []);
     let cluster = checked.config.replica.cluster.unwrap();
@@ -60,7 +60,7 @@ fn a_replica_knows_its_place() {
 }
 
 #[test]
-fn a_place_is_given_whole() {
+fn incomplete_cluster_settings_are_rejected() {
     assert!(error("--replica 1").contains("--replica needs --cluster"));
     assert!(error(&format!("--cluster {LOCAL}")).contains("--cluster needs --replica"));
     assert!(error("--peer-listen 127.0.0.1:1").contains("--peer-listen needs --replica and --cluster"));
@@ -70,11 +70,11 @@ fn a_place_is_given_whole() {
 }
 
 #[test]
-fn without_a_secret_all_of_it_is_on_this_machine() {
+fn cluster_without_secret_requires_loopback() {
     let elsewhere = "--replica 1 --cluster 1=127.0.0.1:7401,2=replica-2.example:7402";
-    assert!(error(elsewhere).contains("replica 2 (replica-2.example:7402) is not on this machine"));
+    assert!(error(elsewhere).contains("replica 2 (replica-2.example:7402) is not a loopback address"));
     let open = format!("--replica 1 --cluster {LOCAL} --peer-listen 0.0.0.0:7401");
-    assert!(error(&open).contains("where replica 1 would listen (0.0.0.0:7401)"), "{}", error(&open));
+    assert!(error(&open).contains("peer listen address of replica 1 (0.0.0.0:7401)"), "{}", error(&open));
     let folder = tempfile::tempdir().unwrap();
     let secret = secret(folder.path());
     let cluster = checked(&format!("{open} {secret}")).unwrap().config.replica.cluster.unwrap();
@@ -84,7 +84,7 @@ fn without_a_secret_all_of_it_is_on_this_machine() {
 }
 
 #[test]
-fn replicas_and_clients_have_their_own_ports() {
+fn client_and_peer_ports_must_differ() {
     let cluster = format!("--replica 1 --cluster {LOCAL}");
     assert!(error(&format!("{cluster} --listen 127.0.0.1:7401")).contains("for clients and for other replicas"));
     let folder = tempfile::tempdir().unwrap();
@@ -94,13 +94,13 @@ fn replicas_and_clients_have_their_own_ports() {
 }
 
 #[test]
-fn a_name_that_is_none_is_no_place_to_listen() {
+fn unresolvable_peer_listen_is_rejected() {
     let line = format!("--replica 1 --cluster {LOCAL} --peer-listen nobody.invalid:7401");
-    assert!(error(&line).contains("name an IP address of this machine with --peer-listen"), "{}", error(&line));
+    assert!(error(&line).contains("give an IP address of this machine with --peer-listen"), "{}", error(&line));
 }
 
 #[test]
-fn what_is_likely_not_meant_is_warned_of() {
+fn risky_settings_produce_warnings() {
     let two = warnings("--replica 1 --cluster 1=127.0.0.1:7401,2=127.0.0.1:7402");
     assert!(matches!(two.as_slice(), [warning] if warning.contains("tolerates no failure")), "{two:?}");
     let folder = tempfile::tempdir().unwrap();
@@ -110,11 +110,11 @@ fn what_is_likely_not_meant_is_warned_of() {
     assert!(matches!(loopback.as_slice(), [warning] if warning.contains("--peer-listen, such as 0.0.0.0:7401")));
     set_permissions(folder.path().join("secret"), Permissions::from_mode(0o644)).unwrap();
     let open = warnings(&format!("--replica 1 --cluster {LOCAL} {secret}"));
-    assert!(matches!(open.as_slice(), [warning] if warning.contains("(mode 644): do chmod 600")), "{open:?}");
+    assert!(matches!(open.as_slice(), [warning] if warning.contains("(mode 644): run chmod 600")), "{open:?}");
 }
 
 #[test]
-fn flags_come_before_the_file_one_by_one() {
+fn flags_override_file_per_setting() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "data = \"from the file\"\nsegments = 4\nio_threads = 3\n[cluster]\nreplica = 1\nrequest_timeout_ms = 900\n\
                 members = { 1 = \"127.0.0.1:1\", 2 = \"127.0.0.1:2\", 3 = \"127.0.0.1:3\" }\n";
@@ -131,9 +131,9 @@ fn flags_come_before_the_file_one_by_one() {
 }
 
 #[test]
-fn clients_of_other_machines_need_a_password_and_should_have_tls() {
+fn remote_listen_requires_password_and_recommends_tls() {
     let open = "--listen 0.0.0.0:7379";
-    assert!(error(open).contains("0.0.0.0:7379 can be reached from other machines, and there are no passwords"));
+    assert!(error(open).contains("0.0.0.0:7379 is reachable from other machines, but no client password"));
     assert!(error("--tls-key k").contains("--tls-key needs --tls-cert"));
     let folder = tempfile::tempdir().unwrap();
     let passwords = secret(folder.path()).replace("--secret-file", "--password-file");

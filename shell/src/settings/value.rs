@@ -1,4 +1,4 @@
-//! Values that know what they may be, whether they come from a flag or from a file.
+//! Validated setting types that parse the same way from a flag and from the configuration file.
 
 use crate::client::DEFAULT_ADDRESS;
 use serde::de::{Error, Unexpected, Visitor};
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// A number from `MIN` to `MAX`.
+/// An integer from `MIN` to `MAX`, inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Within<const MIN: u32, const MAX: u32>(u32);
 
@@ -17,13 +17,13 @@ impl<const MIN: u32, const MAX: u32> Within<MIN, MAX> {
         u32::try_from(number).ok().filter(|number| (MIN..=MAX).contains(number)).map(Within)
     }
 
-    /// The number.
+    /// Returns the number.
     pub fn get(self) -> u32 {
         self.0
     }
 }
 
-/// A text that is no number within bounds.
+/// The error for input that is not an integer in range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("expected a whole number from {min} to {max}")]
 pub struct NotWithin {
@@ -64,19 +64,19 @@ impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> 
     }
 }
 
-/// Where something is to be listened for.
+/// A socket address to listen on. `localhost` is accepted for 127.0.0.1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ListenAddress(SocketAddr);
 
 impl ListenAddress {
-    /// The address.
+    /// Returns the socket address.
     pub fn get(self) -> SocketAddr {
         self.0
     }
 }
 
-/// A text that is no address of this machine.
+/// The error for input that is not an IP address and port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("expected an IP address and a port, such as {DEFAULT_ADDRESS}")]
 pub struct NotAnAddress;
@@ -106,7 +106,7 @@ mod tests {
     use super::{ListenAddress, NotAnAddress, Within};
 
     #[test]
-    fn numbers_stay_within_their_bounds() {
+    fn numbers_are_range_checked() {
         let parsed = |text: &str| text.parse::<Within<2, 10>>().map(Within::get).ok();
         assert_eq!([parsed("2"), parsed("10")], [Some(2), Some(10)]);
         for text in ["1", "11", "-3", "4294967298", "two", ""] {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_to_listen_on_are_numbers_or_this_machine() {
+    fn listen_address_is_ip_or_localhost() {
         let parsed = |text: &str| text.parse::<ListenAddress>().map(|address| address.get().to_string());
         assert_eq!(parsed("localhost:0").as_deref(), Ok("127.0.0.1:0"));
         assert_eq!(parsed("[::]:7379").as_deref(), Ok("[::]:7379"));

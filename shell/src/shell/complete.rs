@@ -1,4 +1,4 @@
-//! What the editor knows of the language: when a text is complete, and which words can go on at the cursor.
+//! Language support for the line editor: multi-line input and keyword completion.
 
 use super::dot::DOT_COMMANDS;
 use super::split::{STATEMENT_KEYWORDS, Splitter};
@@ -8,15 +8,15 @@ use rustyline::hint::Hinter;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
-/// What there is to show.
+/// The topics of `SHOW`.
 const TOPICS: [&str; 7] = ["ALARMS", "CHECKPOINTS", "CONFIG", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
-/// Words inside statements.
+/// Keywords that appear inside statements.
 const INNER_KEYWORDS: [&str; 14] = [
     "AND", "BETWEEN", "BY", "EXPIRE", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "REVISION", "STALE", "TO", "VALUE",
     "WHERE",
 ];
 
-/// The editor's helper.
+/// The rustyline helper that validates and completes input.
 pub struct StatementHelper;
 
 impl Helper for StatementHelper {}
@@ -27,7 +27,7 @@ impl Hinter for StatementHelper {
 }
 
 impl Validator for StatementHelper {
-    /// A statement goes on in the next line until its semicolon, a transaction until its `COMMIT`.
+    /// Continues a statement until its semicolon, and a transaction until its `COMMIT`.
     fn validate(&self, context: &mut ValidationContext) -> rustyline::Result<ValidationResult> {
         Ok(if is_complete(context.input()) { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
     }
@@ -49,7 +49,7 @@ fn is_complete(text: &str) -> bool {
     !splitter.is_inside()
 }
 
-/// Where the word at the cursor starts, and what it can become.
+/// Returns the start of the word at the cursor, and its possible completions.
 fn completions(line: &str, at: usize) -> (usize, Vec<String>) {
     let before = line.get(..at).unwrap_or_default();
     let start = before.rfind(|byte: char| !byte.is_ascii_alphabetic() && byte != '.').map_or(0, |place| place + 1);
@@ -68,13 +68,13 @@ fn completions(line: &str, at: usize) -> (usize, Vec<String>) {
     }
     let capitals = word.to_ascii_uppercase();
     let is_first = earlier.is_empty() || earlier.ends_with(';');
-    // EXPLAIN has a statement inside.
+    // EXPLAIN is followed by a statement.
     let is_start = is_first || earlier.to_ascii_uppercase().ends_with("EXPLAIN");
     let starting = STATEMENT_KEYWORDS.iter().filter(|_| is_start);
     let inner = if is_topic { &TOPICS[..] } else { &INNER_KEYWORDS };
     let inner = inner.iter().filter(|_| !is_first);
     let matching = starting.chain(inner).filter(|keyword| keyword.starts_with(&capitals));
-    // Who writes in small letters goes on in small letters.
+    // Complete in lower case if the user is typing in lower case.
     let in_small = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase());
     let written = |keyword: &&str| if in_small { keyword.to_ascii_lowercase() } else { (*keyword).to_string() };
     (start, matching.map(written).collect())
@@ -85,7 +85,7 @@ mod tests {
     use super::{completions, is_complete};
 
     #[test]
-    fn statements_need_their_semicolon_and_commands_do_not() {
+    fn only_statements_need_semicolon() {
         for text in ["", "GET k", ".help", "COUNT;", "BEGIN; COUNT; COMMIT;", "READ 'a';\nCOUNT;", "READ 'a'; -- all"] {
             assert!(is_complete(text), "{text}");
         }

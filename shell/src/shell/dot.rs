@@ -1,8 +1,8 @@
-//! Commands to the shell itself: `.help`, `.mode`, `.timing`, `.quit`.
+//! Dot commands, which the shell handles itself: `.help`, `.mode`, `.timing`, `.quit`.
 
 use super::render::Mode;
 
-/// A command to the shell.
+/// A parsed dot command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DotCommand {
     /// `.help`
@@ -18,30 +18,30 @@ pub enum DotCommand {
 /// Names that the editor completes.
 pub const DOT_COMMANDS: [&str; 4] = [".help", ".mode", ".quit", ".timing"];
 
-/// What `.help` prints.
+/// The output of `.help`.
 pub const HELP: &str = "\
-Statements end with a semicolon; keywords in any case, strings in single quotes or as X'00ff':
-  CREATE 'user:1' = 'Ann' [EXPIRE 60s];       an error if the key exists
+Statements end with a semicolon. Keywords are case-insensitive; strings are 'quoted' or hex, as in X'00ff':
+  CREATE 'user:1' = 'Ann' [EXPIRE 60s];       fails if the key exists
   READ 'user:1', 'user:2';
   READ WHERE KEY LIKE 'user:%' LIMIT 10;      in key order; also =, <, <=, >, >=, BETWEEN, joined by AND
-  READ STALE 'user:1';                        from this replica at once, which may be behind
+  READ STALE 'user:1';                        reads this replica's local state, which may lag
   COUNT [WHERE KEY LIKE 'user:%'];
   UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
   UPSERT 'user:1' = 'Bob';                    creates or updates
   DELETE 'user:1' [IF VALUE = 'Bob'];
   INCREMENT 'visits' [BY -5];
-  BEGIN; ...; COMMIT;                         all or nothing
+  BEGIN; ...; COMMIT;                         an atomic transaction
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
   CHECKPOINT [HOLD <seconds> | RELEASE];
-  BACKUP TO 'name';                           a new folder in the server's backup directory
-Other words are commands of Redis, a line each: GET user:1, INFO, SCAN 0, ...
-Commands to this shell:
-  .mode table|list|json    how results look
-  .timing on|off           whether the time that a statement took is shown
+  BACKUP TO 'name';                           creates a backup in the server's backup directory
+Any other line is a Redis command: GET user:1, INFO, SCAN 0, ...
+Shell commands:
+  .mode table|list|json    sets the output format
+  .timing on|off           shows or hides the elapsed time
   .help   .quit
 ";
 
-/// Understands a line that starts with a point; the error says what would have been understood.
+/// Parses a line that starts with a dot. The error describes the expected input.
 pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
     let line = String::from_utf8_lossy(line);
     let words: Vec<&str> = line.trim_end_matches(';').split_whitespace().collect();
@@ -53,8 +53,8 @@ pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
         [".timing", ..] => Err("expected .timing on or .timing off".to_string()),
         [".mode", name] if let Some(mode) = mode(name) => Ok(DotCommand::Mode(mode)),
         [".mode", ..] => Err("expected .mode table, .mode list or .mode json".to_string()),
-        [name, ..] => Err(format!("there is no command {name}; .help shows those that there are")),
-        [] => Err("expected a command; .help shows those that there are".to_string()),
+        [name, ..] => Err(format!("unknown command {name}; type .help for a list")),
+        [] => Err("expected a command; type .help for a list".to_string()),
     }
 }
 
@@ -68,21 +68,21 @@ mod tests {
     use crate::shell::render::Mode;
 
     #[test]
-    fn commands_and_their_mistakes() {
+    fn parses_commands_and_reports_errors() {
         assert_eq!(parse(b".mode  json;"), Ok(DotCommand::Mode(Mode::Json)));
         assert_eq!(parse(b".timing off"), Ok(DotCommand::Timing(false)));
         assert_eq!(parse(b".exit"), Ok(DotCommand::Quit));
         assert!(parse(b".mode xml").unwrap_err().contains(".mode json"));
         assert!(parse(b".timing").unwrap_err().contains("on or"));
-        assert!(parse(b".tables").unwrap_err().contains("no command .tables"));
+        assert!(parse(b".tables").unwrap_err().contains("unknown command .tables"));
         assert!(parse(b".\xff").is_err());
     }
 
     #[test]
-    fn what_is_completed_exists() {
+    fn completed_commands_exist() {
         for name in DOT_COMMANDS {
             let outcome = parse(name.as_bytes());
-            assert!(!outcome.is_err_and(|error| error.starts_with("there is no")), "{name}");
+            assert!(!outcome.is_err_and(|error| error.starts_with("unknown command")), "{name}");
         }
     }
 }

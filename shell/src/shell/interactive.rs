@@ -1,4 +1,4 @@
-//! The editor in a terminal: lines until a unit is complete, and a history that outlives the shell.
+//! The interactive shell: a line editor with multi-line input and persistent history.
 
 use super::complete::StatementHelper;
 use super::session::{Outcome, Session};
@@ -14,13 +14,13 @@ use std::process::ExitCode;
 const PROMPT: &str = "skink> ";
 const MAX_HISTORY: usize = 10_000;
 
-/// Reads and runs until the person leaves; `whose` says whose server it is.
+/// Reads and runs input until the user quits. `whose` precedes the server's address in the greeting.
 ///
 /// # Errors
-/// The terminal fails.
+/// Fails on a terminal I/O error.
 pub fn run(session: &mut Session, whose: &str, out: &mut dyn Write) -> Result<ExitCode, ShellError> {
     let version = env!("CARGO_PKG_VERSION");
-    writeln!(out, "skink {version}, connected to {whose}{}; .help shows what can be written", session.address())
+    writeln!(out, "skink {version}, connected to {whose}{}; type .help for help", session.address())
         .map_err(ShellError::Output)?;
     let config = Config::builder().max_history_size(MAX_HISTORY).map_err(ShellError::Editor)?;
     let config = config.completion_type(CompletionType::List).build();
@@ -28,14 +28,14 @@ pub fn run(session: &mut Session, whose: &str, out: &mut dyn Write) -> Result<Ex
     editor.set_helper(Some(StatementHelper));
     let history = history_file();
     if let Some(history) = &history {
-        // There is none at the first start.
+        // The file does not exist on the first run.
         let _ = editor.load_history(history);
     }
     let outcome = converse(session, &mut editor, out);
     if let Some(history) = &history
         && let Err(error) = save(&mut editor, history)
     {
-        let _ = writeln!(out, "the history is not saved: {}: {error}", history.display());
+        let _ = writeln!(out, "cannot save the history to {}: {error}", history.display());
     }
     outcome
 }
@@ -48,13 +48,13 @@ fn converse(
     loop {
         let text = match editor.readline(PROMPT) {
             Ok(text) => text,
-            // What was begun is dropped; the shell goes on.
+            // Ctrl-C discards the current input without exiting.
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => return Ok(ExitCode::SUCCESS),
             Err(error) => return Err(ShellError::Editor(error)),
         };
         if !text.trim().is_empty() && !has_password(&text) {
-            // It fails for duplicates, which are not wanted.
+            // Duplicates are rejected, which is intended.
             let _ = editor.add_history_entry(text.trim());
         }
         let mut splitter = Splitter::default();
@@ -63,7 +63,7 @@ fn converse(
         while let Some(unit) = splitter.next_unit().or_else(|| splitter.finish()) {
             match session.run(&unit, out) {
                 Ok(Outcome::Done) => {}
-                // What follows on the same line may rely on what failed.
+                // The rest of the input may depend on the unit that failed.
                 Ok(Outcome::Failed) => break,
                 Ok(Outcome::Quit) => return Ok(ExitCode::SUCCESS),
                 Err(ShellError::Client(error)) => {
@@ -76,21 +76,21 @@ fn converse(
     }
 }
 
-/// Whether one of its commands says who the client is.
+/// Returns whether `text` contains `AUTH` or `HELLO ... AUTH`, which must stay out of the history.
 fn has_password(text: &str) -> bool {
     let mut splitter = Splitter::default();
     splitter.push(text.as_bytes());
     splitter.push(b"\n");
     std::iter::from_fn(|| splitter.next_unit().or_else(|| splitter.finish())).any(|unit| {
         let Unit::Command(line) = unit else { return false };
-        // Not by the rules for words: a line with a slip of the pen has the password all the same.
+        // Split loosely: a line with a quoting error still contains the password.
         let mut words = line.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
         let is_auth = |word: &[u8]| word.eq_ignore_ascii_case(b"AUTH");
         words.next().is_some_and(|first| is_auth(first) || first.eq_ignore_ascii_case(b"HELLO") && words.any(is_auth))
     })
 }
 
-/// Where the history is kept: with the user's data, by the XDG rules. None where the user has no home.
+/// Returns the history file's path in the XDG data directory, or `None` if the user has no home directory.
 fn history_file() -> Option<PathBuf> {
     let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let data = absolute("XDG_DATA_HOME").or_else(|| Some(absolute("HOME")?.join(".local/share")))?;
@@ -109,7 +109,7 @@ mod tests {
     use super::has_password;
 
     #[test]
-    fn passwords_are_found_wherever_they_are_said() {
+    fn detects_commands_with_passwords() {
         for text in ["AUTH secret", " auth default 'open", "HELLO 3 AUTH default secret", "COUNT; AUTH secret"] {
             assert!(has_password(text), "{text}");
         }

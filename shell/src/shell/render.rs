@@ -1,8 +1,8 @@
-//! How results look: as a table, a list or JSON for statements, as redis-cli prints them for commands of Redis.
+//! Result rendering: a table, a list or JSON for statements, and redis-cli's format for Redis commands.
 //!
 //! ```text
-//! reply, what was asked -> View (a table or a message) -> text in one of three modes
-//! reply of a command of Redis ----------------------------> text
+//! statement and its reply -> View (a table or a message) -> text in one of three modes
+//! reply to a Redis command -------------------------------> text
 //! ```
 
 mod cell;
@@ -17,15 +17,15 @@ pub use view::{View, views};
 
 use std::io::{self, Write};
 
-/// How the results of statements are shown.
+/// The output format for the results of statements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// With lines around the columns.
+    /// A table with borders.
     #[default]
     Table,
-    /// A row a line, `|` between the columns.
+    /// One row per line, with `|` between the columns.
     List,
-    /// An array of objects for each result, in one line.
+    /// One line per result, as an array of objects.
     Json,
 }
 
@@ -33,7 +33,7 @@ impl Mode {
     /// All modes.
     pub const ALL: [Mode; 3] = [Mode::Table, Mode::List, Mode::Json];
 
-    /// Its name, as `.mode` takes it.
+    /// Returns the name that `.mode` accepts.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Table => "table",
@@ -46,7 +46,7 @@ impl Mode {
 /// Writes one result.
 ///
 /// # Errors
-/// The output fails.
+/// Fails if the write fails.
 pub fn write_view(view: &View, mode: Mode, width: Option<usize>, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
     match mode {
         Mode::Table => table::write(view, width, now_ms, out),

@@ -1,4 +1,4 @@
-//! A conversation with one server: units in, results and errors out.
+//! A shell session with one server: runs input units and prints their results and errors.
 
 use super::ShellError;
 use super::dot::{self, DotCommand, HELP};
@@ -13,68 +13,68 @@ use skink_server::statement::{Limits, Statement, StatementError, parse_script};
 use std::io::{self, Write};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How results are shown.
+/// Display settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// In which form.
+    /// The output format.
     pub mode: Mode,
-    /// Whether with the time that they took.
+    /// Whether to print the elapsed time.
     pub timing: bool,
-    /// Whether they go to a terminal, which a value's control characters must not reach.
+    /// Whether the output is a terminal, which must not receive control characters from values.
     pub in_terminal: bool,
-    /// Whether for a person in a terminal, to whose width they are cut.
+    /// Whether to truncate tables to the terminal's width.
     pub fit_terminal: bool,
 }
 
-/// What became of a unit.
+/// The outcome of running a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It worked.
+    /// The unit succeeded.
     Done,
-    /// It did not; the reason was printed.
+    /// The unit failed, and the error was printed.
     Failed,
-    /// The shell is to end.
+    /// The user asked to quit.
     Quit,
 }
 
-/// A conversation with one server.
+/// A session with one server, which reconnects after a connection failure.
 #[derive(Debug)]
 pub struct Session {
     address: String,
     access: Access,
-    /// None after the connection failed, until the next request.
+    /// `None` after a connection failure, until the next request reconnects.
     client: Option<Client>,
     transaction: Transaction,
     settings: Settings,
 }
 
 impl Session {
-    /// Over a connection to this server.
+    /// Connects to the server at `address`.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the connection cannot be established.
     pub fn open(address: String, access: Access, settings: Settings) -> Result<Session, ClientError> {
         let client = Client::connect_as(&access, &address, Timeouts::default())?;
         Ok(Session { address, access, client: Some(client), transaction: Transaction::default(), settings })
     }
 
-    /// Where the server is.
+    /// Returns the server's address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// There is no more to run: it has failed if it leaves a transaction open.
+    /// Ends the input, failing if a transaction is still open.
     pub fn end(&self) -> Outcome {
         match self.transaction.is_begun() {
-            true => failed("ERR MULTI without EXEC; nothing of the transaction has happened"),
+            true => failed("ERR MULTI without EXEC; the transaction was not executed"),
             false => Outcome::Done,
         }
     }
 
-    /// Runs one unit, and prints what came of it.
+    /// Runs one unit and prints its result.
     ///
     /// # Errors
-    /// The connection fails, or the output does. An error of the server's was printed.
+    /// Fails if the connection or the output fails. Error replies are printed and give [`Outcome::Failed`].
     pub fn run(&mut self, unit: &Unit, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let started = Instant::now();
         let outcome = match unit {
@@ -99,8 +99,8 @@ impl Session {
 
     fn statement(&mut self, text: &[u8], out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let reply = self.request(&[b"STATEMENT", b"ROWS", text])?;
-        // The server decides; the shell parses the text to know what the reply is about, and to show the place of
-        // an error, for which an error's one line in the protocol has no room.
+        // The server's parse is authoritative. The shell parses too, to interpret the reply and to show the position of
+        // a syntax error, which does not fit in a one-line RESP error.
         let parsed =
             parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() });
         if let Reply::Error(error) = &reply {
@@ -141,7 +141,7 @@ impl Session {
         Ok(Outcome::Done)
     }
 
-    /// Asks the server, unless the request belongs to a transaction that is lost.
+    /// Sends a request, unless it belongs to a transaction that was lost with its connection.
     fn request(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
         let name = arguments.first().copied().unwrap_or_default();
         match self.transaction.admit(name) {
@@ -152,13 +152,13 @@ impl Session {
         let reply = self.send(arguments).inspect_err(|_| self.transaction.broken(name))?;
         self.transaction.answered(name, &reply);
         if name.eq_ignore_ascii_case(b"RESET") {
-            // The server has forgotten who it is; a new connection says so again.
+            // RESET clears authentication, so reconnect to authenticate again.
             self.client = None;
         }
         Ok(reply)
     }
 
-    /// Over the connection that there is, or else a new one.
+    /// Sends a request, reconnecting first if necessary.
     fn send(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
         let mut client = match self.client.take() {
             Some(client) => client,
@@ -169,25 +169,25 @@ impl Session {
         Ok(reply)
     }
 
-    /// The terminal's width, if results are to fit one.
+    /// Returns the terminal's width, if results should be fitted to it.
     fn width(&self) -> Option<usize> {
         if !self.settings.fit_terminal {
             return None;
         }
         let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
-        // A terminal that does not know its width says 0.
+        // A terminal of unknown width reports 0.
         (size.ws_col > 0).then_some(usize::from(size.ws_col))
     }
 }
 
-/// Prints an error of the server's, or about what was typed.
+/// Prints a server or input error on stderr.
 fn failed(error: &str) -> Outcome {
-    // There is nobody to tell that stderr is closed.
+    // If stderr is closed, there is nowhere to report that.
     let _ = writeln!(io::stderr(), "{}", harmless(error));
     Outcome::Failed
 }
 
-/// The error with its lines and caret, if it is the one that the server found, too.
+/// Adds the source line and caret to a server error, if the local parser found the same error.
 fn with_place(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> String {
     match parsed {
         Err(place) if error.contains('\n') || !error.contains(&place.message) => error.to_string(),
@@ -199,7 +199,7 @@ fn with_place(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> St
     }
 }
 
-/// The words of a line, by the server's own rules for lines that are typed into telnet.
+/// Splits a line into arguments by the server's rules for inline commands.
 fn words(line: &[u8]) -> Result<Arguments, String> {
     if let Some(problem) = ambiguity(line) {
         return Err(problem.to_string());
@@ -211,10 +211,10 @@ fn words(line: &[u8]) -> Result<Arguments, String> {
     }
 }
 
-/// What is wrong with a statement whose first word is misspelled, or from another language: it was taken for a command.
+/// Returns a syntax error if the line looks like a statement with a misspelled or SQL keyword, rather than a command.
 fn meant_as_statement(line: &[u8]) -> Option<String> {
     let first = line.split(|byte| !byte.is_ascii_alphanumeric()).find(|word| !word.is_empty())?;
-    // Of Redis, SELECT has one argument.
+    // Redis's SELECT takes only one argument.
     let is_query = first.eq_ignore_ascii_case(b"SELECT") && line.split(u8::is_ascii_whitespace).count() > 2;
     if table::lookup(first).is_some() && !is_query {
         return None;
@@ -223,12 +223,12 @@ fn meant_as_statement(line: &[u8]) -> Option<String> {
     error.hint.is_some().then(|| format!("SYNTAX {error}"))
 }
 
-/// What people type who don't know of `.help`.
+/// Returns whether the input is `HELP` or `?`, which act like `.help`.
 fn is_cry_for_help(words: &Arguments) -> bool {
     words.len() == 1 && words.iter().any(|word| word.eq_ignore_ascii_case(b"HELP") || word.as_ref() == b"?")
 }
 
-/// What people type who want to leave.
+/// Returns whether the input is `QUIT` or `EXIT`.
 fn is_farewell(words: &Arguments) -> bool {
     words.len() == 1
         && words.iter().any(|word| word.eq_ignore_ascii_case(b"QUIT") || word.eq_ignore_ascii_case(b"EXIT"))
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_split_as_the_server_does() {
+    fn words_are_split_like_inline_commands() {
         assert_eq!(typed("SET k \"a b\\n\"").unwrap(), ["SET", "k", "a b\n"]);
         assert_eq!(typed("*3").unwrap(), ["*3"]);
         assert!(typed("GET 'k").is_err());
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelled_statement_is_no_command() {
+    fn misspelled_statement_gets_suggestion() {
         for (line, meant) in [("CRATE 'a'='b'", "CREATE"), ("SELECT * FROM x", "READ"), ("UPDAT 'a' = 'b'", "UPDATE")] {
             let error = meant_as_statement(line.as_bytes()).unwrap();
             assert!(error.starts_with("SYNTAX ") && error.contains(&format!("did you mean {meant}?")), "{error}");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_in_a_statement_gets_its_lines_back() {
+    fn syntax_error_shows_source_line() {
         let text = b"READ user:1;";
         let error = parse_script(text, Limits::default()).unwrap_err();
         let flat = format!("SYNTAX {}", error.to_string().replace('\n', " | "));

@@ -1,11 +1,11 @@
-//! From text, as it comes, to what can be run one after the other.
+//! Splits streaming input into units that run one at a time.
 //!
-//! | starts with | is | ends at |
+//! | starts with | unit | ends at |
 //! | --- | --- | --- |
-//! | a keyword of the statement language | a statement | `;` outside quotes and comments |
-//! | `BEGIN` | a transaction, all of it | the `;` of its `COMMIT` or `ROLLBACK` |
-//! | `.` | a command to the shell itself | the line's end |
-//! | another word | a command of Redis' protocol | the line's end, or a `;` with a blank behind it |
+//! | a statement keyword | a statement | `;` outside quotes and comments |
+//! | `BEGIN` | a whole transaction | the `;` of its `COMMIT` or `ROLLBACK` |
+//! | `.` | a dot command | the end of the line |
+//! | any other word | a Redis command | the end of the line, or a `;` followed by whitespace |
 //!
 //! ```text
 //! Between --word--> Word --keyword--> Statement <--> Quoted, DoubleQuoted, Comment
@@ -13,7 +13,7 @@
 //!    +-------- end of the unit, or of a statement in a transaction --------+
 //! ```
 //!
-//! Each byte is looked at once. Whether the text is right is for the server to say.
+//! The input is scanned in a single pass. The server validates the syntax.
 
 /// Words that statements start with.
 pub const STATEMENT_KEYWORDS: [&str; 14] = [
@@ -33,25 +33,25 @@ pub const STATEMENT_KEYWORDS: [&str; 14] = [
     "UPSERT",
 ];
 
-/// What is run at once.
+/// A piece of input that runs as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unit {
     /// A statement, or a transaction.
     Statement(Vec<u8>),
-    /// A command of Redis' protocol.
+    /// A Redis command.
     Command(Vec<u8>),
-    /// A command to the shell, which starts with a point.
+    /// A dot command, handled by the shell.
     Dot(Vec<u8>),
 }
 
-/// Splits a text that comes in pieces.
+/// An incremental splitter of input into units.
 #[derive(Debug, Default)]
 pub struct Splitter {
     text: Vec<u8>,
-    /// Up to here the text was looked at.
+    /// Offset of the next byte to scan.
     at: usize,
     place: Place,
-    /// Where the present unit starts, once something of it was seen.
+    /// Offset of the current unit, once its first byte has been seen.
     start: Option<usize>,
     transaction: Transaction,
 }
@@ -61,7 +61,7 @@ enum Place {
     /// Before a unit, or before a statement of a transaction.
     #[default]
     Between,
-    /// In the first word, which starts here.
+    /// In the first word, which starts at this offset.
     Word(usize),
     Statement,
     Quoted,
@@ -82,30 +82,30 @@ enum Transaction {
     #[default]
     None,
     Begun,
-    /// In its last statement.
+    /// In the final `COMMIT` or `ROLLBACK`.
     Ending,
 }
 
 impl Splitter {
-    /// Adds text behind what there is.
+    /// Appends input.
     pub fn push(&mut self, text: &[u8]) {
         self.text.extend_from_slice(text);
     }
 
-    /// Bytes that are held since their unit is not complete.
+    /// Returns the number of buffered bytes.
     pub fn held(&self) -> usize {
         self.text.len()
     }
 
-    /// Whether the text ends inside a unit.
+    /// Returns whether the input ends inside a unit.
     pub fn is_inside(&self) -> bool {
         self.start.is_some()
     }
 
-    /// The next unit that is complete.
+    /// Returns the next complete unit.
     pub fn next_unit(&mut self) -> Option<Unit> {
         while let Some(&byte) = self.text.get(self.at) {
-            // A word is classified by the byte behind it, which is then looked at in its new place.
+            // The byte after a word triggers its classification, and is then scanned again in the new state.
             if let Place::Word(start) = self.place
                 && !byte.is_ascii_alphabetic()
                 && self.at > start
@@ -170,7 +170,7 @@ impl Splitter {
         None
     }
 
-    /// What is left at the text's end, as if it were complete. Call it when there is no next unit.
+    /// Returns the incomplete unit at the end of the input. Call it after `next_unit` returns `None`.
     pub fn finish(&mut self) -> Option<Unit> {
         if let Place::Word(start) = self.place {
             self.classify(start);
@@ -184,7 +184,7 @@ impl Splitter {
         })
     }
 
-    /// Where a unit is, or a statement of a transaction, that starts with this byte.
+    /// Returns the initial state for a unit, or a statement in a transaction, that starts with `byte`.
     fn first_place(&self, byte: u8) -> Place {
         match byte {
             b'A'..=b'Z' | b'a'..=b'z' | b'-' => Place::Word(self.at),
@@ -198,7 +198,7 @@ impl Splitter {
         self.text.get(start..self.at).unwrap_or_default()
     }
 
-    /// Decides by its first word what a unit is.
+    /// Determines the kind of a unit from its first word.
     fn classify(&mut self, start: usize) {
         let word = self.word(start).to_ascii_uppercase();
         self.place = Place::Statement;
@@ -210,7 +210,7 @@ impl Splitter {
         }
     }
 
-    /// The unit's text; the rest moves to the front.
+    /// Removes the current unit from the buffer and returns its text.
     fn take(&mut self) -> Option<Vec<u8>> {
         let start = self.start.take()?;
         let unit = self.text.get(start..self.at).unwrap_or_default().trim_ascii().to_vec();
@@ -220,23 +220,22 @@ impl Splitter {
     }
 }
 
-/// Whether a statement can start with this word, in capitals.
+/// Returns whether a statement can start with the upper-case `word`.
 fn is_statement_keyword(word: &[u8]) -> bool {
     STATEMENT_KEYWORDS.iter().any(|keyword| keyword.as_bytes() == word)
 }
 
-/// Why a command is not sent: something in it, outside of quotes, would end a statement, and would here be taken for keys or values.
+/// Returns an error if a command has an unquoted `;` or `--`. Either would end a statement, but the server would take
+/// it and the following words as keys or values.
 pub fn ambiguity(command: &[u8]) -> Option<&'static str> {
     let (mut quote, mut is_escaped, mut previous) = (None, false, b' ');
     for (at, &byte) in command.iter().enumerate() {
         match (quote, byte) {
             (None, b';') => {
-                return Some("ERR put a blank behind a ; that ends a command, or quotes around a word that has one");
+                return Some("ERR put a space after a ; that ends a command, or quote an argument that contains one");
             }
             (None, b'-') if previous.is_ascii_whitespace() && command.get(at + 1) == Some(&b'-') => {
-                return Some(
-                    "ERR end a command with ; before a comment, or put quotes around a word that begins with --",
-                );
+                return Some("ERR end the command with ; before a comment, or quote an argument that starts with --");
             }
             (None, b'\'' | b'"') => quote = Some(byte),
             (Some(open), _) if byte == open && !is_escaped => quote = None,
@@ -247,7 +246,7 @@ pub fn ambiguity(command: &[u8]) -> Option<&'static str> {
     None
 }
 
-/// A command without the semicolon that people end it with.
+/// Builds a command unit, dropping a trailing semicolon.
 fn command(mut text: Vec<u8>) -> Unit {
     if text.last() == Some(&b';') {
         text.pop();
@@ -288,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn statements_end_at_semicolons_outside_quotes_and_comments() {
+    fn statements_end_at_unquoted_semicolons() {
         let cases = [
             ("", vec![]),
             (" ;; -- nothing\n ;", vec![]),
@@ -306,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_one_unit() {
+    fn transaction_is_one_unit() {
         let text = "BEGIN; CREATE 'a' = 'COMMIT;'; -- COMMIT;\n delete 'b'; commit;COUNT;";
         let begun = "BEGIN; CREATE 'a' = 'COMMIT;'; -- COMMIT;\n delete 'b'; commit;";
         assert_eq!(units(text), [statement(begun), statement("COUNT;")]);
@@ -316,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn other_words_are_commands_up_to_the_lines_end() {
+    fn commands_end_at_end_of_line() {
         let cases = [
             ("GET k\nPING", vec![command("GET k"), command("PING")]),
             ("SET k a;b; GET k;", vec![command("SET k a;b"), command("GET k")]),
@@ -332,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_end_a_statement_is_no_part_of_a_command() {
+    fn unquoted_semicolon_or_comment_is_ambiguous() {
         for text in ["DEL tmp;GET users", "DEL tmp -- keep users", "DEL 'a';READ 'b'", "DEL tmp --keep"] {
             assert!(super::ambiguity(text.as_bytes()).is_some(), "{text}");
         }
@@ -342,13 +341,13 @@ mod tests {
     }
 
     #[test]
-    fn points_start_commands_to_the_shell() {
+    fn leading_dot_starts_dot_command() {
         assert_eq!(units(".mode json\nREAD 'a'"), [dot(".mode json"), statement("READ 'a'")]);
         assert_eq!(units("READ '\n.quit'"), [statement("READ '\n.quit'")]);
     }
 
     #[test]
-    fn a_unit_that_is_not_complete_is_waited_for() {
+    fn incomplete_unit_is_buffered() {
         let mut splitter = Splitter::default();
         for (text, inside) in
             [("READ", true), (" 'a'", true), ("; ", false), ("BEGIN; COUNT;", true), ("COMMIT;", false)]
@@ -362,7 +361,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_pieces_make_no_difference(
+        fn chunking_does_not_affect_units(
             words in prop::collection::vec("[a-z]{1,2}|'|\"|;|-|--| |\n|\\.|\\\\|READ|BEGIN|COMMIT", 0..30),
             piece in 1_usize..5,
         ) {

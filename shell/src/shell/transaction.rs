@@ -1,25 +1,25 @@
-//! `MULTI` and `WATCH`, which belong to a connection: the shell makes a new one without being asked, and what was meant for a
-//! transaction must not be executed there by itself.
+//! Tracks `MULTI` and `WATCH`, which are per-connection state. The shell reconnects automatically, so it must keep
+//! commands meant for a lost transaction from running individually on the new connection.
 
 use crate::client::Reply;
 
-/// What the server holds for this shell's connection.
+/// The transaction state of the shell's connection.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Transaction {
     is_begun: bool,
     is_watching: bool,
-    /// It went with its connection, and whoever types has not said yet that they know.
+    /// The state was lost with the connection, and the user has not discarded it yet.
     is_lost: bool,
 }
 
-/// What becomes of a request.
+/// How to handle a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// It goes to the server.
+    /// Send it to the server.
     Send,
-    /// It gives up what was lost.
+    /// Reply `OK` locally: the request discards the lost transaction.
     Done,
-    /// It is refused, for this reason.
+    /// Refuse it with this error.
     Refused(&'static str),
 }
 
@@ -28,12 +28,12 @@ fn is(name: &[u8], names: &[&str]) -> bool {
 }
 
 impl Transaction {
-    /// Whether commands were queued, or may be, that wait for `EXEC`.
+    /// Returns whether a `MULTI` is, or may be, waiting for its `EXEC`.
     pub fn is_begun(self) -> bool {
         self.is_begun
     }
 
-    /// Decides on a request by the name of its command.
+    /// Decides how to handle the command `name`.
     pub fn admit(&mut self, name: &[u8]) -> Admission {
         if !self.is_lost {
             return Admission::Send;
@@ -43,11 +43,11 @@ impl Transaction {
             return Admission::Done;
         }
         Admission::Refused(
-            "ERR what MULTI or WATCH began went with the connection, and nothing of it has happened; type DISCARD, and begin again",
+            "ERR MULTI or WATCH was lost with the connection, and nothing was executed; type DISCARD and start again",
         )
     }
 
-    /// A request was answered.
+    /// Updates the state after a reply to the command `name`.
     pub fn answered(&mut self, name: &[u8], reply: &Reply) {
         let is_ok = matches!(reply, Reply::Status(text) if text == "OK");
         if is(name, &["RESET"]) || self.is_begun && (is(name, &["EXEC"]) || is(name, &["DISCARD"]) && is_ok) {
@@ -58,27 +58,25 @@ impl Transaction {
         }
     }
 
-    /// The connection failed with this request.
+    /// Updates the state after the connection failed during the command `name`.
     pub fn broken(&mut self, name: &[u8]) {
         if self.is_begun && is(name, &["EXEC", "DISCARD"]) {
             *self = Transaction::default();
         } else {
-            // What follows on the next lines counts on it, too.
+            // The following input also assumes that a failed MULTI or WATCH took effect.
             self.is_begun |= is(name, &["MULTI"]);
             self.is_lost = self.is_begun || self.is_watching || is(name, &["WATCH"]);
         }
     }
 }
 
-/// What went wrong, where the reply to a command is no error and says so all the same.
+/// Returns an error message if a reply to `EXEC` or `STATEMENT` reports a failure without being an error itself.
 pub fn failure(name: &[u8], reply: &Reply) -> Option<String> {
     let is_exec = is(name, &["EXEC"]);
     let (part, whole) = if is_exec { ("command", "transaction") } else { ("statement", "text") };
     match reply {
         _ if !is_exec && !is(name, &["STATEMENT"]) => None,
-        Reply::Null if is_exec => {
-            Some("ERR the transaction was not executed, as a key that is watched has changed".into())
-        }
+        Reply::Null if is_exec => Some("ERR the transaction was not executed because a watched key changed".into()),
         Reply::Array(replies) => replies.iter().zip(1..).find_map(|(reply, number)| match reply {
             Reply::Error(error) => Some(format!("{error} ({part} {number} of the {whole}; the others were executed)")),
             _ => None,
@@ -92,14 +90,14 @@ mod tests {
     use super::{Admission, Reply, Transaction, failure};
 
     #[test]
-    fn an_error_among_the_results_of_a_text_is_a_failure_and_a_missing_key_is_none() {
+    fn nested_error_is_failure_but_null_is_not() {
         let results = Reply::Array(vec![Reply::Null, Reply::Error("NOTFOUND k".into())]);
         let said = failure(b"statement", &results);
         assert_eq!(said.as_deref(), Some("NOTFOUND k (statement 2 of the text; the others were executed)"));
         assert_eq!(failure(b"statement", &Reply::Null), None);
     }
 
-    /// Requests that are answered, then one with which the connection fails.
+    /// Returns the state after the commands `answered` succeed and the connection fails during `broken`.
     fn after(answered: &[&str], broken: &str) -> Transaction {
         let mut transaction = Transaction::default();
         answered.iter().for_each(|name| transaction.answered(name.as_bytes(), &Reply::Status("OK".into())));
@@ -108,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_sent_for_a_transaction_that_went_with_its_connection() {
+    fn lost_transaction_blocks_commands_until_discard() {
         for (answered, broken) in
             [(&["multi"][..], "INCRBY"), (&["WATCH", "GET"], "MULTI"), (&[], "MULTI"), (&[], "WATCH")]
         {
@@ -122,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_over_is_not_missed() {
+    fn finished_transaction_is_not_lost() {
         for (answered, broken) in
             [(&["WATCH", "MULTI", "EXEC"][..], "GET"), (&["WATCH", "UNWATCH"], "GET"), (&["MULTI"], "EXEC")]
         {

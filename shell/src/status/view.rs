@@ -1,4 +1,4 @@
-//! How the status looks: a table for people, a line for each replica for programs and logs.
+//! Formats the status as a table, or as machine-readable lines.
 
 use super::Look;
 use super::alarms::AlarmRow;
@@ -30,7 +30,7 @@ fn cells(row: &ReplicaRow) -> [String; 8] {
     ]
 }
 
-/// A table with a line about all replicas below it.
+/// Formats a table of the replicas, followed by recoveries, alarms and a summary line.
 pub(super) fn table(look: &Look) -> String {
     let mut text = table::table(COLUMNS, look.replicas.iter().map(cells));
     for (address, recovery) in &look.recoveries {
@@ -43,12 +43,12 @@ pub(super) fn table(look: &Look) -> String {
     text
 }
 
-/// A line for each replica, `name=value` after its number, and one for each server that comes back and each alarm.
+/// Formats one line of `name=value` fields per replica, recovering server and alarm.
 pub(super) fn lines(look: &Look) -> String {
     let mut text = String::new();
     for row in &look.replicas {
         let fields = cells(row).into_iter().zip(COLUMNS).map(|(text, column)| {
-            // A blank separates fields.
+            // Spaces separate fields.
             format!("{}={}", column.name(), text.replace(' ', "-"))
         });
         let _ = writeln!(text, "{}", fields.collect::<Vec<String>>().join(" "));
@@ -65,8 +65,8 @@ pub(super) fn lines(look: &Look) -> String {
 fn summary(look: &Look) -> String {
     let (serving, all) = (look.replicas.iter().filter(|row| row.is_serving()).count(), look.replicas.len());
     let replicas = if all == 1 { "replica" } else { "replicas" };
-    let verb = if serving == 1 { "serves" } else { "serve" };
-    format!("{serving} of {all} {replicas} {verb}, says {}", look.address)
+    let verb = if serving == 1 { "is serving" } else { "are serving" };
+    format!("{serving} of {all} {replicas} {verb}, according to {}", look.address)
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_a_row_for_each_replica() {
+    fn table_has_one_row_per_replica() {
         let expected = "\
 ┌─────────┬──────────┬─────────┬──────────┬─────────┬────────────┬─────┬─────────────┐
 │ replica ┆ role     ┆ decided ┆ executed ┆ durable ┆ checkpoint ┆ lag ┆ state       │
@@ -93,20 +93,20 @@ mod tests {
 │       2 ┆ leader   ┆    1234 ┆     1234 ┆    1234 ┆          0 ┆   0 ┆ serving     │
 │       3 ┆ follower ┆    1200 ┆      900 ┆    1200 ┆          0 ┆ 334 ┆ catching up │
 └─────────┴──────────┴─────────┴──────────┴─────────┴────────────┴─────┴─────────────┘
-2 of 3 replicas serve, says 127.0.0.1:7379
+2 of 3 replicas are serving, according to 127.0.0.1:7379
 ";
         assert_eq!(table(&look()), expected);
         let single = Look { replicas: vec![replica(1, "single", "serving", 0)], ..look() };
-        assert!(table(&single).ends_with("\n1 of 1 replica serves, says 127.0.0.1:7379\n"));
+        assert!(table(&single).ends_with("\n1 of 1 replica is serving, according to 127.0.0.1:7379\n"));
     }
 
     #[test]
-    fn whoever_comes_back_has_a_line() {
+    fn recovering_replica_shows_progress() {
         let rows = [("state", "catching up"), ("mode", "on-demand"), ("old_batches", "1200"), ("left_batches", "300")];
         let recoveries = vec![("127.0.0.1:7373".to_string(), recovery(&rows).unwrap())];
         let look = Look { recoveries, ..look() };
         let text = table(&look);
-        assert!(text.contains("\n127.0.0.1:7373 is catching up by on-demand; 0 requests wait"), "{text}");
+        assert!(text.contains("\n127.0.0.1:7373 is catching up via on-demand; 0 requests waiting"), "{text}");
         assert!(text.contains("\n    300 of 1,200 old batches left"), "{text}");
         let text = lines(&look);
         let line = text.lines().last().unwrap();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_have_a_field_between_blanks() {
+    fn line_fields_are_space_separated() {
         let text = lines(&look());
         let last = text.lines().last().unwrap();
         let expected =

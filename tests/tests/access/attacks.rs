@@ -1,4 +1,4 @@
-//! Attempts to get around the password, or to keep out those who have it.
+//! Attempts to bypass the password or to lock out authenticated clients.
 
 use crate::{PASSWORD, monitoring, secret, tls};
 use skink_tests::cluster::wait_until;
@@ -29,8 +29,8 @@ fn cluster_with_passwords_requires_a_secret() {
 }
 
 #[test]
-fn guesses_are_throttled_and_the_right_password_still_works() {
-    let _watchdog = Watchdog::minutes(5, "guesses_are_throttled_and_the_right_password_still_works");
+fn password_guesses_are_throttled() {
+    let _watchdog = Watchdog::minutes(5, "password_guesses_are_throttled");
     let folder = tempfile::tempdir().unwrap();
     let passwords = secret(folder.path(), "passwords", PASSWORD);
     let server = Server::start(&["--password-file", passwords.to_str().unwrap(), "--io-threads", "1"]);
@@ -87,7 +87,7 @@ fn unauthenticated_sockets_cannot_lock_out_an_administrator() {
         assert_eq!(authenticated(server.address()).say("CHECKPOINT"), "+OK\\r\\n");
     }
     assert!(!earlier.say("INFO stats").contains("evicted_clients:0"));
-    // On the metrics port, too, the oldest socket makes room.
+    // The metrics port also evicts its oldest socket.
     wait_until("the metrics address", || monitoring::metrics_address(&server.log()).is_some(), || server.log());
     let address = monitoring::metrics_address(&server.log()).unwrap();
     let mut sockets = flood(&address, b"");

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable";
 
-/// The status and the body of what is answered.
+/// Sends an HTTP request, and returns the status line and body of the response.
 pub fn get(address: &str, method: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).unwrap();
@@ -20,13 +20,13 @@ pub fn get(address: &str, method: &str, path: &str) -> (String, String) {
     (head.lines().next().unwrap().to_string(), body.to_string())
 }
 
-/// Where the server's log says that its metrics are.
+/// Extracts the metrics address from the server's log.
 pub fn metrics_address(log: &str) -> Option<String> {
     let address = log.lines().find_map(|line| line.split_once("metrics on http://")?.1.strip_suffix("/metrics"));
     address.map(ToString::to_string)
 }
 
-/// Names and numbers of the text format of Prometheus; a line that is none of it is a failure.
+/// Parses the Prometheus text format into names and values, and panics on a malformed line.
 fn samples(text: &str) -> Vec<(String, f64)> {
     let (mut described, mut samples) = (HashSet::new(), Vec::new());
     for line in text.lines() {
@@ -44,11 +44,11 @@ fn samples(text: &str) -> Vec<(String, f64)> {
 }
 
 #[test]
-fn whoever_watches_gets_metrics_and_health() {
-    let _watchdog = Watchdog::minutes(5, "whoever_watches_gets_metrics_and_health");
+fn serves_metrics_and_health() {
+    let _watchdog = Watchdog::minutes(5, "serves_metrics_and_health");
     let mut server = Server::start(&["--metrics-listen", "127.0.0.1:0"]);
     let address = metrics_address(&server.log()).unwrap();
-    // Those who connect and say nothing are in nobody's way.
+    // Idle connections must not block other requests.
     let silent: Vec<TcpStream> = (0..20).map(|_| TcpStream::connect(&address).unwrap()).collect();
     for number in 0..10 {
         server.wire().call(&[b"SET", format!("k{number}").as_bytes(), b"v"]);
@@ -71,13 +71,13 @@ fn whoever_watches_gets_metrics_and_health() {
 }
 
 #[test]
-fn a_replica_that_waits_for_the_others_is_alive_and_not_ready() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_waits_for_the_others_is_alive_and_not_ready");
+fn bootstrapping_replica_is_live_but_not_ready() {
+    let _watchdog = Watchdog::minutes(5, "bootstrapping_replica_is_live_but_not_ready");
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let cluster = format!("1={free},2=127.0.0.1:1,3=127.0.0.1:2");
-    // It ends with its stdin, as it never gets ready.
+    // The replica never becomes ready, so stop it by closing its stdin.
     let mut child = Command::new(binary::skink())
         .args(["serve", "--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0", "--end-with-stdin", "--data"])
         .arg(folder.path().join("data"))

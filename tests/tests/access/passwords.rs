@@ -1,4 +1,4 @@
-//! Passwords: what is answered without one, and how they change.
+//! Passwords: replies before authentication, and password rotation.
 
 use crate::{PASSWORD, secret};
 use skink_tests::wire::request;
@@ -8,8 +8,8 @@ const WRONG: &[u8] = b"-WRONGPASS invalid username-password pair or user is disa
 const UNKNOWN: &[u8] = b"-NOAUTH Authentication required.\r\n";
 
 #[test]
-fn who_is_not_known_gets_redis_answers() {
-    let _watchdog = Watchdog::minutes(5, "who_is_not_known_gets_redis_answers");
+fn authentication_replies_match_redis() {
+    let _watchdog = Watchdog::minutes(5, "authentication_replies_match_redis");
     if !tools::is_there("redis-server") {
         return;
     }
@@ -60,8 +60,8 @@ fn who_is_not_known_gets_redis_answers() {
 }
 
 #[test]
-fn one_pipeline_can_say_who_it_is_and_what_it_wants() {
-    let _watchdog = Watchdog::minutes(5, "one_pipeline_can_say_who_it_is_and_what_it_wants");
+fn auth_and_commands_can_share_pipeline() {
+    let _watchdog = Watchdog::minutes(5, "auth_and_commands_can_share_pipeline");
     let folder = tempfile::tempdir().unwrap();
     let passwords = secret(folder.path(), "passwords", PASSWORD);
     let server = Server::start(&["--password-file", passwords.to_str().unwrap()]);
@@ -73,7 +73,7 @@ fn one_pipeline_can_say_who_it_is_and_what_it_wants() {
         [wire.reply(), wire.reply(), wire.reply()],
         [b"+OK\r\n".to_vec(), b"+OK\r\n".to_vec(), b":1048576\r\n".to_vec()]
     );
-    // Who is not known has no use for long requests, and no memory.
+    // Unauthenticated clients may not send large requests.
     let mut stranger = server.wire();
     let _ = stranger.try_send(&set);
     assert!(stranger.reply().starts_with(b"-ERR Protocol error"));
@@ -93,7 +93,7 @@ fn passwords_change_while_clients_are_connected() {
     assert_eq!(auth(new), WRONG);
     secret(folder.path(), "passwords", &format!("{PASSWORD}\n{new}\n"));
     assert_eq!([auth(new), auth(PASSWORD)], [b"+OK\r\n", b"+OK\r\n"]);
-    // What can't be used changes nothing.
+    // An invalid file leaves the current passwords in effect.
     secret(folder.path(), "passwords", "short");
     assert_eq!(auth(new), b"+OK\r\n");
     skink_tests::cluster::wait_until(
@@ -109,8 +109,8 @@ fn passwords_change_while_clients_are_connected() {
 }
 
 #[test]
-fn strangers_take_no_memory_that_known_clients_need() {
-    let _watchdog = Watchdog::minutes(5, "strangers_take_no_memory_that_known_clients_need");
+fn unauthenticated_clients_cannot_exhaust_request_memory() {
+    let _watchdog = Watchdog::minutes(5, "unauthenticated_clients_cannot_exhaust_request_memory");
     let folder = tempfile::tempdir().unwrap();
     let passwords = secret(folder.path(), "passwords", PASSWORD);
     let server = Server::start(&["--password-file", passwords.to_str().unwrap(), "--io-threads", "1"]);
@@ -119,7 +119,7 @@ fn strangers_take_no_memory_that_known_clients_need() {
         assert_eq!(wire.call(&[b"AUTH", PASSWORD.as_bytes()]), b"+OK\r\n");
         wire
     };
-    // These leave a megabyte of what the thread has for long requests, so that a few strangers are enough.
+    // Leave one MiB of the I/O thread's request budget, so that a few unauthenticated clients could exhaust it.
     let mut wires: Vec<_> = (0..17).map(|_| known()).collect();
     for wire in &mut wires {
         assert_eq!(wire.call(&[b"MULTI"]), b"+OK\r\n");

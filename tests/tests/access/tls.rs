@@ -1,4 +1,4 @@
-//! TLS: with the shell, with long pipelines, and with those who only pretend.
+//! TLS with the shell, with long pipelines, and with incomplete handshakes.
 
 use crate::{PASSWORD, all_are_gone, secret};
 use rustls::pki_types::ServerName;
@@ -12,13 +12,13 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// A certificate for `localhost`, and its key.
+/// Generates a certificate for `localhost`, and its key.
 pub fn certificate() -> (String, String) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
     (made.cert.pem(), made.signing_key.serialize_pem())
 }
 
-/// A server with a certificate and a password, whose files are in this folder.
+/// Starts a server with a certificate and a password, whose files are in the returned directory.
 fn start() -> (Server, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let (certificate, key) = certificate();
@@ -37,8 +37,8 @@ fn shell(server: &Server, access: &[(&str, PathBuf)], text: &str) -> Output {
 }
 
 #[test]
-fn the_shell_knows_its_server_and_is_known_to_it() {
-    let _watchdog = Watchdog::minutes(5, "the_shell_knows_its_server_and_is_known_to_it");
+fn shell_verifies_server_and_authenticates() {
+    let _watchdog = Watchdog::minutes(5, "shell_verifies_server_and_authenticates");
     let (server, folder) = start();
     let file = |name: &str| folder.path().join(name);
     let password = || ("--password-file", file("passwords"));
@@ -47,9 +47,9 @@ fn the_shell_knows_its_server_and_is_known_to_it() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     assert_eq!(said(&[password(), ("--tls-ca", file("certificate"))]), "1\n");
-    // From this machine it works in the open, too.
+    // Local clients may also connect without TLS.
     assert_eq!(said(&[password()]), "2\n");
-    assert!(said(&[("--tls-ca", file("certificate"))]).contains("needs a password: name the file"));
+    assert!(said(&[("--tls-ca", file("certificate"))]).contains("needs a password: pass it with"));
     let before = secret(folder.path(), "before", &std::fs::read_to_string(file("certificate")).unwrap());
     let (certificate, key) = certificate();
     let other = secret(folder.path(), "other", &certificate);
@@ -64,7 +64,7 @@ fn connect(server: &Server, folder: &Path) -> StreamOwned<ClientConnection, TcpS
     use rustls::pki_types::{CertificateDer, pem::PemObject};
     let mut trusted = RootCertStore::empty();
     trusted.add(CertificateDer::from_pem_file(folder.join("certificate")).unwrap()).unwrap();
-    #[expect(deprecated, reason = "as the server does it")]
+    #[expect(deprecated, reason = "uses the same provider as the server")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = Arc::new(builder.with_root_certificates(trusted).with_no_client_auth());
@@ -73,21 +73,21 @@ fn connect(server: &Server, folder: &Path) -> StreamOwned<ClientConnection, TcpS
 }
 
 #[test]
-fn long_pipelines_come_and_go_whole() {
-    let _watchdog = Watchdog::minutes(5, "long_pipelines_come_and_go_whole");
+fn long_pipelines_survive_tls() {
+    let _watchdog = Watchdog::minutes(5, "long_pipelines_survive_tls");
     let (server, folder) = start();
     let value = vec![b'v'; 30_000];
     let mut stream = connect(&server, folder.path());
     let get = request(&[b"GET", b"k"]);
     let hello = [request(&[b"AUTH", PASSWORD.as_bytes()]), request(&[b"SET", b"k", &value])].concat();
-    // Some 60 MB of replies, of which the client reads nothing before it has sent all.
+    // About 60 MB of replies, none of which the client reads until it has sent everything.
     let count = 2000;
     stream.write_all(&hello).unwrap();
     stream.write_all(&get.repeat(count)).unwrap();
     stream.write_all(&request(&[b"QUIT"])).unwrap();
     stream.flush().unwrap();
     let mut replies = Vec::new();
-    // To the end: it is told, and not broken off.
+    // Reading to the end succeeds only if the server sends close_notify.
     stream.read_to_end(&mut replies).unwrap();
     let reply = [b"$30000\r\n".as_slice(), &value, b"\r\n"].concat();
     assert_eq!(replies.len(), 10 + count * reply.len() + 5);
@@ -96,8 +96,8 @@ fn long_pipelines_come_and_go_whole() {
 }
 
 #[test]
-fn who_only_begins_a_handshake_is_in_nobodys_way() {
-    let _watchdog = Watchdog::minutes(5, "who_only_begins_a_handshake_is_in_nobodys_way");
+fn incomplete_handshakes_do_not_block_clients() {
+    let _watchdog = Watchdog::minutes(5, "incomplete_handshakes_do_not_block_clients");
     let (server, folder) = start();
     let begin = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(server.address()).unwrap();
@@ -106,7 +106,7 @@ fn who_only_begins_a_handshake_is_in_nobodys_way() {
     };
     let silent: Vec<TcpStream> = (0..50).map(|_| begin(&[0x16])).collect();
     for garbage in [&[0x16; 70_000][..], b"\x16\x03\x01\xff\xff", b"\x16\x03\x01\x00\x05hello"] {
-        // An alert, or the end: it may come while the garbage is still under way.
+        // The server may send an alert or close while the garbage is still in flight.
         let _ = begin(garbage).read_to_end(&mut Vec::new());
     }
     drop(begin(b""));
@@ -120,8 +120,8 @@ fn who_only_begins_a_handshake_is_in_nobodys_way() {
 }
 
 #[test]
-fn who_does_not_say_who_it_is_goes_whatever_else_it_does() {
-    let _watchdog = Watchdog::minutes(2, "who_does_not_say_who_it_is_goes_whatever_else_it_does");
+fn unauthenticated_connections_time_out() {
+    let _watchdog = Watchdog::minutes(2, "unauthenticated_connections_time_out");
     let (server, _folder) = start();
     let (mut silent, mut resetting) = (server.wire(), server.wire());
     while resetting.try_send(&request(&[b"RESET"])).and_then(|()| resetting.try_reply()).is_ok() {

@@ -17,12 +17,12 @@ struct Writer {
 }
 
 impl Writer {
-    /// About 50 short writes a second.
+    /// Starts about 50 short writes per second.
     fn light(server: &Server) -> Writer {
         Writer::start(server.wire(), 1, 20, Duration::from_millis(20))
     }
 
-    /// Pipelined overwrites of varying length without a pause, which cause compaction and automatic checkpoints.
+    /// Starts continuous pipelined overwrites of varying length, which cause compaction and automatic checkpoints.
     fn heavy(server: &Server) -> Writer {
         Writer::start(server.wire(), 32, 2000, Duration::ZERO)
     }
@@ -75,8 +75,8 @@ fn assert_usable(checkpoint: &Path, copy: &Path, options: &[&str]) -> PathBuf {
 }
 
 #[test]
-fn fifty_rsync_copies_into_one_folder_under_light_writes() {
-    let _watchdog = Watchdog::minutes(10, "fifty_rsync_copies_into_one_folder_under_light_writes");
+fn incremental_rsync_under_light_writes() {
+    let _watchdog = Watchdog::minutes(10, "incremental_rsync_under_light_writes");
     if !tools::is_there("rsync") {
         return;
     }
@@ -106,8 +106,8 @@ fn fifty_rsync_copies_into_one_folder_under_light_writes() {
 }
 
 #[test]
-fn fifty_rsync_copies_into_one_folder_under_heavy_writes() {
-    let _watchdog = Watchdog::minutes(10, "fifty_rsync_copies_into_one_folder_under_heavy_writes");
+fn incremental_rsync_under_heavy_writes() {
+    let _watchdog = Watchdog::minutes(10, "incremental_rsync_under_heavy_writes");
     if !tools::is_there("rsync") {
         return;
     }
@@ -127,8 +127,8 @@ fn fifty_rsync_copies_into_one_folder_under_heavy_writes() {
 }
 
 #[test]
-fn repeated_copies_by_cp_link_dest_and_restic_are_usable() {
-    let _watchdog = Watchdog::minutes(10, "repeated_copies_by_cp_link_dest_and_restic_are_usable");
+fn cp_link_dest_and_restic_copies_are_usable() {
+    let _watchdog = Watchdog::minutes(10, "cp_link_dest_and_restic_copies_are_usable");
     // restic has no --version.
     let has_restic = std::process::Command::new("restic").arg("version").output().is_ok();
     if !tools::is_there("rsync") || !has_restic {
@@ -162,10 +162,10 @@ fn repeated_copies_by_cp_link_dest_and_restic_are_usable() {
     }
 }
 
-/// After a restore, or on a replica that lost its disk, file names come up again with other content.
+/// After a restore, or on a replica that lost its disk, file names are reused with different contents.
 #[test]
-fn an_image_left_in_the_copy_by_another_directory_is_ignored() {
-    let _watchdog = Watchdog::minutes(5, "an_image_left_in_the_copy_by_another_directory_is_ignored");
+fn stale_index_image_in_copy_is_ignored() {
+    let _watchdog = Watchdog::minutes(5, "stale_index_image_in_copy_is_ignored");
     if !tools::is_there("rsync") {
         return;
     }

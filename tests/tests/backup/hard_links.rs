@@ -13,7 +13,7 @@ fn link(from: &Path, to: &Path) {
     tools::run("cp", &["-al", text(from), text(to)], "");
 }
 
-/// A killed server's directory, with data in a checkpoint and in the log.
+/// Fills `data` with keys in a checkpoint and in the WAL, kills the server, and returns the expected state.
 fn fill(data: &Path) -> State {
     let mut server = Server::on(data, SMALL);
     let mut state = State::new();
@@ -25,8 +25,8 @@ fn fill(data: &Path) -> State {
 }
 
 #[test]
-fn hard_link_copies_of_a_stopped_directory_are_independent_in_any_order() {
-    let _watchdog = Watchdog::minutes(5, "hard_link_copies_of_a_stopped_directory_are_independent_in_any_order");
+fn hard_link_copies_are_independent() {
+    let _watchdog = Watchdog::minutes(5, "hard_link_copies_are_independent");
     for order in [["original", "copy"], ["copy", "original"]] {
         let folder = tempfile::tempdir().unwrap();
         let before = fill(&folder.path().join("original"));
@@ -50,8 +50,8 @@ fn hard_link_copies_of_a_stopped_directory_are_independent_in_any_order() {
 }
 
 #[test]
-fn an_offline_shell_on_a_hard_link_copy_leaves_the_original_alone() {
-    let _watchdog = Watchdog::minutes(5, "an_offline_shell_on_a_hard_link_copy_leaves_the_original_alone");
+fn offline_shell_on_copy_preserves_original() {
+    let _watchdog = Watchdog::minutes(5, "offline_shell_on_copy_preserves_original");
     let folder = tempfile::tempdir().unwrap();
     let [original, copy] = ["original", "copy"].map(|name| folder.path().join(name));
     let state = fill(&original);
@@ -62,8 +62,8 @@ fn an_offline_shell_on_a_hard_link_copy_leaves_the_original_alone() {
 }
 
 #[test]
-fn a_hard_link_copy_of_a_running_directory_is_refused() {
-    let _watchdog = Watchdog::minutes(5, "a_hard_link_copy_of_a_running_directory_is_refused");
+fn hard_link_copy_of_running_directory_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "hard_link_copy_of_running_directory_is_refused");
     let folder = tempfile::tempdir().unwrap();
     let [copy, restored] = ["copy", "restored"].map(|name| folder.path().join(name));
     let mut server = Server::start(SMALL);
@@ -86,8 +86,8 @@ fn a_hard_link_copy_of_a_running_directory_is_refused() {
 }
 
 #[test]
-fn a_linked_checkpoint_stays_valid_and_is_not_copied_at_start() {
-    let _watchdog = Watchdog::minutes(5, "a_linked_checkpoint_stays_valid_and_is_not_copied_at_start");
+fn linked_checkpoint_stays_valid_without_copying() {
+    let _watchdog = Watchdog::minutes(5, "linked_checkpoint_stays_valid_without_copying");
     let folder = tempfile::tempdir().unwrap();
     let [data, linked, log] = ["data", "linked", "linked.log"].map(|name| folder.path().join(name));
     let mut state = fill(&data);
@@ -108,13 +108,13 @@ fn a_linked_checkpoint_stays_valid_and_is_not_copied_at_start() {
 }
 
 #[test]
-fn a_hard_link_copy_without_room_for_its_own_files_is_refused() {
-    let _watchdog = Watchdog::minutes(5, "a_hard_link_copy_without_room_for_its_own_files_is_refused");
+fn hard_link_copy_without_space_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "hard_link_copy_without_space_is_refused");
     let Some(disk) = SmallDisk::mount(32) else { return };
     let state = fill(&disk.path("copy"));
     link(&disk.path("copy"), &disk.path("data"));
     disk.put("ballast", 32 << 20);
-    let refusal = Server::try_on(&disk.path("data"), &[]).err().expect("there is no room");
+    let refusal = Server::try_on(&disk.path("data"), &[]).err().expect("the disk is full");
     assert!(refusal.text.contains("hard-link copy") && refusal.text.contains("free some space"), "{refusal:?}");
     disk.remove("ballast");
     assert_holds(&Server::on(&disk.path("data"), &[]), &state);

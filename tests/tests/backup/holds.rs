@@ -11,8 +11,8 @@ fn wait_for_release(server: &Server, folder: &Path, reason: &str) {
 }
 
 #[test]
-fn a_held_checkpoint_outlasts_rotation_and_restarts_until_it_is_released() {
-    let _watchdog = Watchdog::minutes(5, "a_held_checkpoint_outlasts_rotation_and_restarts_until_it_is_released");
+fn held_checkpoint_survives_rotation_and_restart() {
+    let _watchdog = Watchdog::minutes(5, "held_checkpoint_survives_rotation_and_restart");
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(SMALL);
     let mut state = State::new();

@@ -12,8 +12,8 @@ fn backup(server: &Server, target: &str) -> String {
 }
 
 #[test]
-fn backups_stay_below_the_backup_directory_and_are_logged() {
-    let _watchdog = Watchdog::minutes(5, "backups_stay_below_the_backup_directory_and_are_logged");
+fn backups_are_confined_and_logged() {
+    let _watchdog = Watchdog::minutes(5, "backups_are_confined_and_logged");
     let folder = tempfile::tempdir().unwrap();
     let [data, root, outside] = ["data", "data-backups", "outside"].map(|name| folder.path().join(name));
     let server = Server::on(&data, SMALL);
@@ -49,8 +49,8 @@ fn backups_stay_below_the_backup_directory_and_are_logged() {
 }
 
 #[test]
-fn a_refused_backup_rotates_no_checkpoint() {
-    let _watchdog = Watchdog::minutes(5, "a_refused_backup_rotates_no_checkpoint");
+fn refused_backup_rotates_no_checkpoint() {
+    let _watchdog = Watchdog::minutes(5, "refused_backup_rotates_no_checkpoint");
     let folder = tempfile::tempdir().unwrap();
     let [data, file, config] = ["data", "file", "skink.toml"].map(|name| folder.path().join(name));
     fs::write(&file, "").unwrap();
@@ -68,8 +68,8 @@ fn a_refused_backup_rotates_no_checkpoint() {
 }
 
 #[test]
-fn a_backup_that_does_not_fit_rotates_no_checkpoint() {
-    let _watchdog = Watchdog::minutes(5, "a_backup_that_does_not_fit_rotates_no_checkpoint");
+fn oversized_backup_rotates_no_checkpoint() {
+    let _watchdog = Watchdog::minutes(5, "oversized_backup_rotates_no_checkpoint");
     let Some(disk) = SmallDisk::mount(2) else { return };
     let server = Server::start(&[SMALL, &["--backup-dir", text(&disk.path("backups"))]].concat());
     assert_eq!(server.wire().say("SET key value"), "+OK\\r\\n");

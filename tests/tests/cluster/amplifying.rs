@@ -1,4 +1,5 @@
-//! Short requests that would make every replica hold or write very much, and again at each start, once they are in the log.
+//! Amplification: short requests that, once in the log, would make every replica use excessive memory or I/O, and again
+//! on every replay.
 
 use crate::SMALL;
 use skink_tests::cluster::others;
@@ -12,8 +13,8 @@ fn transaction(wire: &mut Wire, commands: impl Iterator<Item = String>) -> Strin
 }
 
 #[test]
-fn transactions_that_would_take_all_memory_are_refused() {
-    let _watchdog = Watchdog::minutes(5, "transactions_that_would_take_all_memory_are_refused");
+fn memory_amplifying_transactions_are_refused() {
+    let _watchdog = Watchdog::minutes(5, "memory_amplifying_transactions_are_refused");
     let cluster = Cluster::start(SMALL);
     let mut wire = cluster.wire(cluster.follower());
     let refused = transaction(&mut wire, (0..300).map(|key| format!("SETRANGE k{key} 1000000 x")));
@@ -27,8 +28,8 @@ fn transactions_that_would_take_all_memory_are_refused() {
 }
 
 #[test]
-fn short_commands_that_write_long_values_go_out_like_long_ones() {
-    let _watchdog = Watchdog::minutes(5, "short_commands_that_write_long_values_go_out_like_long_ones");
+fn amplifying_commands_get_their_own_batches() {
+    let _watchdog = Watchdog::minutes(5, "amplifying_commands_get_their_own_batches");
     let cluster = Cluster::start(SMALL);
     let replica = cluster.follower();
     let mut wire = cluster.wire(replica);
@@ -39,7 +40,7 @@ fn short_commands_that_write_long_values_go_out_like_long_ones() {
         (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
         assert!(batches() >= before + 10, "{command}: {} batches", batches() - before);
     }
-    // Also where the value is not long yet.
+    // This also applies when the value is not large yet.
     let before = batches();
     wire.send(&[pipeline(&["SETRANGE new 1000000 x"]), pipeline(&["APPEND new x"]).repeat(9)].concat());
     (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
@@ -48,18 +49,18 @@ fn short_commands_that_write_long_values_go_out_like_long_ones() {
 }
 
 #[test]
-fn many_commands_of_the_most_keys_at_once_fit_the_log() {
-    let _watchdog = Watchdog::minutes(5, "many_commands_of_the_most_keys_at_once_fit_the_log");
+fn concurrent_maximum_key_commands_fit_in_wal() {
+    let _watchdog = Watchdog::minutes(5, "concurrent_maximum_key_commands_fit_in_wal");
     let mut cluster = Cluster::start(&[SMALL, &["--io-threads", "4", "--request-timeout-ms", "240000"]].concat());
     let delete = |count: usize| (0..count).fold("DEL".to_string(), |all, key| all + &format!(" {key}"));
     let leader = cluster.leader();
     assert!(cluster.wire(leader).say(&delete(65_537)).starts_with("-ERR the command names more than"));
-    // So that they gather at the leader, and come to the others in one sync.
+    // Make the commands accumulate at the leader, so that the followers receive them in one sync.
     others(leader).into_iter().for_each(|other| cluster.server(other).pause());
     let mut wires: Vec<Wire> = (0..16).map(|_| cluster.wire(leader)).collect();
     let request = pipeline(&[&delete(65_536)]);
     wires.iter_mut().for_each(|wire| wire.send(&request));
-    // Where they don't gather, less is tested.
+    // If they do not accumulate in time, the test is weaker but still passes.
     std::thread::sleep(std::time::Duration::from_secs(2));
     others(leader).into_iter().for_each(|other| cluster.kill9(other));
     others(leader).into_iter().for_each(|other| cluster.restart(other));

@@ -1,8 +1,8 @@
-//! A client of one replica that remembers what was acknowledged, and what may have happened.
+//! A model-checking client that records which writes were acknowledged and which are in doubt.
 //!
-//! A write whose reply is lost may take effect at any later time. So a client leaves its key alone from then on, and in the
-//! end the key has the value before it or one of those that are in doubt. What it appends to its journals is in there once if
-//! it was acknowledged, in its order, and at most once if it is in doubt.
+//! A write whose reply is lost may take effect at any later time. The client therefore stops using that key, which must
+//! finally hold its previous value or one of the in-doubt values. A journal must contain each acknowledged append
+//! exactly once and in order, and each in-doubt append at most once.
 
 use crate::counter::{self, Counter};
 use rand::rngs::StdRng;
@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Keys of a client at a time.
+/// Number of keys that a client uses at a time.
 const SLOTS: usize = 8;
-/// Commands that are sent without waiting for their replies, at most.
+/// Maximum pipeline depth.
 const PIPELINE: usize = 6;
-/// Words in a journal.
+/// Number of appends per journal.
 const JOURNAL_LEN: usize = 150;
-/// How long a reply may take: longer than any replica is paused.
+/// Reply timeout, which is longer than any replica is paused.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Value = Option<Vec<u8>>;
@@ -54,23 +54,23 @@ enum Sent {
     },
 }
 
-/// What became of a command.
+/// The outcome of a command.
 enum Outcome {
     Done(Vec<u8>),
-    /// It did not happen, and never will.
+    /// The command was not executed, and never will be.
     Refused,
-    /// Nobody knows.
+    /// The command may or may not be executed.
     InDoubt,
 }
 
-/// Words of a journal.
+/// The words appended to one journal key.
 #[derive(Default)]
 struct Journal {
     acknowledged: Vec<u64>,
     in_doubt: BTreeSet<u64>,
 }
 
-/// A client with keys of its own.
+/// A client that owns its keys.
 pub struct Client {
     number: usize,
     replica: usize,
@@ -79,7 +79,7 @@ pub struct Client {
     last: u64,
     /// Keys whose values are known.
     known: BTreeMap<Vec<u8>, Value>,
-    /// Keys that may have one of these values.
+    /// Keys in doubt, with their possible values.
     in_doubt: BTreeMap<Vec<u8>, BTreeSet<Value>>,
     /// Keys that are in use.
     slots: Vec<Vec<u8>>,
@@ -89,7 +89,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client with this number, of this replica.
+    /// Creates client `number`, which connects to `replica`.
     pub fn new(number: usize, replica: usize, address: String, seed: u64) -> Client {
         let random = StdRng::seed_from_u64(seed.wrapping_add(number as u64));
         let mut client = Client {
@@ -111,7 +111,7 @@ impl Client {
         client
     }
 
-    /// Whose client it is.
+    /// Returns the replica that this client uses.
     pub fn replica(&self) -> usize {
         self.replica
     }
@@ -126,7 +126,7 @@ impl Client {
         format!("{kind}:{}:{number}", self.number).into_bytes()
     }
 
-    /// Sends and receives until it is told to stop. What is acknowledged is counted.
+    /// Sends commands until `must_stop` is set, and counts acknowledged writes in `acknowledged`.
     pub fn run(&mut self, counter: &Counter, acknowledged: &AtomicU64, must_stop: &AtomicBool) {
         let must_stop = || must_stop.load(Ordering::Relaxed);
         while !must_stop() {
@@ -141,7 +141,7 @@ impl Client {
         }
     }
 
-    /// Sends some commands and receives their replies; whether the connection holds.
+    /// Sends one pipeline and processes its replies. Returns whether the connection is still usable.
     fn burst(&mut self, wire: &mut Wire, counter: &Counter) -> bool {
         let mut under_way = VecDeque::new();
         let mut bytes = Vec::new();
@@ -160,7 +160,7 @@ impl Client {
             self.learn(sent, outcome, counter);
         }
         if is_refused {
-            // Whoever refuses does so at once.
+            // Refusals are immediate, so back off instead of spinning.
             std::thread::sleep(Duration::from_millis(20));
         }
         !is_broken
@@ -256,7 +256,7 @@ impl Client {
         self.in_doubt.entry(key).or_default().insert(value);
     }
 
-    /// Checks that a replica has what was acknowledged. What was in doubt is known after that.
+    /// Checks that a replica has every acknowledged write, and resolves the in-doubt keys to the values found.
     pub fn check(&mut self, wire: &mut Wire) {
         for (key, value) in &self.known {
             let found = bulk(&wire.insist(&[b"GET", key]));
@@ -264,7 +264,7 @@ impl Client {
         }
         for (key, values) in std::mem::take(&mut self.in_doubt) {
             let found = bulk(&wire.insist(&[b"GET", &key]));
-            assert!(values.contains(&found), "{}: {} is none of them", key.escape_ascii(), shown(&found));
+            assert!(values.contains(&found), "{}: {} is not a possible value", key.escape_ascii(), shown(&found));
             self.known.insert(key, found);
         }
         for (key, journal) in &self.journals {
@@ -310,7 +310,7 @@ impl Sent {
         }
     }
 
-    /// The reply that counts.
+    /// Reads the command's final reply, skipping the `OK` and `QUEUED` replies of a transaction.
     fn receive(&self, wire: &mut Wire) -> std::io::Result<Vec<u8>> {
         if matches!(self, Sent::Together { .. }) {
             for _ in 0..3 {
@@ -322,7 +322,7 @@ impl Sent {
     }
 }
 
-/// Whether a read was refused, as the replica can't be reached by a majority, or is not that far.
+/// Returns whether a read was refused because the replica has no quorum or has not caught up.
 pub fn is_refused(reply: &str) -> bool {
     reply.starts_with("-CLUSTERDOWN ") || reply.starts_with("-TRYAGAIN ")
 }
@@ -344,7 +344,7 @@ fn number(text: &[u8]) -> u64 {
     String::from_utf8_lossy(text).trim().parse().unwrap_or_else(|_| panic!("no number: {}", text.escape_ascii()))
 }
 
-/// The value in a reply.
+/// Parses a bulk string reply.
 fn bulk(reply: &[u8]) -> Value {
     if reply == b"$-1\r\n" {
         return None;

@@ -1,4 +1,4 @@
-//! What clients ask for, at each replica of a cluster in which all is well.
+//! Client commands on every replica of a healthy cluster.
 
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, wait_until};
@@ -11,15 +11,15 @@ fn wires(cluster: &Cluster) -> Vec<Wire> {
 }
 
 #[test]
-fn what_one_replica_acknowledged_is_read_at_all() {
-    let _watchdog = Watchdog::minutes(5, "what_one_replica_acknowledged_is_read_at_all");
+fn acknowledged_write_is_visible_on_all_replicas() {
+    let _watchdog = Watchdog::minutes(5, "acknowledged_write_is_visible_on_all_replicas");
     let cluster = Cluster::start(SMALL);
     let mut wires = wires(&cluster);
     for round in 0..60 {
         let writer = round % 3;
         assert_eq!(wires[writer].say(&format!("SET k {round:05}")), "+OK\\r\\n");
         assert_eq!(wires[writer].say(&format!("SET k:{round:05} v")), "+OK\\r\\n");
-        // At once, and with everything that depends on more than a key.
+        // The write is visible immediately, including to commands that span many keys.
         for wire in &mut wires {
             assert_eq!(wire.say("GET k"), format!("$5\\r\\n{round:05}\\r\\n"));
             assert_eq!(wire.say("DBSIZE"), format!(":{}\\r\\n", round + 2));
@@ -75,8 +75,8 @@ fn pipelines_keep_their_order_at_each_replica() {
 }
 
 #[test]
-fn increments_from_all_sides_are_executed_once() {
-    let _watchdog = Watchdog::minutes(5, "increments_from_all_sides_are_executed_once");
+fn concurrent_increments_execute_exactly_once() {
+    let _watchdog = Watchdog::minutes(5, "concurrent_increments_execute_exactly_once");
     const CLIENTS: usize = 12;
     const INCREMENTS: usize = 150;
     let cluster = Cluster::start(SMALL);
@@ -109,8 +109,8 @@ fn increments_from_all_sides_are_executed_once() {
 }
 
 #[test]
-fn transactions_are_whole_and_watched_keys_are_those_of_all_replicas() {
-    let _watchdog = Watchdog::minutes(5, "transactions_are_whole_and_watched_keys_are_those_of_all_replicas");
+fn transactions_and_watch_work_across_replicas() {
+    let _watchdog = Watchdog::minutes(5, "transactions_and_watch_work_across_replicas");
     let cluster = Cluster::start(SMALL);
     let [one, two, three] = &mut wires(&cluster)[..] else { panic!("three") };
     // Watched at one replica, written at another.
@@ -126,7 +126,7 @@ fn transactions_are_whole_and_watched_keys_are_those_of_all_replicas() {
     let replies: Vec<String> = (0..4).map(|_| two.reply().escape_ascii().to_string()).collect();
     assert_eq!(replies[3], "*2\\r\\n+OK\\r\\n$1\\r\\n3\\r\\n");
     assert_eq!(one.say("GET a"), "$1\\r\\n3\\r\\n");
-    // Money that is moved about at all replicas is neither made nor lost, whenever somebody looks.
+    // Concurrent transfers on all replicas preserve the total in every read.
     assert_eq!(one.say("MSET x 500 y 500"), "+OK\\r\\n");
     std::thread::scope(|scope| {
         for replica in REPLICAS {
@@ -176,8 +176,8 @@ fn parsed(line: &str) -> i64 {
 }
 
 #[test]
-fn a_scan_at_any_replica_sees_all_that_stays() {
-    let _watchdog = Watchdog::minutes(5, "a_scan_at_any_replica_sees_all_that_stays");
+fn scan_returns_all_stable_keys() {
+    let _watchdog = Watchdog::minutes(5, "scan_returns_all_stable_keys");
     const STAYING: usize = 1500;
     let cluster = Cluster::start(SMALL);
     let mut wires = wires(&cluster);
@@ -213,11 +213,11 @@ fn a_scan_at_any_replica_sees_all_that_stays() {
 }
 
 #[test]
-fn a_value_of_the_longest_kind_gets_everywhere() {
-    let _watchdog = Watchdog::minutes(5, "a_value_of_the_longest_kind_gets_everywhere");
+fn maximum_size_value_is_replicated() {
+    let _watchdog = Watchdog::minutes(5, "maximum_size_value_is_replicated");
     let cluster = Cluster::start(SMALL);
     let mut wires = wires(&cluster);
-    // As long as can be, and such that no compression helps.
+    // An incompressible value of the maximum size.
     let mut state = 1_u64;
     let any_byte = |_| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -234,12 +234,12 @@ fn a_value_of_the_longest_kind_gets_everywhere() {
 }
 
 #[test]
-fn keys_are_not_counted_in_the_middle_of_a_command() {
-    let _watchdog = Watchdog::minutes(5, "keys_are_not_counted_in_the_middle_of_a_command");
+fn dbsize_never_sees_partial_command() {
+    let _watchdog = Watchdog::minutes(5, "dbsize_never_sees_partial_command");
     let cluster = Cluster::start(&["--log-file-mb", "2", "--max-value-mb", "1"]);
     let all = |name: &str, value: &str| (0..500).fold(name.to_string(), |all, key| all + &format!(" {key}{value}"));
     let (mut writer, mut counter) = (cluster.wire(1), cluster.wire(1));
-    // So that it is asked as often as can be.
+    // Stale reads allow the highest polling rate.
     assert_eq!(counter.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
     std::thread::scope(|scope| {
         let in_turn = [all("MSET", " v"), all("DEL", "")];
@@ -256,8 +256,8 @@ fn keys_are_not_counted_in_the_middle_of_a_command() {
 }
 
 #[test]
-fn a_range_sees_all_of_a_command_or_nothing() {
-    let _watchdog = Watchdog::minutes(5, "a_range_sees_all_of_a_command_or_nothing");
+fn range_read_never_sees_partial_command() {
+    let _watchdog = Watchdog::minutes(5, "range_read_never_sees_partial_command");
     let cluster = Cluster::start(&[SMALL, &["--workers", "2"]].concat());
     let all = |round: usize| (0..100).fold("MSET".to_string(), |all, key| all + &format!(" k{key} round:{round}"));
     let leader = cluster.leader();

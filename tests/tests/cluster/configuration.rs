@@ -1,4 +1,4 @@
-//! Settings that are wrong: refused with a message that says what to do, or harmless, and never a wrong answer.
+//! Misconfiguration is either rejected with advice or harmless, and never causes a wrong reply.
 
 use crate::SMALL;
 use skink_engine::env::Environment;
@@ -8,10 +8,10 @@ use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog};
 use std::path::Path;
 
-/// Starts a server with these options, which must refuse with this exit code and say this.
+/// Checks that a server with `options` refuses to start, exits with `code`, and prints everything in `says`.
 fn assert_refused(data: &Path, options: &[String], code: i32, says: &[&str]) {
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
-    let Err(refusal) = Server::try_on(data, &options) else { panic!("{options:?} was taken") };
+    let Err(refusal) = Server::try_on(data, &options) else { panic!("{options:?} was accepted") };
     assert_eq!(refusal.status.code(), Some(code), "{}", refusal.text);
     for what in says {
         assert!(refusal.text.contains(what), "{what:?} is not in: {}", refusal.text);
@@ -23,15 +23,15 @@ fn owned(options: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_command_line_that_makes_no_cluster_is_refused() {
-    let _watchdog = Watchdog::minutes(5, "a_command_line_that_makes_no_cluster_is_refused");
+fn invalid_cluster_flags_are_refused() {
+    let _watchdog = Watchdog::minutes(5, "invalid_cluster_flags_are_refused");
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let cases: [(&[&str], &[&str]); 7] = [
         (&["--replica", "4", "--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"], &["replica 4 is not in the cluster", "1, 2"]),
-        (&["--replica", "1", "--cluster", "1=127.0.0.1:1,1=127.0.0.1:2"], &["replica 1 is named twice"]),
+        (&["--replica", "1", "--cluster", "1=127.0.0.1:1,1=127.0.0.1:2"], &["replica 1 is listed twice"]),
         (&["--replica", "1", "--cluster", "1=127.0.0.1:1,2=127.0.0.1:1"], &["both have the address 127.0.0.1:1"]),
-        (&["--replica", "1", "--cluster", "1=127.0.0.1:1"], &["a cluster has 2 to 15 replicas"]),
+        (&["--replica", "1", "--cluster", "1=127.0.0.1:1"], &["a cluster needs 2 to 15 replicas"]),
         (&["--replica", "1"], &["--replica needs --cluster"]),
         (&["--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"], &["--cluster needs --replica"]),
         (&["--replica", "1", "--cluster", "1=10.1.2.3:1,2=127.0.0.1:2"], &["without a secret"]),
@@ -43,8 +43,8 @@ fn a_command_line_that_makes_no_cluster_is_refused() {
 }
 
 #[test]
-fn values_that_fit_no_message_are_refused_from_the_beginning() {
-    let _watchdog = Watchdog::minutes(5, "values_that_fit_no_message_are_refused_from_the_beginning");
+fn oversized_value_limit_is_refused_at_startup() {
+    let _watchdog = Watchdog::minutes(5, "oversized_value_limit_is_refused_at_startup");
     let folder = tempfile::tempdir().unwrap();
     let members = "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3";
     let options = ["--replica", "1", "--cluster", members, "--log-file-mb", "200", "--max-value-mb", "64"];
@@ -52,8 +52,8 @@ fn values_that_fit_no_message_are_refused_from_the_beginning() {
 }
 
 #[test]
-fn lengths_that_do_not_fit_each_other_can_be_corrected_before_the_cluster_begins() {
-    let _watchdog = Watchdog::minutes(5, "lengths_that_do_not_fit_each_other_can_be_corrected");
+fn inconsistent_sizes_can_be_fixed_before_bootstrap() {
+    let _watchdog = Watchdog::minutes(5, "inconsistent_sizes_can_be_fixed_before_bootstrap");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
     let data = |replica: usize| folder.path().join(replica.to_string());
     let start = |replica| {
@@ -70,21 +70,21 @@ fn lengths_that_do_not_fit_each_other_can_be_corrected_before_the_cluster_begins
 }
 
 #[test]
-fn a_data_directory_of_something_else_is_refused() {
-    let _watchdog = Watchdog::minutes(5, "a_data_directory_of_something_else_is_refused");
+fn foreign_data_directory_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "foreign_data_directory_is_refused");
     let mut cluster = Cluster::start(SMALL);
     let addresses = cluster.addresses();
     assert_eq!(cluster.wire(1).say("SET k v"), "+OK\\r\\n");
-    // Another replica's, which runs, and does not run.
+    // Another replica's directory, both while that replica runs and while it is down.
     let one = addresses.options(1, false, SMALL);
     let (data_one, data_two) = (cluster.server(1).data().to_path_buf(), cluster.server(2).data().to_path_buf());
     cluster.kill9(1);
     assert_refused(&data_two, &one, 1, &["holds the data of replica 2", "started as replica 1"]);
     cluster.kill9(2);
     assert_refused(&data_two, &one, 1, &["holds the data of replica 2", "started as replica 1"]);
-    // A replica's, as that of a single one.
+    // A replica's directory, opened standalone.
     assert_refused(&data_one, &owned(SMALL), 1, &["cluster"]);
-    // A single one's, as a replica's.
+    // A standalone server's directory, opened as a replica.
     let single = cluster.folder().join("single");
     let mut server = Server::on(&single, SMALL);
     assert_eq!(server.wire().say("SET k mine"), "+OK\\r\\n");
@@ -92,7 +92,7 @@ fn a_data_directory_of_something_else_is_refused() {
     assert_refused(&single, &one, 1, &["holds the data of a single replica", "without --cluster"]);
     server.restart();
     assert_eq!(server.wire().say("GET k"), "$4\\r\\nmine\\r\\n");
-    // None of it did any harm.
+    // None of the attempts changed any data.
     cluster.restart(1);
     cluster.restart(2);
     REPLICAS.iter().for_each(|replica| assert_eq!(cluster.wire(*replica).say("GET k"), "$1\\r\\nv\\r\\n"));
@@ -100,11 +100,11 @@ fn a_data_directory_of_something_else_is_refused() {
 }
 
 #[test]
-fn a_data_directory_has_one_replica_at_a_time() {
-    let _watchdog = Watchdog::minutes(5, "a_data_directory_has_one_replica_at_a_time");
+fn data_directory_is_locked_while_in_use() {
+    let _watchdog = Watchdog::minutes(5, "data_directory_is_locked_while_in_use");
     let mut cluster = Cluster::start(SMALL);
     let data = cluster.server(2).data().to_path_buf();
-    // The same one again, on the same ports and on others.
+    // Start the same replica twice, on the same ports and then on different ones.
     let mut options = cluster.addresses().options(2, false, SMALL);
     assert_refused(&data, &options, 1, &["in use"]);
     options[1] = "127.0.0.1:0".to_string();
@@ -116,12 +116,12 @@ fn a_data_directory_has_one_replica_at_a_time() {
 }
 
 #[test]
-fn a_second_replica_of_the_same_number_serves_nothing_wrong() {
-    let _watchdog = Watchdog::minutes(5, "a_second_replica_of_the_same_number_serves_nothing_wrong");
+fn duplicate_replica_number_never_serves_stale_data() {
+    let _watchdog = Watchdog::minutes(5, "duplicate_replica_number_never_serves_stale_data");
     let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "700"]].concat());
     let addresses = cluster.addresses();
     assert_eq!(cluster.wire(1).say("SET k v"), "+OK\\r\\n");
-    // Another machine is started as replica 3: to the others, that is replica 3 with a new disk.
+    // Start a second replica 3. To its peers, it looks like replica 3 with a new disk.
     let data = cluster.folder().join("second");
     let mut options = addresses.options(3, false, &[SMALL, &["--request-timeout-ms", "700"]].concat());
     options[1] = addresses.way(3, 3).replace("7380", "7379");
@@ -129,7 +129,7 @@ fn a_second_replica_of_the_same_number_serves_nothing_wrong() {
     let mut second = Server::on(&data, &options.iter().map(String::as_str).collect::<Vec<_>>());
     let is_refused = || [&second.log(), &cluster.server(3).log()].iter().any(|log| log.contains("it refused: "));
     wait_until("one of the two to be refused", is_refused, || second.log());
-    // Whoever answers, answers rightly; and the others go on.
+    // Every reply is correct or a refusal, and the other replicas keep serving.
     for number in 0..20 {
         let value = format!("{number:03}");
         assert_eq!(cluster.wire(1).say(&format!("SET k {value}")), "+OK\\r\\n");
@@ -142,7 +142,7 @@ fn a_second_replica_of_the_same_number_serves_nothing_wrong() {
             );
         }
     }
-    // The mistake is mended: the first one has lost its place, as if its disk was from before.
+    // Fix the mistake. The original replica 3 has been superseded, so it needs an empty directory.
     second.kill9();
     cluster.kill9(3);
     std::fs::remove_dir_all(cluster.server(3).data()).unwrap();
@@ -152,10 +152,10 @@ fn a_second_replica_of_the_same_number_serves_nothing_wrong() {
 }
 
 #[test]
-fn a_replica_with_other_members_waits_and_says_why() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_with_other_members_waits_and_says_why");
+fn mismatched_member_list_waits_and_logs_why() {
+    let _watchdog = Watchdog::minutes(5, "mismatched_member_list_waits_and_logs_why");
     let mut cluster = Cluster::start(SMALL);
-    // Replica 4 was no founder.
+    // Replica 4 is not a founding member.
     let addresses = cluster.addresses();
     let members = format!("{},4={}", addresses.members(4, false), addresses.peer(4));
     let data = cluster.folder().join("data-4");
@@ -168,10 +168,10 @@ fn a_replica_with_other_members_waits_and_says_why() {
         .spawn()
         .unwrap();
     let log = || std::fs::read_to_string(data.with_extension("log")).unwrap();
-    let says = "that replica 4 is no member of";
+    let says = "that replica 4 is not a member of";
     wait_until("replica 4 to say what is wrong", || log().contains(says), log);
     assert_eq!(cluster.wire(2).say("SET k v"), "+OK\\r\\n");
-    // What the directory holds now is what it would begin a cluster with.
+    // The waiting replica holds the lock on the directory with which it would bootstrap.
     let second = skink_tests::server::run(["serve", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"]);
     let errors = || log().lines().filter(|line| line.contains("ERROR") && line.contains(says)).count();
     wait_until("each replica to have said so", || errors() >= 3, log);
@@ -180,7 +180,7 @@ fn a_replica_with_other_members_waits_and_says_why() {
     child.wait().unwrap();
     assert_eq!(errors(), 3, "once for each replica that says so: {}", log());
     assert!(second.text.contains("is in use by another skink process"), "{second:?}");
-    // A founder of which a replica is not told.
+    // Start a replica whose member list omits a founding member.
     cluster.kill9(3);
     let mut options = addresses.options(3, false, SMALL);
     let list = options.iter().position(|option| option == "--cluster").unwrap() + 1;
@@ -193,10 +193,10 @@ fn a_replica_with_other_members_waits_and_says_why() {
 }
 
 #[test]
-fn a_replica_that_was_told_of_longer_log_files_takes_no_write_that_the_others_have_no_room_for() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_told_of_longer_log_files");
+fn larger_wal_setting_admits_no_oversized_write() {
+    let _watchdog = Watchdog::minutes(5, "larger_wal_setting_admits_no_oversized_write");
     let mut cluster = Cluster::start_each([SMALL, SMALL, &["--log-file-mb", "16"]]);
-    // Also where a start has ended between hearing of the cluster and making the directory.
+    // Simulate a crash between learning of the cluster and creating the data directory.
     cluster.kill9(3);
     let data = cluster.server(3).data().to_path_buf();
     let environment = Environment::real();
@@ -218,8 +218,8 @@ fn a_replica_that_was_told_of_longer_log_files_takes_no_write_that_the_others_ha
 }
 
 #[test]
-fn a_cluster_of_two_begins_from_files_and_warns() {
-    let _watchdog = Watchdog::minutes(5, "a_cluster_of_two_begins_from_files_and_warns");
+fn two_replica_cluster_from_config_files_warns() {
+    let _watchdog = Watchdog::minutes(5, "two_replica_cluster_from_config_files_warns");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
     let start = |replica: usize| {
         let (file, [first, second]) =

@@ -1,46 +1,46 @@
-//! A counter that all clients share, at all replicas: as it only rises, one look at it shows whether it is linearizable,
-//! and whether every command was executed once.
+//! A counter shared by all clients on all replicas. Because it only increases, each reply can be checked on its own for
+//! linearizability and exactly-once execution.
 //!
-//! What was seen before a command was sent is a lower bound of what the command may see, and what was sent before its
-//! reply arrived an upper one. An increment whose reply is lost may happen at any later time, which makes neither wrong.
+//! The highest value seen before a command is sent is a lower bound for its result. The number of increments sent
+//! before its reply arrives is an upper bound. Both hold even if an increment with a lost reply takes effect later.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The key.
+/// The counter's key.
 pub const KEY: &str = "counter";
 
-/// What is known of it.
+/// The known bounds of the counter.
 #[derive(Default)]
 pub struct Counter {
-    /// The highest value that anybody was told.
+    /// The highest value returned to any client.
     seen: AtomicU64,
     /// Increments that were sent, and not refused.
     sent: AtomicU64,
-    /// What increments were answered with.
+    /// The results of all answered increments.
     answers: Mutex<BTreeSet<u64>>,
 }
 
 impl Counter {
-    /// An increment is about to be sent. What it will be answered with is above this.
+    /// Records an increment that is about to be sent, and returns a value that its result must exceed.
     pub fn sent(&self) -> u64 {
         self.sent.fetch_add(1, Ordering::SeqCst);
         self.floor()
     }
 
-    /// What a read that is about to be sent will see at least.
+    /// Returns the lower bound for a read that is about to be sent.
     pub fn floor(&self) -> u64 {
         self.seen.load(Ordering::SeqCst)
     }
 
-    /// An increment was answered.
+    /// Checks and records the result of an increment.
     pub fn incremented(&self, floor: u64, value: u64) {
         self.read(floor + 1, value);
         assert!(self.answers.lock().unwrap().insert(value), "two increments were answered with {value}");
     }
 
-    /// A read was answered.
+    /// Checks and records the result of a read.
     pub fn read(&self, floor: u64, value: u64) {
         let sent = self.sent.load(Ordering::SeqCst);
         assert!(value >= floor, "the counter was seen at {value} after it had been at {floor}");
@@ -48,17 +48,17 @@ impl Counter {
         self.seen.fetch_max(value, Ordering::SeqCst);
     }
 
-    /// An increment did not happen, and never will.
+    /// Records that an increment was refused and will never take effect.
     pub fn refused(&self) {
         self.sent.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Increments that were answered.
+    /// Returns the number of answered increments.
     pub fn answered(&self) -> u64 {
         self.answers.lock().unwrap().len() as u64
     }
 
-    /// It was read when nothing was under way.
+    /// Checks a value that was read with no command in flight.
     pub fn check(&self, value: u64) {
         self.read(self.floor(), value);
         let answered = self.answered();

@@ -1,4 +1,4 @@
-//! A network that loses what is sent: between one replica and the others, in one direction or both.
+//! Network partitions between replicas, in one direction or both.
 
 use crate::SMALL;
 use crate::client::is_refused;
@@ -12,15 +12,15 @@ fn options() -> Vec<&'static str> {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_nothing_and_a_majority_goes_on() {
-    let _watchdog = Watchdog::minutes(5, "a_leader_that_is_cut_off_answers_nothing_and_a_majority_goes_on");
+fn isolated_leader_refuses_while_majority_continues() {
+    let _watchdog = Watchdog::minutes(5, "isolated_leader_refuses_while_majority_continues");
     let cluster = Cluster::start_with_network(&options());
     for round in 0..2 {
         let leader = cluster.leader();
         let others = others(leader);
         assert_eq!(cluster.wire(leader).insist_on("SET k old"), "+OK\\r\\n");
         cluster.network().cut_off(leader);
-        // It may think for a while that it leads: what it is asked then is not answered from what it has.
+        // The old leader may not have noticed yet, but must not answer from its local state.
         let first = cluster.wire(leader).say("GET k");
         assert!(is_refused(&first), "{first}");
         cluster.leader_of(&others);
@@ -34,7 +34,7 @@ fn a_leader_that_is_cut_off_answers_nothing_and_a_majority_goes_on() {
         }
         assert_eq!(cluster.wire(others[1]).insist_on("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         cluster.network().heal();
-        // Whatever it says meanwhile, it is nothing old.
+        // While the replica catches up, it may refuse reads but never returns a stale value.
         let read = || {
             let read = cluster.wire(leader).say("GET k");
             let is_right = read == format!("$1\\r\\n{round}\\r\\n");
@@ -47,8 +47,8 @@ fn a_leader_that_is_cut_off_answers_nothing_and_a_majority_goes_on() {
 }
 
 #[test]
-fn cuts_under_load_lose_and_repeat_nothing() {
-    let test = "cuts_under_load_lose_and_repeat_nothing";
+fn partitions_under_load_preserve_writes() {
+    let test = "partitions_under_load_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start_with_network(&options());
     let mut load = Load::new(&cluster, 3, seed(test));
@@ -70,8 +70,8 @@ fn cuts_under_load_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn cuts_in_one_direction_lose_and_repeat_nothing() {
-    let test = "cuts_in_one_direction_lose_and_repeat_nothing";
+fn one_way_partitions_preserve_writes() {
+    let test = "one_way_partitions_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start_with_network(&options());
     let mut load = Load::new(&cluster, 3, seed(test));
@@ -95,14 +95,14 @@ fn cuts_in_one_direction_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn a_cut_between_two_replicas_leaves_a_majority_and_then_all() {
-    let test = "a_cut_between_two_replicas_leaves_a_majority_and_then_all";
+fn partial_partition_keeps_cluster_available() {
+    let test = "partial_partition_keeps_cluster_available";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start_with_network(&options());
     let mut load = Load::new(&cluster, 3, seed(test));
     for lasts in [false, true] {
-        // The leader and a follower don't hear each other, and both hear the third.
-        // Who leads may change between two questions.
+        // The leader and one follower cannot reach each other, but both reach the third replica. Query the leader only
+        // once, because it may change between queries.
         let leader = cluster.leader();
         let follower = leader % 3 + 1;
         let third = 6 - leader - follower;
@@ -113,7 +113,7 @@ fn a_cut_between_two_replicas_leaves_a_majority_and_then_all() {
             std::thread::sleep(Duration::from_millis(1500));
             progress.wait_for(&[third], 50);
             if lasts {
-                // The third one takes over, when the sessions of the two have ended.
+                // The third replica takes over once the session between the other two times out.
                 progress.wait_for(&REPLICAS, 50);
             }
             cluster.network().heal();
@@ -125,8 +125,8 @@ fn a_cut_between_two_replicas_leaves_a_majority_and_then_all() {
 }
 
 #[test]
-fn connections_that_break_again_and_again_lose_and_repeat_nothing() {
-    let test = "connections_that_break_again_and_again_lose_and_repeat_nothing";
+fn repeated_connection_resets_preserve_writes() {
+    let test = "repeated_connection_resets_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start_with_network(&options());
     let mut load = Load::new(&cluster, 3, seed(test));
@@ -142,17 +142,17 @@ fn connections_that_break_again_and_again_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn a_replica_that_was_cut_off_tells_of_its_recovery_as_one_that_starts_does() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_cut_off_tells_of_its_recovery");
+fn partitioned_replica_reports_recovery() {
+    let _watchdog = Watchdog::minutes(5, "partitioned_replica_reports_recovery");
     let cluster = Cluster::start_with_network(SMALL);
-    // Asked once: in a cluster that was just founded, another one may lead a moment later.
+    // Query the leader only once: in a new cluster, it may change a moment later.
     let leader = cluster.leader();
     let away = others(leader)[0];
     cluster.wait_for_info(away, "recovery_state", |state| state == "up to date");
     cluster.network().cut_off(away);
     let mut writer = cluster.wire(leader);
     (0..3000).for_each(|number| assert_eq!(writer.say(&format!("SET k{number} v")), "+OK\\r\\n"));
-    // Else what was held up would come one by one.
+    // Otherwise the buffered messages would be delivered one by one, without a recovery.
     cluster.network().break_all();
     cluster.network().heal();
     cluster.wait_for_info(away, "recovery_old_batches", |old| old.parse().is_ok_and(|old: u64| old > 1000));

@@ -1,5 +1,5 @@
-//! A bit that flipped in a file of a replica while it was not running: it refuses to start, or stops and says why, or
-//! answers rightly; and with an empty disk it gets everything back from the others.
+//! Bit flips in a stopped replica's files. The replica must refuse to start, stop with a reason, or reply correctly,
+//! and must recover everything from its peers when restarted with an empty disk.
 
 use crate::SMALL;
 use rand::rngs::StdRng;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 type State = BTreeMap<String, String>;
 
-/// Files in a folder and those under it whose names end so, and that have something in them that is not zero.
+/// Returns the files below `folder` whose names end with `end` and that contain a nonzero byte.
 fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
@@ -29,12 +29,12 @@ fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
 
 fn flip(file: &Path, random: &mut StdRng) {
     let mut bytes = std::fs::read(file).unwrap();
-    // What is zero may be filling that nothing depends on.
+    // Zero bytes may be padding, which nothing depends on.
     let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     let at = used[random.random_range(0..used.len())];
     bytes[at] ^= 1 << random.random_range(0..8);
     eprintln!("a bit flips in {} at {at}", file.display());
-    // In place, as other links to the file are to see it.
+    // Write in place, so that all hard links see the change.
     let mut open = std::fs::OpenOptions::new().write(true).open(file).unwrap();
     std::io::Write::write_all(&mut open, &bytes).unwrap();
 }
@@ -48,7 +48,7 @@ fn load(wire: &mut Wire, state: &mut State, round: usize, numbers: std::ops::Ran
     numbers.for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
 }
 
-/// Reads everything at a replica: each answer is right, or an error that says why. `None` if it ends meanwhile.
+/// Reads every key, checks each value, and returns the error replies. Returns `None` if the replica exits.
 fn read_all(server: &Server, state: &State) -> Option<Vec<String>> {
     let mut wire = Wire::try_connect(server.address()).ok()?;
     let mut errors = Vec::new();
@@ -71,7 +71,7 @@ fn read_all(server: &Server, state: &State) -> Option<Vec<String>> {
     Some(errors)
 }
 
-/// The same, until there are no errors, or one of damage: a replica must not refuse for ever.
+/// Repeats `read_all` until it finds no errors or a corruption error: a replica must not refuse reads forever.
 fn read_all_once_it_answers(server: &Server, state: &State) -> Option<Vec<String>> {
     for _ in 0..300 {
         let errors = read_all(server, state)?;
@@ -84,12 +84,12 @@ fn read_all_once_it_answers(server: &Server, state: &State) -> Option<Vec<String
     panic!("it neither answers nor stops: {}", server.log());
 }
 
-/// Flips a bit in a file of this kind of a replica, and shows that nothing is served wrong.
+/// Flips a bit in a replica's file whose name ends with `end`, and checks that no wrong value is served.
 fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, round: usize, end: &str) {
     let damaged = round % 3 + 1;
     let healthy = damaged % 3 + 1;
     cluster.kill9(damaged);
-    // There is something that only the others have.
+    // Write data that only the other replicas have.
     load(&mut cluster.wire(healthy), state, round, 0..50);
     let files = files(cluster.server(damaged).data(), end);
     flip(&files[random.random_range(0..files.len())], random);
@@ -102,7 +102,7 @@ fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, rou
         }
         Ok(()) => match read_all_once_it_answers(cluster.server(damaged), state) {
             Some(errors) if errors.is_empty() => "all answers were right".to_string(),
-            // The others can do without it.
+            // The replica stops, because the cluster can continue without it.
             Some(errors) => {
                 let status = cluster.server_mut(damaged).wait_for_end();
                 let log = cluster.server(damaged).log()[before..].to_string();
@@ -120,7 +120,7 @@ fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, rou
     let log = cluster.server(damaged).log()[before..].to_string();
     assert!(!log.contains("panicked at"), "{log}");
     eprintln!("{end}: {outcome}");
-    // The others never noticed.
+    // The healthy replicas are unaffected.
     assert_eq!(read_all(cluster.server(healthy), state), Some(Vec::new()));
     if cluster.server_mut(damaged).is_alive() {
         cluster.kill9(damaged);
@@ -133,8 +133,8 @@ fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, rou
 }
 
 #[test]
-fn a_flipped_bit_is_never_served() {
-    let test = "a_flipped_bit_is_never_served";
+fn flipped_bit_is_never_served() {
+    let test = "flipped_bit_is_never_served";
     let _watchdog = Watchdog::minutes(8, test);
     let mut random = StdRng::seed_from_u64(seed(test));
     let mut cluster = Cluster::start(SMALL);
@@ -151,10 +151,10 @@ fn a_flipped_bit_is_never_served() {
     cluster.finish();
 }
 
-/// A start finds it where it installs the segment, and the scrubber looks at none that is not.
+/// Installation must detect the corruption, because the scrubber skips segments that are not installed.
 #[test]
-fn a_replica_with_a_segment_that_can_not_be_installed_stops_though_nobody_asks_for_it() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_with_a_segment_that_can_not_be_installed_stops");
+fn corrupt_unrequested_segment_stops_replica() {
+    let _watchdog = Watchdog::minutes(5, "corrupt_unrequested_segment_stops_replica");
     let mut cluster = Cluster::start(SMALL);
     load(&mut cluster.wire(1), &mut State::new(), 0, 0..100);
     cluster.server_mut(1).stop();

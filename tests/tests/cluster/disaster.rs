@@ -29,7 +29,7 @@ fn assert_refused(source: &Path, data: &Path, flags: &[&str], says: &str) {
     assert!(!data.exists(), "a failed restore leaves nothing behind");
 }
 
-/// The value of a line of the report.
+/// Returns the value of a line of the report.
 fn field<'a>(report: &'a str, name: &str) -> &'a str {
     report.lines().find_map(|line| line.trim_start().strip_prefix(name)).expect(report).trim()
 }
@@ -44,7 +44,7 @@ fn newest_checkpoint(data: &Path) -> PathBuf {
     entries(&data.join("checkpoints")).pop().unwrap()
 }
 
-/// Modification times and contents of everything below a path.
+/// Returns the modification time and contents of everything below `path`.
 fn snapshot(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
     let modified = fs::metadata(path).unwrap().modified().unwrap();
     let mut all = BTreeMap::from([(path.to_path_buf(), (modified, fs::read(path).unwrap_or_default()))]);
@@ -76,8 +76,8 @@ fn integer(reply: &str) -> i64 {
 }
 
 #[test]
-fn a_killed_survivor_starts_a_new_cluster_with_every_acknowledged_write() {
-    let _watchdog = Watchdog::minutes(5, "a_killed_survivor_starts_a_new_cluster_with_every_acknowledged_write");
+fn survivor_restore_keeps_every_acknowledged_write() {
+    let _watchdog = Watchdog::minutes(5, "survivor_restore_keeps_every_acknowledged_write");
     let folder = tempfile::tempdir().unwrap();
     let new = folder.path().join("new");
     let mut old = Cluster::start(SMALL);
@@ -119,8 +119,8 @@ fn a_killed_survivor_starts_a_new_cluster_with_every_acknowledged_write() {
 }
 
 #[test]
-fn a_corrupt_log_is_restored_only_with_accept_data_loss() {
-    let _watchdog = Watchdog::minutes(5, "a_corrupt_log_is_restored_only_with_accept_data_loss");
+fn corrupt_wal_requires_accept_data_loss() {
+    let _watchdog = Watchdog::minutes(5, "corrupt_wal_requires_accept_data_loss");
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(SMALL);
     for key in ["first", "second", "third", "fourth"] {
@@ -130,7 +130,8 @@ fn a_corrupt_log_is_restored_only_with_accept_data_loss() {
     let log = entries(&server.data().join("log")).remove(0);
     let mut bytes = fs::read(&log).unwrap();
     let at = bytes.windows(14).position(|window| window == b"value-of-third").unwrap();
-    // With the outline the scan passes the damage, which shows in a payload. Without it, the scan ends there.
+    // With the outline, the scan skips past the corruption, which then shows in a payload. Without it, the scan ends
+    // there.
     bytes[at / 4096 * 4096..][..4096].fill(0);
     fs::write(&log, bytes).unwrap();
     for name in ["with-outline", "without-outline"] {
@@ -147,8 +148,8 @@ fn a_corrupt_log_is_restored_only_with_accept_data_loss() {
 }
 
 #[test]
-fn a_stale_conditional_write_fails_after_every_restore() {
-    let _watchdog = Watchdog::minutes(5, "a_stale_conditional_write_fails_after_every_restore");
+fn stale_conditional_write_fails_after_restore() {
+    let _watchdog = Watchdog::minutes(5, "stale_conditional_write_fails_after_restore");
     let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup");
     let mut server = Server::start(SMALL);
@@ -172,8 +173,8 @@ fn a_stale_conditional_write_fails_after_every_restore() {
 }
 
 #[test]
-fn directories_restored_in_different_ways_do_not_form_a_cluster() {
-    let _watchdog = Watchdog::minutes(5, "directories_restored_in_different_ways_do_not_form_a_cluster");
+fn differently_restored_directories_form_no_cluster() {
+    let _watchdog = Watchdog::minutes(5, "differently_restored_directories_form_no_cluster");
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(SMALL);
     assert_eq!(server.wire().say("SET k v"), "+OK\\r\\n");

@@ -1,4 +1,4 @@
-//! Replicas that come back without their disks, or so late that the log does not reach back to them.
+//! Replicas that rejoin with an empty disk, or after the log they need has been truncated.
 
 use crate::SMALL;
 use crate::load::Load;
@@ -7,22 +7,22 @@ use skink_tests::{Cluster, Watchdog, Wire, seed};
 use std::path::Path;
 use std::process::Command;
 
-/// Takes a replica's disk away, and starts it again without.
+/// Kills a replica and restarts it with an empty data directory.
 fn lose_disk(cluster: &mut Cluster, replica: usize) {
     cluster.kill9(replica);
     std::fs::remove_dir_all(cluster.server(replica).data()).unwrap();
     cluster.restart(replica);
 }
 
-/// It has the state again, and a vote.
+/// Waits until a replica has recovered the state and can vote.
 fn wait_until_back(cluster: &Cluster, replica: usize) {
     cluster.wait_for_info(replica, "replica_state", |state| state == "serving");
     cluster.wait_for_info(replica, "replica_role", |role| role == "follower" || role == "leader");
     let answer = || cluster.wire(replica).say("INCRBY back 1");
-    wait_until("writes at the replica that is back", || answer().starts_with(':'), answer);
+    wait_until("writes at the recovered replica", || answer().starts_with(':'), answer);
 }
 
-/// So many values that take some log, at a replica.
+/// Writes about `mb` MB of incompressible values.
 fn fill(wire: &mut Wire, round: u8, mb: usize) {
     for number in 0..mb * 10 {
         let mut state = number as u64 + 1;
@@ -37,14 +37,14 @@ fn fill(wire: &mut Wire, round: u8, mb: usize) {
 }
 
 #[test]
-fn a_replica_that_lost_its_disk_comes_back_and_votes() {
-    let test = "a_replica_that_lost_its_disk_comes_back_and_votes";
+fn replica_with_lost_disk_rejoins_and_votes() {
+    let test = "replica_with_lost_disk_rejoins_and_votes";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, 3, seed(test));
     for round in 0..3 {
         let lost = if round == 1 { cluster.leader() } else { cluster.follower() };
-        // The first time there is only the log, later there are checkpoints.
+        // The first round recovers from the log alone; later rounds have checkpoints.
         if round > 0 {
             cluster.checkpoint(lost);
         }
@@ -54,7 +54,7 @@ fn a_replica_that_lost_its_disk_comes_back_and_votes() {
             progress.wait_for(&others(lost), 50);
             wait_until_back(&cluster, lost);
             progress.wait_for(&REPLICAS, 50);
-            // Its vote is needed now.
+            // Kill another replica, so that the quorum needs the recovered one.
             let gone = lost % 3 + 1;
             cluster.kill9(gone);
             progress.wait_for(&others(gone), 50);
@@ -67,8 +67,8 @@ fn a_replica_that_lost_its_disk_comes_back_and_votes() {
 }
 
 #[test]
-fn an_older_copy_of_a_data_directory_is_found_out() {
-    let _watchdog = Watchdog::minutes(5, "an_older_copy_of_a_data_directory_is_found_out");
+fn rolled_back_data_directory_is_detected() {
+    let _watchdog = Watchdog::minutes(5, "rolled_back_data_directory_is_detected");
     let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "700"]].concat());
     let restored = cluster.follower();
     let write = |cluster: &Cluster, value: &str| {
@@ -85,8 +85,7 @@ fn an_older_copy_of_a_data_directory_is_found_out() {
     };
     copies(&data, &copy);
     cluster.restart(restored);
-    // It is in the majority that has this.
-    // Who leads may change between two questions.
+    // Make the replica part of the quorum for the next write. Query the leader only once, because it may change.
     let leader = cluster.leader();
     let gone = others(restored).into_iter().find(|other| *other != leader).unwrap();
     cluster.kill9(gone);
@@ -95,17 +94,17 @@ fn an_older_copy_of_a_data_directory_is_found_out() {
     cluster.kill9(restored);
     std::fs::remove_dir_all(&data).unwrap();
     copies(&copy, &data);
-    // It hears of a batch of its own that it does not know, and stops, perhaps before it is ready.
+    // The replica sees a batch of its own that it has no record of, and stops, possibly before it is ready.
     drop(cluster.try_restart(restored));
     assert!(!cluster.server_mut(restored).wait_for_end().success());
     let leader = others(gone).into_iter().find(|other| *other != restored).unwrap();
-    for (server, says) in [(leader, "no longer has what it had said to be durable"), (restored, "is an older copy")] {
+    for (server, says) in [(leader, "has lost data that it reported as durable"), (restored, "is an older copy")] {
         let log = cluster.server(server).log();
         assert!(log.contains(says), "{log}");
     }
     let refusal = cluster.try_restart(restored).unwrap_err();
     assert!(refusal.text.contains("is an older copy"), "{}", refusal.text);
-    // Nobody else has forgotten anything, and it comes back with an empty directory.
+    // The other replicas lost nothing, and this one can rejoin with an empty directory.
     cluster.restart(gone);
     let read = || cluster.wire(leader).say("GET k");
     wait_until("a read", || read().starts_with('$'), read);
@@ -118,8 +117,8 @@ fn an_older_copy_of_a_data_directory_is_found_out() {
 }
 
 #[test]
-fn a_disk_that_was_replaced_and_comes_back_is_refused_and_that_is_said_once() {
-    let _watchdog = Watchdog::minutes(5, "a_disk_that_was_replaced_and_comes_back_is_refused_and_that_is_said_once");
+fn superseded_disk_is_refused_and_logged_once() {
+    let _watchdog = Watchdog::minutes(5, "superseded_disk_is_refused_and_logged_once");
     let mut cluster = Cluster::start(SMALL);
     let leader = cluster.leader();
     let lost = leader % 3 + 1;
@@ -135,16 +134,16 @@ fn a_disk_that_was_replaced_and_comes_back_is_refused_and_that_is_said_once() {
     let gone = format!("disconnected peer={lost}");
     let before = said(&cluster, &gone);
     cluster.restart(lost);
-    // The first of these may be for the kill.
-    wait_until("it has come twice", || said(&cluster, &gone) >= before + 3, || cluster.server(leader).log());
-    // The second one is of the transport, where that replica is the one that dials.
-    let (refusals, of_connections) = (said(&cluster, "from before it lost one"), said(&cluster, " was refused: "));
+    // The first disconnect may be caused by the kill.
+    wait_until("two reconnection attempts", || said(&cluster, &gone) >= before + 3, || cluster.server(leader).log());
+    // The transport logs a second message if the rejected replica is the one that dials.
+    let (refusals, of_connections) = (said(&cluster, "stale data directory"), said(&cluster, " was refused: "));
     assert!(of_connections <= 1 && refusals == 1 + of_connections, "{}", cluster.server(leader).log());
 }
 
 #[test]
-fn all_disks_can_be_replaced_one_after_the_other() {
-    let test = "all_disks_can_be_replaced_one_after_the_other";
+fn all_disks_can_be_replaced_in_turn() {
+    let test = "all_disks_can_be_replaced_in_turn";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, 2, seed(test));
@@ -154,7 +153,7 @@ fn all_disks_can_be_replaced_one_after_the_other() {
         wait_until_back(&cluster, lost);
         load.check(&cluster);
     }
-    // And all have a life after that.
+    // All the replaced replicas survive another restart.
     cluster.kill9_all();
     cluster.restart_all();
     load.check(&cluster);
@@ -162,21 +161,21 @@ fn all_disks_can_be_replaced_one_after_the_other() {
 }
 
 #[test]
-fn a_replica_without_its_disk_makes_no_majority() {
-    let test = "a_replica_without_its_disk_makes_no_majority";
+fn empty_replica_does_not_count_toward_quorum() {
+    let test = "empty_replica_does_not_count_toward_quorum";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "700"]].concat());
     let mut load = Load::new(&cluster, 2, seed(test));
     for lost in REPLICAS {
         let (behind, has_all) = (lost % 3 + 1, (lost + 1) % 3 + 1);
-        // What is acknowledged now is at two of them, and the third knows nothing of it.
+        // Writes acknowledged now reach only two replicas.
         cluster.kill9(behind);
         load.during(|progress| progress.wait_for(&others(behind), 100));
         cluster.kill9(has_all);
         cluster.kill9(lost);
         std::fs::remove_dir_all(cluster.server(lost).data()).unwrap();
         cluster.restart(behind);
-        // With nobody but one that is behind, it must not begin anew.
+        // With only a lagging peer available, the empty replica must not bootstrap a new cluster.
         cluster.restart(lost);
         for replica in [behind, lost] {
             for words in ["SET k v", "SET k v", "GET counter"] {
@@ -193,8 +192,8 @@ fn a_replica_without_its_disk_makes_no_majority() {
 }
 
 #[test]
-fn a_replica_that_is_too_far_behind_gets_a_checkpoint() {
-    let test = "a_replica_that_is_too_far_behind_gets_a_checkpoint";
+fn lagging_replica_receives_checkpoint() {
+    let test = "lagging_replica_receives_checkpoint";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "1"]].concat());
     let mut load = Load::new(&cluster, 2, seed(test));
@@ -204,28 +203,28 @@ fn a_replica_that_is_too_far_behind_gets_a_checkpoint() {
         load.during(|progress| progress.wait_for(&REPLICAS, 50));
         cluster.kill9(behind);
         cluster.leader_of(&others(behind));
-        let before = cluster.server(behind).log().matches("took the place of the state").count();
+        let before = cluster.server(behind).log().matches("installed checkpoint from").count();
         for _ in 0..2 {
             fill(&mut cluster.wire(other), round, 6);
             cluster.checkpoint(other);
         }
-        // While it gets the checkpoint, the others go on.
+        // The others keep serving during the transfer.
         load.during(|progress| {
             progress.wait_for(&others(behind), 50);
             cluster.restart(behind);
             wait_until_back(&cluster, behind);
             progress.wait_for(&REPLICAS, 50);
         });
-        let installed = cluster.server(behind).log().matches("took the place of the state").count();
-        assert!(installed > before, "the log reached back to the replica: there was nothing to test");
+        let installed = cluster.server(behind).log().matches("installed checkpoint from").count();
+        assert!(installed > before, "the replica caught up without a checkpoint");
         load.check(&cluster);
     }
     cluster.finish();
 }
 
 #[test]
-fn segments_of_a_checkpoint_that_came_are_installed_though_nobody_asks_for_them() {
-    let _watchdog = Watchdog::minutes(5, "segments_of_a_checkpoint_that_came_are_installed");
+fn received_checkpoint_is_installed_without_requests() {
+    let _watchdog = Watchdog::minutes(5, "received_checkpoint_is_installed_without_requests");
     let mut cluster = Cluster::start(&[SMALL, &["--recovery", "speedy"]].concat());
     let behind = cluster.follower();
     let other = others(behind)[0];
@@ -236,14 +235,14 @@ fn segments_of_a_checkpoint_that_came_are_installed_though_nobody_asks_for_them(
     }
     cluster.restart(behind);
     let log = || cluster.server(behind).log();
-    wait_until("a checkpoint to come", || log().contains("took the place of the state"), log);
+    wait_until("a checkpoint to come", || log().contains("installed checkpoint from"), log);
     cluster.wait_for_info(behind, "segments_installed", |count| count == "8");
     cluster.finish();
 }
 
 #[test]
-fn a_kill_while_a_checkpoint_arrives_loses_nothing() {
-    let test = "a_kill_while_a_checkpoint_arrives_loses_nothing";
+fn kill_during_checkpoint_transfer_loses_nothing() {
+    let test = "kill_during_checkpoint_transfer_loses_nothing";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "1"]].concat());
     let mut load = Load::new(&cluster, 2, seed(test));
@@ -255,7 +254,7 @@ fn a_kill_while_a_checkpoint_arrives_loses_nothing() {
     lose_disk(&mut cluster, lost);
     for ms in [0, 20, 60, 120, 250, 500] {
         std::thread::sleep(std::time::Duration::from_millis(ms));
-        // At the one end or at the other.
+        // Kill either the receiver or the donor.
         let victim = if ms % 40 == 0 { lost } else { donor };
         cluster.kill9(victim);
         cluster.restart(victim);

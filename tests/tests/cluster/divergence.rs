@@ -10,7 +10,7 @@ use skink_tests::wire::request;
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::path::Path;
 
-/// Makes a checkpoint of the instance behind the newest one, with what a wrong execution of that has left.
+/// Simulates an execution bug: checkpoints the instance after the latest checkpoint with a wrong value.
 fn execute_wrongly(data: &Path) {
     let options = EngineOptions { segments: 8, log_file_len: 2 << 20, max_value_len: 1 << 20, identity: None };
     let (engine, opened) = Engine::open(Environment::real(), data, options).unwrap();
@@ -23,8 +23,8 @@ fn execute_wrongly(data: &Path) {
 }
 
 #[test]
-fn a_replica_whose_state_differs_stops_and_stays_away_until_its_directory_is_empty() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_whose_state_differs_stops_and_stays_away");
+fn diverged_replica_stops_until_wiped() {
+    let _watchdog = Watchdog::minutes(5, "diverged_replica_stops_until_wiped");
     let mut cluster = Cluster::start(SMALL);
     let wrong = cluster.follower();
     let [writer, other] = others(wrong)[..] else { unreachable!("there are three") };
@@ -41,7 +41,7 @@ fn a_replica_whose_state_differs_stops_and_stays_away_until_its_directory_is_emp
     assert_eq!(cluster.server_mut(wrong).wait_for_end().code(), Some(3));
     let says = "this replica's state differs from that of a majority";
     assert!(cluster.server(wrong).log().contains(says), "{}", cluster.server(wrong).log());
-    // As a service manager does, and with nobody there to tell it again.
+    // Restart it as a service manager would, with no quorum available to detect the divergence again.
     cluster.server(writer).pause();
     let refusal = cluster.try_restart(wrong).expect_err("it does not start");
     assert!(refusal.text.contains(says), "{}", refusal.text);

@@ -1,4 +1,4 @@
-//! Keys that expire while a write is under way that would keep them.
+//! Races between a key's expiry and an in-flight write that would persist it.
 
 use crate::SMALL;
 use skink_tests::wire::{pipeline, request};
@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const KEYS: u64 = 150;
-/// Between the times at which two keys expire.
+/// Interval between the expiry times of consecutive keys.
 const STEP: Duration = Duration::from_millis(8);
 
-/// Which of some keys a kind of read does not find.
+/// A read strategy, which returns the keys that it does not find.
 type Look = fn(&mut Wire, &[String]) -> Vec<String>;
 
 fn one_by_one(wire: &mut Wire, keys: &[String]) -> Vec<String> {
@@ -41,7 +41,8 @@ fn since_1970() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
 }
 
-/// Each key is made lasting at about the moment at which it expires, by a write that takes a while. Either may be first; but a key that was gone stays so.
+/// Persists each key with a slow write at about its expiry time. Either may win, but a key read as expired must stay
+/// gone.
 fn race(mut writer: Wire, mut reader: Wire, look: Look) {
     let keys: Vec<String> = (0..KEYS).map(|number| format!("lease:{number:03}")).collect();
     let first = Duration::from_millis((since_1970() + Duration::from_millis(300)).as_millis() as u64);
@@ -74,12 +75,12 @@ fn race(mut writer: Wire, mut reader: Wire, look: Look) {
         (kept, reading.join().unwrap())
     });
     let both: Vec<_> = kept.intersection(&gone).collect();
-    assert!(both.is_empty(), "they were gone, and came back: {both:?}");
+    assert!(both.is_empty(), "expired keys reappeared: {both:?}");
 }
 
 #[test]
-fn a_key_that_was_read_as_expired_does_not_come_back() {
-    let _watchdog = Watchdog::minutes(5, "a_key_that_was_read_as_expired_does_not_come_back");
+fn key_read_as_expired_never_reappears() {
+    let _watchdog = Watchdog::minutes(5, "key_read_as_expired_never_reappears");
     let (cluster, server) = (Cluster::start(SMALL), Server::start(SMALL));
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for look in [one_by_one as Look, together, as_a_range] {

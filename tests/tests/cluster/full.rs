@@ -1,5 +1,5 @@
-//! A disk that is full at one replica: the others go on, and it comes back when there is room. Where all are full, writes are
-//! refused, and reads go on.
+//! Full disks. If one replica's disk is full, the others continue, and it recovers once space is freed. If all are
+//! full, writes are refused and reads continue.
 
 use crate::SMALL;
 use crate::load::Load;
@@ -19,7 +19,7 @@ fn options() -> Vec<&'static str> {
     [SMALL, &["--checkpoint-log-mb", "4", "--request-timeout-ms", "1500", "--workers", "2"]].concat()
 }
 
-/// Writes new values at another replica until this one has no room for them, unless it has none for what others wrote.
+/// Writes through another replica until the full one needs more disk space, unless it is already waiting for some.
 fn need_room(cluster: &Cluster) {
     let waits = || cluster.info(FULL, "writes_wait_for_disk_space").as_deref() == Some("1");
     if waits() {
@@ -27,32 +27,33 @@ fn need_room(cluster: &Cluster) {
     }
     let mut wire = cluster.wire(others(FULL)[0]);
     let needed = (0..2000).find(|number| {
-        // The leader refuses what its log has no room for, and executes what that has.
+        // The leader refuses writes that do not fit in its WAL, and executes those that do.
         let reply = wire.call(&[b"SET", format!("filling:{number}").as_bytes(), &[b'v'; 20_000]]);
         reply.starts_with(b"-DISKFULL") || waits()
     });
-    assert!(needed.is_some(), "there is room");
+    assert!(needed.is_some(), "the disk did not fill up");
 }
 
-/// Whether this is what `GET k` is to say.
+/// Returns whether `answer` is the expected reply to `GET k`.
 fn serves(answer: &str) -> bool {
     answer == "$1\\r\\nv\\r\\n"
 }
 
-/// Whether a read was refused since the log has no room for what is decided. `Wire::say` escapes the apostrophe.
+/// Returns whether a read was refused because the WAL has no space for decided entries. `Wire::say` escapes the
+/// apostrophe.
 fn lacks_room(answer: &str) -> bool {
-    answer.starts_with("-TRYAGAIN this replica\\'s disk is full: it has not heard")
+    answer.starts_with("-TRYAGAIN this replica\\'s disk is full: it has not received")
 }
 
-/// Who leads in the next seconds, as each of these sees it.
+/// Returns every leader that `replicas` report over the next seven seconds.
 fn leaders_of(cluster: &Cluster, replicas: &[usize]) -> BTreeSet<String> {
     let looks = (0..70).inspect(|_| std::thread::sleep(Duration::from_millis(100)));
     looks.flat_map(|_| replicas.iter().filter_map(|replica| cluster.info(*replica, "leader_id"))).collect()
 }
 
 #[test]
-fn a_full_disk_at_one_replica_stops_nobody_else() {
-    let test = "a_full_disk_at_one_replica_stops_nobody_else";
+fn one_full_disk_does_not_stop_cluster() {
+    let test = "one_full_disk_does_not_stop_cluster";
     let _watchdog = Watchdog::minutes(5, test);
     let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
     let mut cluster = Cluster::start_on(&options(), |folder, replica| match replica {
@@ -71,14 +72,14 @@ fn a_full_disk_at_one_replica_stops_nobody_else() {
             progress.wait_for(&others(FULL), 300);
             if round == 2 {
                 need_room(&cluster);
-                // It led. Another one does now, and goes on doing so.
+                // The full replica was the leader. Another one takes over and stays the leader.
                 cluster.leader_of(&others(FULL));
                 let leaders = leaders_of(&cluster, &others(FULL));
                 assert!(!leaders.is_empty() && !leaders.contains(&FULL.to_string()), "{leaders:?}");
                 progress.wait_for(&others(FULL), 100);
             }
             if round == 1 {
-                // Even its end does not matter.
+                // The cluster also tolerates the full replica being killed.
                 cluster.kill9(FULL);
                 progress.wait_for(&others(FULL), 100);
             }
@@ -95,8 +96,8 @@ fn a_full_disk_at_one_replica_stops_nobody_else() {
 }
 
 #[test]
-fn a_stop_while_commands_wait_for_room_says_so_by_its_exit_code() {
-    let _watchdog = Watchdog::minutes(5, "a_stop_while_commands_wait_for_room_says_so_by_its_exit_code");
+fn shutdown_with_full_disk_exits_with_fault() {
+    let _watchdog = Watchdog::minutes(5, "shutdown_with_full_disk_exits_with_fault");
     let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
     let mut cluster = Cluster::start_on(&options(), |folder, replica| match replica {
         FULL => disk.path("data"),
@@ -115,8 +116,8 @@ fn a_stop_while_commands_wait_for_room_says_so_by_its_exit_code() {
 }
 
 #[test]
-fn full_disks_at_all_replicas_refuse_writes_and_reads_go_on() {
-    let test = "full_disks_at_all_replicas_refuse_writes_and_reads_go_on";
+fn all_disks_full_refuses_writes_serves_reads() {
+    let test = "all_disks_full_refuses_writes_serves_reads";
     let _watchdog = Watchdog::minutes(5, test);
     let disks: Option<Vec<SmallDisk>> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
     let Some(disks) = disks else { return };
@@ -130,11 +131,11 @@ fn full_disks_at_all_replicas_refuse_writes_and_reads_go_on() {
             let write = || cluster.wire(replica).say("SET more v");
             wait_until("writes to be refused", || write().starts_with("-DISKFULL "), write);
         }
-        // More than once, and for longer than a leader that could be replaced would stay.
+        // Check repeatedly, for longer than it would take a replaceable leader to step down.
         for _ in 0..5 {
             std::thread::sleep(Duration::from_millis(300));
             let read = || REPLICAS.map(|replica| cluster.wire(replica).say("GET k"));
-            // A log that ended a little before the others' has no room for what these have decided.
+            // A WAL that filled up slightly before the others has no space for their last decided entries.
             let is_right = |answers: &[String; 3]| {
                 let served = answers.iter().filter(|answer| serves(answer)).count();
                 served >= 2 && answers.iter().all(|answer| serves(answer) || lacks_room(answer))
@@ -149,15 +150,15 @@ fn full_disks_at_all_replicas_refuse_writes_and_reads_go_on() {
 }
 
 #[test]
-fn a_log_that_was_full_before_the_others_refuses_reads_and_theirs_go_on() {
-    let test = "a_log_that_was_full_before_the_others_refuses_reads_and_theirs_go_on";
+fn replica_with_earliest_full_wal_refuses_reads() {
+    let test = "replica_with_earliest_full_wal_refuses_reads";
     let _watchdog = Watchdog::minutes(5, test);
     let disks: Option<Vec<SmallDisk>> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
     let Some(disks) = disks else { return };
     let cluster = Cluster::start_on(&options(), |_, replica| disks[replica - 1].path("data"));
     assert_eq!(cluster.wire(FULL).say("SET k v"), "+OK\\r\\n");
     let read = |replica| cluster.wire(replica).say("GET k");
-    // It does not compress, so that a few fill a log file.
+    // The value is incompressible, so that a few writes fill a WAL file.
     let mut value = vec![0; 200_000];
     StdRng::seed_from_u64(seed(test)).fill_bytes(&mut value);
     let write = || cluster.wire(others(FULL)[0]).call(&[b"SET", b"more", &value]).escape_ascii().to_string();

@@ -1,4 +1,4 @@
-//! Whoever connects to a replica's port for others: the replicas go on, and say of each trouble so once.
+//! Hostile connections to the peer port. The replicas must keep serving and log each problem only once.
 
 use crate::SMALL;
 use crate::load::Load;
@@ -9,13 +9,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A frame of the replicas' protocol, with a checksum that need not be right.
+/// Builds a peer protocol frame without computing its checksum.
 fn frame(body: &[u8]) -> Vec<u8> {
     let len = body.len() as u32;
     [&len.to_le_bytes()[..], &[0; 4], body].concat()
 }
 
-/// What strangers may say.
+/// Returns inputs that an unauthenticated peer might send.
 fn garbage() -> Vec<Vec<u8>> {
     let hello = [b"SKINKREP".as_slice(), &[1, 0, 1, 0], &[0, 1, 1]].concat();
     vec![
@@ -35,20 +35,20 @@ fn garbage() -> Vec<Vec<u8>> {
 fn throw_garbage(addresses: Addresses) {
     for replica in REPLICAS {
         for bytes in garbage() {
-            let Ok(mut stream) = TcpStream::connect(addresses.peer(replica)) else { panic!("nobody listens") };
+            let Ok(mut stream) = TcpStream::connect(addresses.peer(replica)) else { panic!("the peer port is closed") };
             stream.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
-            // It may be closed in the middle.
+            // The replica may close the connection during the write.
             let _ = stream.write_all(&bytes);
             let mut answer = Vec::new();
             let _ = stream.read_to_end(&mut answer);
-            assert!(answer.len() < 4096, "a stranger is told little");
+            assert!(answer.len() < 4096, "replies to unauthenticated peers are short");
         }
     }
 }
 
 #[test]
-fn garbage_at_the_ports_for_replicas_does_no_harm() {
-    let test = "garbage_at_the_ports_for_replicas_does_no_harm";
+fn garbage_on_peer_port_is_harmless() {
+    let test = "garbage_on_peer_port_is_harmless";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let addresses = cluster.addresses();
@@ -58,12 +58,12 @@ fn garbage_at_the_ports_for_replicas_does_no_harm() {
             throw_garbage(addresses);
             progress.wait_for(&REPLICAS, 20);
         }
-        // Many that say nothing, and stay.
+        // Open many idle connections.
         let idle: Vec<TcpStream> =
             (0..600).filter_map(|number| TcpStream::connect(addresses.peer(REPLICAS[number % 3])).ok()).collect();
         assert!(idle.len() > 500);
         progress.wait_for(&REPLICAS, 50);
-        // A replica finds its place among them.
+        // A real replica can still connect.
         cluster.kill9(2);
         let more: Vec<TcpStream> = (0..60).filter_map(|_| TcpStream::connect(addresses.peer(1)).ok()).collect();
         cluster.restart(2);
@@ -76,7 +76,7 @@ fn garbage_at_the_ports_for_replicas_does_no_harm() {
         let strangers: Vec<&str> = log.lines().filter(|line| line.contains("a connection from")).collect();
         assert!(!strangers.is_empty() && strangers.len() <= 32, "{} lines: {log}", strangers.len());
         let texts: Vec<&str> = strangers.iter().filter_map(|line| line.split("a connection from").nth(1)).collect();
-        // Replica 2 has had two lives.
+        // Replica 2 was restarted, so it may log each message twice.
         let most = if replica == 2 { 2 } else { 1 };
         for text in &texts {
             assert!(texts.iter().filter(|other| other == &text).count() <= most, "{text}: {log}");
@@ -87,8 +87,8 @@ fn garbage_at_the_ports_for_replicas_does_no_harm() {
 }
 
 #[test]
-fn a_replica_with_another_secret_stays_outside() {
-    let test = "a_replica_with_another_secret_stays_outside";
+fn replica_with_wrong_secret_is_rejected() {
+    let test = "replica_with_wrong_secret_is_rejected";
     let _watchdog = Watchdog::minutes(5, test);
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
@@ -110,8 +110,8 @@ fn a_replica_with_another_secret_stays_outside() {
     });
     for replica in REPLICAS {
         let log = cluster.server(replica).log();
-        // Once for each of the others, once for what strangers say, and at each start what the file's mode is; nowhere the
-        // secret itself.
+        // One line per peer, one for unauthenticated connections, and one per start for the file's mode. The secret
+        // itself is never logged.
         assert!(log.lines().filter(|line| line.contains("secret")).count() <= 6, "{log}");
         assert!(!log.contains("the secret of"), "{log}");
     }
@@ -123,23 +123,23 @@ fn a_replica_with_another_secret_stays_outside() {
 }
 
 #[test]
-fn a_replica_of_another_cluster_stays_outside() {
-    let test = "a_replica_of_another_cluster_stays_outside";
+fn replica_of_another_cluster_is_rejected() {
+    let test = "replica_of_another_cluster_is_rejected";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut other = Cluster::start(&[SMALL, &["--request-timeout-ms", "700"]].concat());
     assert_eq!(cluster.wire(1).say("SET k mine"), "+OK\\r\\n");
     assert_eq!(other.wire(1).say("SET k theirs"), "+OK\\r\\n");
-    // A replica of the other cluster is pointed at this one, whose own one is away.
+    // Start the other cluster's replica 3 in place of this cluster's.
     cluster.kill9(3);
     other.kill9(3);
     let options = cluster.addresses().options(3, false, &[SMALL, &["--request-timeout-ms", "700"]].concat());
     let data = other.server(3).data().to_path_buf();
     let mut lost = Server::on(&data, &options.iter().map(String::as_str).collect::<Vec<_>>());
-    wait_until("it to be told", || lost.log().contains("they are of different clusters"), || lost.log());
+    wait_until("it to be told", || lost.log().contains("they belong to different clusters"), || lost.log());
     assert!(lost.wire().say("GET k").starts_with("-CLUSTERDOWN "));
     assert_eq!(cluster.wire(1).say("GET k"), "$4\\r\\nmine\\r\\n");
-    assert!(lost.log().matches("they are of different clusters").count() <= 4, "{}", lost.log());
+    assert!(lost.log().matches("they belong to different clusters").count() <= 4, "{}", lost.log());
     lost.kill9();
     drop(lost);
     cluster.restart(3);

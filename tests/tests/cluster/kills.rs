@@ -1,4 +1,4 @@
-//! `kill -9` under load: of each replica, of two of them, of all.
+//! `kill -9` of one or all replicas under load.
 
 use crate::SMALL;
 use crate::load::Load;
@@ -10,14 +10,14 @@ use skink_tests::{Cluster, Watchdog, seed};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Clients of each replica.
+/// Clients per replica.
 const CLIENTS: usize = 4;
-/// Acknowledged writes after which something goes on as it should.
+/// Number of acknowledged writes that shows that a replica is making progress.
 const SOME: u64 = 100;
 
 #[test]
-fn no_kill_of_one_replica_loses_or_repeats_anything() {
-    let test = "no_kill_of_one_replica_loses_or_repeats_anything";
+fn killing_one_replica_preserves_writes() {
+    let test = "killing_one_replica_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, CLIENTS, seed(test));
@@ -41,8 +41,8 @@ fn no_kill_of_one_replica_loses_or_repeats_anything() {
 }
 
 #[test]
-fn a_kill_of_all_replicas_at_once_loses_nothing() {
-    let test = "a_kill_of_all_replicas_at_once_loses_nothing";
+fn killing_all_replicas_preserves_writes() {
+    let test = "killing_all_replicas_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, CLIENTS, seed(test));
@@ -58,7 +58,7 @@ fn a_kill_of_all_replicas_at_once_loses_nothing() {
     cluster.finish();
 }
 
-/// Long enough for a log write that goes on in a thread of its own, and nothing compresses it.
+/// Returns an incompressible value large enough to be written by the background WAL thread.
 fn long_value(number: u64) -> Vec<u8> {
     let mut value = vec![0; 150 << 10];
     StdRng::seed_from_u64(number).fill_bytes(&mut value);
@@ -71,8 +71,8 @@ fn has_log_thread(pid: u32) -> bool {
 }
 
 #[test]
-fn nor_does_one_while_long_writes_go_on() {
-    let _watchdog = Watchdog::minutes(5, "nor_does_one_while_long_writes_go_on");
+fn killing_all_during_large_writes_preserves_writes() {
+    let _watchdog = Watchdog::minutes(5, "killing_all_during_large_writes_preserves_writes");
     let mut cluster = Cluster::start(SMALL);
     let acknowledged: [AtomicU64; 9] = Default::default();
     let write = |mut wire: Wire, key: u8, acknowledged: &AtomicU64| {
@@ -108,8 +108,8 @@ fn nor_does_one_while_long_writes_go_on() {
 }
 
 #[test]
-fn replicas_are_restarted_one_after_the_other_in_order() {
-    let test = "replicas_are_restarted_one_after_the_other_in_order";
+fn rolling_restart_preserves_writes() {
+    let test = "rolling_restart_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, CLIENTS, seed(test));
@@ -127,8 +127,8 @@ fn replicas_are_restarted_one_after_the_other_in_order() {
 }
 
 #[test]
-fn kills_during_a_start_lose_nothing() {
-    let test = "kills_during_a_start_lose_nothing";
+fn kills_during_startup_preserve_writes() {
+    let test = "kills_during_startup_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, CLIENTS, seed(test));

@@ -1,4 +1,4 @@
-//! Client libraries through a failover: they see errors, connect again, and go on.
+//! Client libraries during a failover: they see errors, reconnect and continue.
 
 use crate::SMALL;
 use redis::{Commands, RedisResult};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks one replica after the other until one answers.
+/// Tries the replicas in turn until one answers.
 fn retry<T>(cluster: &[redis::Client], ask: impl Fn(&mut redis::Connection) -> RedisResult<T>) -> T {
     let began = Instant::now();
     for client in cluster.iter().cycle() {
@@ -24,12 +24,12 @@ fn retry<T>(cluster: &[redis::Client], ask: impl Fn(&mut redis::Connection) -> R
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    unreachable!("the replicas are tried again and again")
+    unreachable!("the cycle never ends")
 }
 
 #[test]
-fn the_redis_crate_goes_on_after_a_failover() {
-    let _watchdog = Watchdog::minutes(5, "the_redis_crate_goes_on_after_a_failover");
+fn redis_crate_survives_failover() {
+    let _watchdog = Watchdog::minutes(5, "redis_crate_survives_failover");
     let mut cluster = Cluster::start(SMALL);
     let addresses = cluster.addresses();
     let open = |query: &str| {
@@ -38,12 +38,12 @@ fn the_redis_crate_goes_on_after_a_failover() {
     };
     for (round, clients) in [open(""), open("?protocol=resp3")].iter().enumerate() {
         let leader = cluster.leader();
-        // A connection that was there before.
+        // Open a connection to a follower before the failover.
         let mut connection = clients[leader % 3].get_connection().unwrap();
         let () = connection.set("before", round).unwrap();
         cluster.kill9(leader);
         let () = retry(clients, |connection| connection.set("k", round));
-        // One to another replica has held, and at most heard of a missing majority.
+        // That connection stays open, and at worst gets errors while there is no quorum.
         let began = Instant::now();
         while let Err(error) = connection.get::<_, usize>("k") {
             assert!(began.elapsed() < PATIENCE, "{error}");
@@ -61,8 +61,8 @@ fn the_redis_crate_goes_on_after_a_failover() {
 }
 
 #[test]
-fn many_tasks_of_the_redis_crate_go_on_after_a_failover() {
-    let _watchdog = Watchdog::minutes(5, "many_tasks_of_the_redis_crate_go_on_after_a_failover");
+fn async_redis_crate_survives_failover() {
+    let _watchdog = Watchdog::minutes(5, "async_redis_crate_survives_failover");
     let mut cluster = Cluster::start(SMALL);
     let leader = cluster.leader();
     let open = |replica| redis::Client::open(format!("redis://{}/", cluster.addresses().client(replica))).unwrap();
@@ -76,7 +76,7 @@ fn many_tasks_of_the_redis_crate_go_on_after_a_failover() {
             let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
             tasks.push(tokio::spawn(async move {
                 for round in 0..40_i64 {
-                    // Neither of these replicas goes away, and a new leader is there before the wait is over.
+                    // These replicas stay up, and a new leader is elected before the request times out.
                     let () = redis::AsyncCommands::set(&mut connection, format!("task:{task}"), round).await.unwrap();
                     let key = format!("task:{task}");
                     let own: i64 = redis::AsyncCommands::get(&mut connection, key).await.unwrap();
@@ -95,7 +95,7 @@ fn many_tasks_of_the_redis_crate_go_on_after_a_failover() {
     cluster.finish();
 }
 
-/// What redis-py is to do: it prints `go` when the leader may be killed, and `done` at the end.
+/// The redis-py script. It prints `go` when the leader may be killed, and `done` at the end.
 const PYTHON: &str = r#"
 import sys, time, redis
 from redis.retry import Retry
@@ -105,7 +105,7 @@ retry = lambda: Retry(ConstantBackoff(0.1), 20)
 errors = [redis.ConnectionError, redis.TimeoutError, redis.ResponseError]
 dbs = [redis.Redis(host=host, port=int(port), retry=retry(), retry_on_error=errors) for host, port in hosts]
 def patiently(do, *arguments):
-    # Version 4 does not try again itself where nobody listens.
+    # Version 4 does not retry a refused connection.
     for attempt in range(100):
         try:
             return do(*arguments)
@@ -126,8 +126,8 @@ print("done", flush=True)
 "#;
 
 #[test]
-fn redis_py_goes_on_after_a_failover() {
-    let _watchdog = Watchdog::minutes(5, "redis_py_goes_on_after_a_failover");
+fn redis_py_survives_failover() {
+    let _watchdog = Watchdog::minutes(5, "redis_py_survives_failover");
     let Some(python) = tools::python_with("redis") else { return };
     let mut cluster = Cluster::start(SMALL);
     let mut child = Command::new(python)

@@ -1,4 +1,4 @@
-//! Load: many clients at all replicas, while something goes wrong.
+//! A checked workload: many clients on all replicas, running while a test injects a fault.
 
 use crate::client::Client;
 use crate::counter::{self, Counter};
@@ -6,24 +6,24 @@ use skink_tests::Cluster;
 use skink_tests::cluster::{REPLICAS, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Clients of all replicas.
+/// The clients of all replicas.
 pub struct Load {
     clients: Vec<Client>,
     counter: Counter,
 }
 
-/// How far the clients of each replica have got.
+/// The number of acknowledged writes per replica.
 pub struct Progress {
     acknowledged: [AtomicU64; 3],
 }
 
 impl Progress {
-    /// Writes that a replica has acknowledged.
+    /// Returns the number of writes that `replica` has acknowledged.
     pub fn of(&self, replica: usize) -> u64 {
         self.acknowledged[replica - 1].load(Ordering::Relaxed)
     }
 
-    /// Waits until each of these replicas has acknowledged so many more writes.
+    /// Waits until each of `replicas` has acknowledged `more` further writes.
     pub fn wait_for(&self, replicas: &[usize], more: u64) {
         for (replica, before) in replicas.iter().map(|replica| (*replica, self.of(*replica))).collect::<Vec<_>>() {
             let is_there = || self.of(replica) >= before + more;
@@ -34,7 +34,7 @@ impl Progress {
     }
 }
 
-/// Ends the clients, also when the test fails.
+/// Stops the clients on drop, even if the test panics.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -44,7 +44,7 @@ impl Drop for Stop<'_> {
 }
 
 impl Load {
-    /// So many clients for each replica.
+    /// Creates `clients` clients for each replica.
     pub fn new(cluster: &Cluster, clients: usize, seed: u64) -> Load {
         let client = |number: usize| {
             let replica = REPLICAS[number % REPLICAS.len()];
@@ -53,7 +53,7 @@ impl Load {
         Load { clients: (0..clients * REPLICAS.len()).map(client).collect(), counter: Counter::default() }
     }
 
-    /// Runs the clients while something happens.
+    /// Runs the clients until `something` returns.
     pub fn during<T>(&mut self, something: impl FnOnce(&Progress) -> T) -> T {
         let (counter, must_stop) = (&self.counter, AtomicBool::new(false));
         let progress = Progress { acknowledged: Default::default() };
@@ -68,9 +68,9 @@ impl Load {
         })
     }
 
-    /// Checks that all replicas have what was acknowledged.
+    /// Checks that every replica has every acknowledged write.
     pub fn check(&mut self, cluster: &Cluster) {
-        // Whoever asks right after a failure may be told that there is no majority yet.
+        // Right after a failure, a replica may still report that it has no quorum.
         for replica in REPLICAS {
             let answer = || cluster.wire(replica).say("GET none");
             wait_until(&format!("replica {replica} to answer"), || answer() == "$-1\\r\\n", answer);

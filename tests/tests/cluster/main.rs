@@ -1,5 +1,5 @@
-//! Three replicas as real processes: killed, paused, cut off, with disks that are lost, full or damaged, and clients at
-//! all of them that remember what they were told.
+//! Tests of three real replica processes under kills, pauses, partitions, and lost, full or corrupt disks. Clients on
+//! every replica check their acknowledged writes.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 mod amplifying;
@@ -28,6 +28,6 @@ mod restored;
 mod schedulers;
 mod stalls;
 
-/// Few and small files.
+/// Options for a data directory with few, small files.
 const SMALL: &[&str] =
     &["--segments", "8", "--log-file-mb", "2", "--max-value-mb", "1", "--checkpoint-seconds", "3600"];

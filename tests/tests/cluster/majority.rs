@@ -1,4 +1,4 @@
-//! One replica without the others: it says so in time, gives no wrong answer, and goes on by itself when one is back.
+//! Quorum loss. A lone replica refuses requests promptly, never replies incorrectly, and resumes when a peer returns.
 
 use crate::SMALL;
 use crate::client::is_refused;
@@ -12,15 +12,15 @@ fn options() -> Vec<&'static str> {
 }
 
 #[test]
-fn a_replica_alone_refuses_and_goes_on_when_one_is_back() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_alone_refuses_and_goes_on_when_one_is_back");
+fn lone_replica_refuses_until_quorum_returns() {
+    let _watchdog = Watchdog::minutes(5, "lone_replica_refuses_until_quorum_returns");
     let mut cluster = Cluster::start(&options());
     for round in 0..3 {
-        // The leader is left, or a follower is.
+        // The surviving replica is either the leader or a follower.
         let alone = if round == 1 { cluster.leader() } else { cluster.follower() };
         let gone = others(alone);
         assert_eq!(cluster.wire(gone[0]).insist_on(&format!("SET k {round}")), "+OK\\r\\n");
-        // It has it before the others go, for the stale read.
+        // Make sure that the survivor has the value, for the stale read below.
         assert_eq!(cluster.wire(alone).insist_on("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         gone.iter().for_each(|replica| cluster.kill9(*replica));
         let mut wire = cluster.wire(alone);
@@ -39,21 +39,21 @@ fn a_replica_alone_refuses_and_goes_on_when_one_is_back() {
         let replies: Vec<String> = (0..4).map(|_| wire.reply().escape_ascii().to_string()).collect();
         assert!(replies[3].starts_with("-CLUSTERDOWN "), "{replies:?}");
         assert!(wire.say("WATCH k").starts_with("-CLUSTERDOWN "));
-        // What it has, for those who say that they take that.
+        // Clients that opt in to stale reads get the local state.
         assert_eq!(wire.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
         assert_eq!(wire.say("GET k"), format!("$1\\r\\n{round}\\r\\n"));
         assert_eq!(wire.say("MGET k none"), format!("*2\\r\\n$1\\r\\n{round}\\r\\n$-1\\r\\n"));
         assert!(wire.say("KEYS *").starts_with("*"));
-        assert!(wire.say("INCR n").starts_with("-CLUSTERDOWN "), "a write is none of them");
+        assert!(wire.say("INCR n").starts_with("-CLUSTERDOWN "), "writes still need a quorum");
         assert_eq!(wire.say("CLIENT STALE-READS OFF"), "+OK\\r\\n");
         assert!(wire.say("GET k").starts_with("-CLUSTERDOWN "));
         cluster.wait_for_info(alone, "replica_state", |state| state == "no majority");
         assert_eq!(wire.say("PING"), "+PONG\\r\\n");
-        // By itself, on the same connection.
+        // Service resumes automatically, on the same connection.
         cluster.restart(gone[round % 2]);
         let write = || cluster.wire(alone).say("SET back 1");
         wait_until("writes to be taken again", || write() == "+OK\\r\\n", write);
-        // The write that was in doubt came first, or never will.
+        // The in-doubt write took effect before this one, or never will.
         let seen = wire.insist_on("GET k");
         assert!([format!("$1\\r\\n{round}\\r\\n"), "$3\\r\\nnew\\r\\n".to_string()].contains(&seen), "{seen}");
         cluster.restart(gone[1 - round % 2]);
@@ -64,8 +64,8 @@ fn a_replica_alone_refuses_and_goes_on_when_one_is_back() {
 }
 
 #[test]
-fn a_lost_majority_under_load_loses_nothing() {
-    let test = "a_lost_majority_under_load_loses_nothing";
+fn quorum_loss_under_load_preserves_writes() {
+    let test = "quorum_loss_under_load_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let mut cluster = Cluster::start(&options());
     let mut load = Load::new(&cluster, 4, seed(test));
@@ -76,7 +76,7 @@ fn a_lost_majority_under_load_loses_nothing() {
             gone.iter().for_each(|replica| cluster.kill9(*replica));
             cluster.wait_for_info(alone, "replica_state", |state| state == "no majority");
         });
-        // Its clients have counted what was acknowledged before, and begin again.
+        // Start a new run, so that the counts exclude earlier acknowledgements.
         load.during(|progress| {
             std::thread::sleep(std::time::Duration::from_millis(300));
             assert_eq!(progress.of(alone), 0, "writes were acknowledged without a majority");
@@ -91,8 +91,8 @@ fn a_lost_majority_under_load_loses_nothing() {
 }
 
 #[test]
-fn a_transaction_whose_watch_was_refused_is_not_executed() {
-    let _watchdog = Watchdog::minutes(5, "a_transaction_whose_watch_was_refused_is_not_executed");
+fn exec_aborts_after_refused_watch() {
+    let _watchdog = Watchdog::minutes(5, "exec_aborts_after_refused_watch");
     let mut cluster = Cluster::start(&options());
     cluster.leader();
     [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
@@ -105,7 +105,7 @@ fn a_transaction_whose_watch_was_refused_is_not_executed() {
     wait_until("a write", || set() == "+OK\\r\\n", set);
     let exec = |wire: &mut Wire| ["MULTI", "SET k own", "EXEC"].map(|words| wire.say(words))[2].clone();
     assert!(exec(&mut wire).starts_with("-EXECABORT "));
-    // Its next user counts on no WATCH, or on its own: libraries try again where that is lost.
+    // A pooled connection's next user relies on no WATCH, or on its own. Libraries retry when a watch fails.
     pooled.send(&request(&[b"STATEMENT", b"BEGIN; UPSERT 'other' = 'v'; COMMIT"]));
     assert_eq!(pooled.reply(), b"*1\r\n+OK\r\n");
     assert_eq!(pooled.say("WATCH other"), "+OK\\r\\n");
@@ -117,10 +117,10 @@ fn a_transaction_whose_watch_was_refused_is_not_executed() {
     cluster.finish();
 }
 
-/// `EXEC` vouches for nothing that is older than its `WATCH`.
+/// `EXEC` only detects changes after its `WATCH`, so it cannot protect a stale read.
 #[test]
-fn no_read_is_stale_while_keys_are_watched() {
-    let _watchdog = Watchdog::minutes(5, "no_read_is_stale_while_keys_are_watched");
+fn watch_disables_stale_reads() {
+    let _watchdog = Watchdog::minutes(5, "watch_disables_stale_reads");
     let mut cluster = Cluster::start(&options());
     let mut wire = cluster.wire(1);
     let is_done = |wire: &mut Wire, words: &str| wire.say(words) == "+OK\\r\\n";
@@ -142,14 +142,14 @@ fn no_read_is_stale_while_keys_are_watched() {
 }
 
 #[test]
-fn who_waits_for_a_majority_is_told_when_the_replica_stops() {
-    let _watchdog = Watchdog::minutes(5, "who_waits_for_a_majority_is_told_when_the_replica_stops");
+fn shutdown_fails_requests_waiting_for_quorum() {
+    let _watchdog = Watchdog::minutes(5, "shutdown_fails_requests_waiting_for_quorum");
     let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "600000"]].concat());
     assert_eq!(cluster.wire(1).say("SET k v"), "+OK\\r\\n");
     [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
     let mut wires = ["GET k", "DBSIZE", "SET k w", "CHECKPOINT"].map(|words| {
         let mut wire = cluster.wire(1);
-        // Both are read at once: the second has begun when the first is answered.
+        // The server reads both at once, so the second has started by the time the first is answered.
         wire.send(&pipeline(&["PING", words]));
         assert_eq!(wire.reply(), b"+PONG\r\n");
         (words, wire)

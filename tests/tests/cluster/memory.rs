@@ -1,5 +1,5 @@
-//! Clients that ask a replica for much and read nothing: it holds little for them, also while it comes back, when it has to
-//! execute reads where it tells that they may be. And clients that write more than is ordered.
+//! Bounded memory for clients that request much and read nothing, even during recovery, when the replica must execute
+//! each read as soon as it is allowed. Also covers clients that write faster than the cluster orders.
 
 use crate::SMALL;
 use skink_tests::cluster::others;
@@ -9,20 +9,20 @@ use std::io::Write;
 use std::net::Shutdown;
 use std::time::Duration;
 
-/// What one connection may cost at most, with all that it can make the server hold at the same time.
+/// Upper bound on the server memory that one connection can pin, in bytes.
 const MOST: u64 = 300 << 20;
-/// Bytes of the long value.
+/// Length of the large value, in bytes.
 const LONG: usize = 1 << 20;
-/// Batches that a replica misses.
+/// Number of batches that a replica misses.
 const MISSED: usize = 2500;
 
-/// Sends from a thread, as much as the server takes, while the memory is looked at; nothing is read.
+/// Sends `bytes` from a thread without reading any reply, and checks that the server's memory stays bounded.
 fn flood(server: &Server, bytes: &[u8]) {
     let before = server.anonymous_memory();
     let wire = server.wire();
     let mut sender = wire.stream().try_clone().unwrap();
     std::thread::scope(|scope| {
-        // It ends when the connection is shut down.
+        // The thread ends when the connection is shut down.
         scope.spawn(move || drop(sender.write_all(bytes)));
         let mut most = before;
         for _ in 0..100 {
@@ -37,12 +37,13 @@ fn flood(server: &Server, bytes: &[u8]) {
     });
 }
 
-/// A cluster whose replicas get what they missed from others, during which the state is ahead of what is executed in order.
+/// Starts a cluster that recovers by hand-off, during which the state is ahead of in-order execution.
 fn cluster() -> Cluster {
     Cluster::start(&[SMALL, &["--recovery", "handoff"]].concat())
 }
 
-/// Replica `late` misses so much that it comes for some tenths of a second; at the end of it, the key `last` is written.
+/// Restarts replica `late` after it has missed enough to recover for a few hundred ms. The last missed write sets
+/// `last`.
 fn miss(cluster: &mut Cluster, late: usize) {
     cluster.kill9(late);
     let mut wire = cluster.wire(others(late)[0]);
@@ -63,8 +64,8 @@ fn write_long(wire: &mut Wire) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_that_never_reads_costs_a_replica_little() {
-    let _watchdog = Watchdog::minutes(5, "a_client_that_never_reads_costs_a_replica_little");
+fn non_reading_client_uses_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "non_reading_client_uses_bounded_memory");
     let mut cluster = cluster();
     write_long(&mut cluster.wire(1));
     let late = cluster.follower();
@@ -81,8 +82,8 @@ fn a_client_that_never_reads_costs_a_replica_little() {
 }
 
 #[test]
-fn replies_that_there_is_no_room_for_come_later_and_in_order() {
-    let _watchdog = Watchdog::minutes(5, "replies_that_there_is_no_room_for_come_later_and_in_order");
+fn deferred_replies_arrive_in_order() {
+    let _watchdog = Watchdog::minutes(5, "deferred_replies_arrive_in_order");
     let mut cluster = cluster();
     let long = write_long(&mut cluster.wire(1));
     let late = cluster.follower();
@@ -107,8 +108,8 @@ fn replies_that_there_is_no_room_for_come_later_and_in_order() {
 }
 
 #[test]
-fn writes_that_nobody_orders_wait_in_their_sockets_and_are_executed_afterwards() {
-    let _watchdog = Watchdog::minutes(5, "writes_that_nobody_orders_wait_in_their_sockets");
+fn unordered_writes_apply_backpressure() {
+    let _watchdog = Watchdog::minutes(5, "unordered_writes_apply_backpressure");
     let cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "240000"]].concat());
     let left = cluster.follower();
     let before = cluster.server(left).anonymous_memory();
@@ -116,11 +117,11 @@ fn writes_that_nobody_orders_wait_in_their_sockets_and_are_executed_afterwards()
     let write = request(&[b"SET", b"long", &[b'.'; 100_000]]);
     let mut wires: Vec<(Wire, usize)> = (0..4).map(|_| (cluster.wire(left), 0)).collect();
     for (wire, sent) in &mut wires {
-        // A replica that is only slow ends this early, which fails nothing.
+        // A merely slow replica ends this loop early, which is harmless.
         wire.stream().set_write_timeout(Some(Duration::from_millis(300))).unwrap();
         while let Ok(taken) = wire.stream().write(&write[*sent % write.len()..]) {
             *sent += taken;
-            assert!((*sent as u64) < MOST / 4, "it takes whatever is sent");
+            assert!((*sent as u64) < MOST / 4, "the replica applies no backpressure");
         }
     }
     assert!(cluster.server(left).anonymous_memory() < before + MOST);
@@ -134,19 +135,19 @@ fn writes_that_nobody_orders_wait_in_their_sockets_and_are_executed_afterwards()
 }
 
 #[test]
-fn stale_reads_whose_replies_had_no_room_need_no_majority_either() {
-    let _watchdog = Watchdog::minutes(5, "stale_reads_whose_replies_had_no_room_need_no_majority_either");
+fn deferred_stale_reads_need_no_quorum() {
+    let _watchdog = Watchdog::minutes(5, "deferred_stale_reads_need_no_quorum");
     let mut cluster = Cluster::start(&[SMALL, &["--workers", "2", "--request-timeout-ms", "700"]].concat());
     let left = cluster.follower();
     let mut wire = cluster.wire(left);
     let long = write_long(&mut wire);
     assert_eq!(wire.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
     others(left).into_iter().for_each(|other| cluster.kill9(other));
-    // A refusal is waited for, so that the reads behind it wait, too.
+    // The first read waits until it is refused, so the stale reads queue behind it.
     wire.send(&pipeline(&["CLIENT STALE-READS OFF", "GET long", "CLIENT STALE-READS ON"]));
     wire.send(&pipeline(&["MGET long none"]).repeat(300));
     assert_eq!([wire.reply()[0], wire.reply()[0], wire.reply()[0]], *b"+-+");
-    // So that replies pile up. Where they don't, less is tested.
+    // Let the replies pile up. If they do not, the test is weaker but still passes.
     std::thread::sleep(Duration::from_millis(500));
     for number in 0..300 {
         let reply = wire.reply();

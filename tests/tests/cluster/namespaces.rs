@@ -1,5 +1,5 @@
-//! Replicas on a network of their own, in namespaces of the system, whose links go down: nobody hears of it as of a connection
-//! that is closed, and what was sent meanwhile is sent again later and later.
+//! Replicas in network namespaces whose links go down. Unlike a closed connection, this is silent, and TCP retransmits
+//! with increasing back-off.
 
 use crate::SMALL;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,16 +16,16 @@ fn ip(line: &str) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(format!("ip {line}: {}", said.trim())) }
 }
 
-/// A namespace for each replica, and number 0 with a bridge between them. They go with this value.
+/// One namespace per replica, and namespace 0 with a bridge between them. They are deleted on drop.
 struct Namespaces {
     name: String,
 }
 
 impl Namespaces {
-    /// Those of one test; `None` where there can be none, and the test passes by.
+    /// Creates the namespaces for `test`, or reports it as skipped and returns `None`.
     fn of_test(test: &str) -> Option<Namespaces> {
         let made = Namespaces::new(test);
-        made.inspect_err(|why| tools::forbidden(&format!("there can be no network namespaces here: {why}"))).ok()
+        made.inspect_err(|why| tools::forbidden(&format!("cannot create network namespaces: {why}"))).ok()
     }
 
     fn new(test: &str) -> Result<Namespaces, String> {
@@ -43,7 +43,7 @@ impl Namespaces {
             ip(&format!("-n {own} link set net up"))?;
             ip(&format!("-n {hub} link set to{replica} master bridge up"))?;
         }
-        // In a container that may be forbidden where all of the above is not.
+        // A container may forbid this even if it allows all of the above.
         ip(&format!("netns exec {hub} true"))?;
         Ok(made)
     }
@@ -52,12 +52,12 @@ impl Namespaces {
         format!("{}-{replica}", self.name)
     }
 
-    /// Takes a replica's cable out, or puts it in again.
+    /// Sets a replica's link `up` or `down`.
     fn set_link(&self, replica: usize, state: &str) {
         ip(&format!("-n {} link set to{replica} {state}", self.of(0))).unwrap();
     }
 
-    /// A program in a replica's namespace.
+    /// Returns a command prefix that runs a program in a replica's namespace.
     fn command(&self, replica: usize) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.of(replica)]).stdin(Stdio::null());
@@ -73,7 +73,7 @@ impl Drop for Namespaces {
     }
 }
 
-/// Three replicas there, which end with this value.
+/// Three replicas in the namespaces, which are killed on drop.
 struct Replicas {
     processes: Vec<Child>,
     namespaces: Namespaces,
@@ -102,7 +102,7 @@ impl Replicas {
         std::fs::read_to_string(self.folder.path().join(format!("data-{replica}.log"))).unwrap()
     }
 
-    /// What a replica answers.
+    /// Sends a command to a replica with redis-cli, and returns the reply.
     fn say(&self, replica: usize, words: &str) -> String {
         let mut command = self.namespaces.command(replica);
         let output = command.args(["redis-cli", "-p", "7379"]).args(words.split(' ')).output().unwrap();
@@ -114,7 +114,7 @@ impl Replicas {
         wait_until(words, is_so, || format!("{}; its log:\n{}", self.say(replica, words), self.log(replica)));
     }
 
-    /// Who leads, as a replica sees it.
+    /// Returns the leader according to `replica`.
     fn leader(&self, replica: usize) -> usize {
         let seen =
             || self.say(replica, "INFO all").lines().find_map(|line| line.strip_prefix("leader_id:")?.parse().ok());
@@ -132,8 +132,8 @@ impl Drop for Replicas {
 }
 
 #[test]
-fn links_that_go_down_are_noticed_and_nothing_old_is_read() {
-    let _watchdog = Watchdog::minutes(5, "links_that_go_down_are_noticed_and_nothing_old_is_read");
+fn link_failure_causes_no_stale_reads() {
+    let _watchdog = Watchdog::minutes(5, "link_failure_causes_no_stale_reads");
     if !tools::is_there("redis-cli") {
         return;
     }
@@ -141,7 +141,7 @@ fn links_that_go_down_are_noticed_and_nothing_old_is_read() {
     let mut replicas = Replicas::start(namespaces);
     replicas.wait_for(1, "SET k 0", "OK");
     for round in 1..=4 {
-        // The leader every second time.
+        // Disconnect the leader in every second round.
         let leader = replicas.leader(1 + round % 3);
         let away = if round % 2 == 0 { leader } else { leader % 3 + 1 };
         replicas.wait_for(away, "GET k", &(round - 1).to_string());
@@ -162,8 +162,8 @@ fn links_that_go_down_are_noticed_and_nothing_old_is_read() {
 }
 
 #[test]
-fn clients_of_other_machines_need_a_password_and_tls() {
-    let _watchdog = Watchdog::minutes(5, "clients_of_other_machines_need_a_password_and_tls");
+fn remote_clients_need_password_and_tls() {
+    let _watchdog = Watchdog::minutes(5, "remote_clients_need_password_and_tls");
     let Some(namespaces) = Namespaces::of_test("clients") else { return };
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
@@ -188,8 +188,8 @@ fn clients_of_other_machines_need_a_password_and_tls() {
     let access = ["--password-file", &passwords, "--tls-ca", &both];
     wait_until("an answer in TLS", || say(2, &access) == "1\n", || say(2, &access));
     let refused = say(2, &access[..2]);
-    assert!(refused.contains("ERR this server takes clients of other machines with TLS alone"), "{refused}");
-    assert_eq!(say(1, &access[..2]), "2\n", "the machine's own address is no other machine's");
+    assert!(refused.contains("ERR this server requires TLS for remote clients"), "{refused}");
+    assert_eq!(say(1, &access[..2]), "2\n", "the machine's own address counts as local");
     let unknown = say(2, &access[2..]);
     assert!(unknown.contains("10.0.0.1:7379 needs a password"), "{unknown}");
     let _ = server.kill().and_then(|()| server.wait());

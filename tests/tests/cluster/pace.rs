@@ -1,22 +1,22 @@
-//! How many commands go together in a cluster: those of one client alone, and those of many that come at the same time.
+//! Batching and group commit in a cluster, with one client and with many concurrent clients.
 
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, wait_until};
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog, Wire};
 
-/// Clients of each replica at the same time.
+/// Concurrent clients per replica.
 const CLIENTS: usize = 64;
-/// How often each of them sends something.
+/// Number of writes per client.
 const ROUNDS: usize = 20;
 
-/// Commands, batches and log writes of a replica since its start.
+/// Returns a replica's numbers of commands, batches and WAL writes since it started.
 fn counts(cluster: &Cluster, replica: usize) -> [u64; 3] {
     let count = |field: &str| cluster.info(replica, field).unwrap().parse::<u64>().unwrap();
     ["ordered_commands", "ordered_batches", "log_writes"].map(count)
 }
 
-/// What a replica has executed and written, once it has executed so many more commands.
+/// Waits until a replica has executed `commands` more commands, and returns the increase of its counts over `before`.
 fn more(cluster: &Cluster, replica: usize, before: [u64; 3], commands: u64) -> [u64; 3] {
     let now = || {
         let after = counts(cluster, replica);
@@ -28,8 +28,8 @@ fn more(cluster: &Cluster, replica: usize, before: [u64; 3], commands: u64) -> [
 }
 
 #[test]
-fn commands_go_alone_where_one_client_sends_them_and_together_where_many_do() {
-    let _watchdog = Watchdog::minutes(5, "commands_go_alone_where_one_client_sends_them_and_together_where_many_do");
+fn only_concurrent_commands_are_batched() {
+    let _watchdog = Watchdog::minutes(5, "only_concurrent_commands_are_batched");
     let cluster = Cluster::start(&[SMALL, &["--io-threads", "2"]].concat());
     for replica in REPLICAS {
         let before = REPLICAS.map(|replica| counts(&cluster, replica));

@@ -1,4 +1,4 @@
-//! Replicas that stand still for a while and go on as if nothing had happened, as a virtual machine does that is moved.
+//! Replicas that are suspended and then resume, like a virtual machine during migration.
 
 use crate::SMALL;
 use crate::client::is_refused;
@@ -9,8 +9,8 @@ use skink_tests::{Cluster, Watchdog, seed};
 use std::time::Duration;
 
 #[test]
-fn a_leader_that_was_paused_gives_no_stale_answer() {
-    let _watchdog = Watchdog::minutes(5, "a_leader_that_was_paused_gives_no_stale_answer");
+fn paused_leader_gives_no_stale_reply() {
+    let _watchdog = Watchdog::minutes(5, "paused_leader_gives_no_stale_reply");
     let cluster = Cluster::start(SMALL);
     for round in 0..4 {
         let leader = cluster.leader();
@@ -19,7 +19,7 @@ fn a_leader_that_was_paused_gives_no_stale_answer() {
         let mut asked_before = cluster.wire(leader);
         let mut asked_meanwhile = cluster.wire(leader);
         assert_eq!(asked_meanwhile.say("PING"), "+PONG\\r\\n");
-        // It was asked, and has perhaps not answered.
+        // This request may still be unanswered when the pause begins.
         asked_before.send(&request(&[b"GET", b"k"]));
         cluster.server(leader).pause();
         cluster.leader_of(&others);
@@ -41,10 +41,10 @@ fn a_leader_that_was_paused_gives_no_stale_answer() {
     cluster.finish();
 }
 
-/// It has to get a checkpoint first: whoever led without one would hold up everybody.
+/// The replica needs a checkpoint first, and would block all clients if it led without one.
 #[test]
-fn a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back() {
-    let test = "a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back";
+fn paused_leader_needing_checkpoint_stays_follower() {
+    let test = "paused_leader_needing_checkpoint_stays_follower";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "2", "--recovery", "speedy"]].concat());
     for _ in 0..3 {
@@ -53,9 +53,9 @@ fn a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back()
         let mut asked = cluster.wire(paused);
         assert_eq!(asked.say("PING"), "+PONG\\r\\n");
         cluster.server(paused).pause();
-        // What it finds when it goes on is the first that it does, as the leader that it was.
+        // On resuming, the replica handles these requests first, while it still believes that it is the leader.
         (0..50).for_each(|number| asked.send(&request(&[b"SET", format!("asked{number}").as_bytes(), b"v"])));
-        // Less is not taken for a standstill.
+        // A shorter pause does not count as a stall.
         std::thread::sleep(std::time::Duration::from_millis(600));
         let leader = cluster.leader_of(&others);
         let mut writer = cluster.wire(leader);
@@ -65,25 +65,25 @@ fn a_leader_that_was_paused_until_it_lacks_the_log_does_not_take_the_lead_back()
         }
         others.iter().for_each(|other| assert_eq!(cluster.wire(*other).say("CHECKPOINT"), "+OK\\r\\n"));
         cluster.server(paused).resume();
-        // Nobody is refused while it comes back.
+        // No write is refused while the replica recovers.
         while cluster.info(paused, "replica_state").as_deref() != Some("serving")
             || cluster.info(paused, "replica_lag").as_deref() != Some("0")
         {
             assert_eq!(writer.say("SET k v"), "+OK\\r\\n");
         }
-        // On a busy machine it may be the other one by now.
+        // On a busy machine, the third replica may be the leader by now.
         assert!(others.contains(&cluster.leader()), "replica {paused} leads again");
     }
     cluster.finish();
 }
 
 #[test]
-fn pauses_under_load_hold_up_the_paused_replica_alone() {
-    let test = "pauses_under_load_hold_up_the_paused_replica_alone";
+fn pause_delays_only_paused_replica() {
+    let test = "pause_delays_only_paused_replica";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, 4, seed(test));
-    // Short and long, of the leader and of followers.
+    // Short and long pauses, of the leader and of followers.
     for (is_leader, pause) in [(true, 100), (true, 1000), (false, 1000), (true, 4000), (false, 4000)] {
         let paused = if is_leader { cluster.leader() } else { cluster.follower() };
         load.during(|progress| {
@@ -100,8 +100,8 @@ fn pauses_under_load_hold_up_the_paused_replica_alone() {
 }
 
 #[test]
-fn a_pause_of_all_is_no_more_than_a_pause() {
-    let test = "a_pause_of_all_is_no_more_than_a_pause";
+fn pausing_all_replicas_is_harmless() {
+    let test = "pausing_all_replicas_is_harmless";
     let _watchdog = Watchdog::minutes(5, test);
     let cluster = Cluster::start(SMALL);
     let mut load = Load::new(&cluster, 4, seed(test));

@@ -1,14 +1,13 @@
-//! A replica that missed much comes back, in each of the ways that there are, and answers what is right from the first
-//! moment.
+//! Recovery of a replica that missed many writes. In every mode, its replies must be correct from the start.
 
 use crate::SMALL;
 use skink_tests::cluster::{others, wait_until};
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog, Wire};
 
-/// Keys that are written.
+/// Number of keys.
 const KEYS: usize = 400;
-/// Rounds of writes that it misses.
+/// Number of write rounds. The recovering replica misses all but the first.
 const ROUNDS: usize = 6;
 
 fn write_round(wire: &mut Wire, round: usize) {
@@ -37,7 +36,7 @@ fn run(test: &'static str, mode: &'static str) {
     }
     cluster.restart(late);
     let mut wire = cluster.wire(late);
-    // From both ends, reads and writes, of which some depend on what was missed.
+    // Read keys from both ends of the range, then run writes, some of which depend on the missed commands.
     for key in (0..40).flat_map(|key| [key, KEYS - 1 - key]) {
         assert_eq!(wire.say(&format!("GET key/{key}")), format!("$1\\r\\n{ROUNDS}\\r\\n"));
     }
@@ -62,11 +61,11 @@ fn run(test: &'static str, mode: &'static str) {
     for time in ["first_answer_ms", "up_to_date_ms"] {
         assert!(row(&cluster, late, time).parse::<u64>().is_ok(), "{time}");
     }
-    let steps = ["it is known what the checkpoint does not have", "the first request since the start", "up to date"];
+    let steps = ["dependency log loaded", "first request answered", "up to date"];
     let of_mode = match mode {
-        "handoff" => Some("the state is handed over"),
+        "handoff" => Some("hand-off complete"),
         "on-demand" => None,
-        _ => Some("all segments are installed"),
+        _ => Some("all segments installed"),
     };
     for step in steps.into_iter().chain(of_mode) {
         let log = || cluster.server(late).log();
@@ -76,43 +75,43 @@ fn run(test: &'static str, mode: &'static str) {
 }
 
 #[test]
-fn on_demand_it_answers_what_is_right() {
-    run("on_demand_it_answers_what_is_right", "on-demand");
+fn on_demand_recovery_replies_correctly() {
+    run("on_demand_recovery_replies_correctly", "on-demand");
 }
 
 #[test]
-fn handed_the_state_it_answers_what_is_right() {
-    run("handed_the_state_it_answers_what_is_right", "handoff");
+fn handoff_recovery_replies_correctly() {
+    run("handoff_recovery_replies_correctly", "handoff");
 }
 
 #[test]
-fn speedily_it_answers_what_is_right() {
-    run("speedily_it_answers_what_is_right", "speedy");
+fn speedy_recovery_replies_correctly() {
+    run("speedy_recovery_replies_correctly", "speedy");
 }
 
 #[test]
-fn classically_it_answers_what_is_right() {
-    run("classically_it_answers_what_is_right", "classic");
+fn classic_recovery_replies_correctly() {
+    run("classic_recovery_replies_correctly", "classic");
 }
 
-/// Two of three come back, and the third one, which has all, is killed while it hands over its state to both: together they have
-/// everything, and neither can give it to the other one.
+/// Two replicas recover, and their donor is killed during both hand-offs. Together they have all the data, but neither
+/// can be a donor for the other.
 #[test]
-fn two_that_are_left_in_the_middle_of_a_hand_off_begin_again_by_themselves() {
-    let _watchdog = Watchdog::minutes(8, "two_that_are_left_in_the_middle_of_a_hand_off_begin_again_by_themselves");
+fn replicas_restart_after_losing_only_donor() {
+    let _watchdog = Watchdog::minutes(8, "replicas_restart_after_losing_only_donor");
     let mut cluster = Cluster::start(&[]);
-    // On a slow machine one of them may have everything before it comes to that.
+    // On a slow machine, one hand-off may finish before the donor is killed.
     let is_shown = (1..=5).any(|round| is_left_alone(&mut cluster, round));
-    assert!(is_shown, "in no round both were in need of the rest");
+    assert!(is_shown, "no round interrupted both hand-offs");
     cluster.finish();
 }
 
-/// Whether one of the two had to begin again.
+/// Runs one round, and returns whether either replica had to restart.
 fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
     cluster.leader();
     let value = round.to_string().repeat(64 << 10);
     let mut wire = cluster.wire(1);
-    // One after the other, so that each is a batch, and so much that it takes most of a second to hand it over.
+    // Write sequentially, so that each is a batch, and enough for the hand-off to take most of a second.
     (0..1100).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} {value}")), "+OK\\r\\n"));
     for replica in [2, 3] {
         cluster.kill9(replica);
@@ -124,7 +123,7 @@ fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
         wait_until("a hand-off", is_begun, || cluster.server(replica).log());
     }
     cluster.kill9(1);
-    // The replica may begin again between a question and its answer.
+    // The replica may restart between a request and its reply.
     let read = |key: usize| {
         let mut wire = Wire::try_connect(&cluster.addresses().client(2))?;
         wire.try_send(&request(&[b"GET", format!("key/{key}").as_bytes()]))?;
@@ -135,15 +134,15 @@ fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
         wait_until("a value", is_there, || cluster.server(2).log());
     }
     cluster.restart(1);
-    [2, 3].iter().any(|replica| cluster.server(*replica).log().contains("the replica starts again"))
+    [2, 3].iter().any(|replica| cluster.server(*replica).log().contains("replica restarting"))
 }
 
 #[test]
-fn a_transaction_that_reads_everything_waits_for_a_hand_off_alone() {
-    let _watchdog = Watchdog::minutes(8, "a_transaction_that_reads_everything_waits_for_a_hand_off_alone");
+fn full_scan_during_handoff_blocks_no_writes() {
+    let _watchdog = Watchdog::minutes(8, "full_scan_during_handoff_blocks_no_writes");
     let mut cluster = Cluster::start(&["--request-timeout-ms", "60000"]);
     let value = "v".repeat(64 << 10);
-    // On a slow machine all may be handed over before this thread gets to ask.
+    // On a slow machine, the hand-off may finish before this thread sends its request.
     let is_overtaken = (0..5).any(|_| {
         let late = cluster.follower();
         cluster.kill9(late);
@@ -162,13 +161,13 @@ fn a_transaction_that_reads_everything_waits_for_a_hand_off_alone() {
         assert_eq!(counter.reply(), b"*1\r\n:1100\r\n");
         waits
     });
-    assert!(is_overtaken, "writes were answered only after it");
+    assert!(is_overtaken, "the writes waited for the transaction");
     cluster.finish();
 }
 
 #[test]
-fn a_replica_that_was_replaced_is_handed_the_state() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_was_replaced_is_handed_the_state");
+fn replaced_replica_recovers_by_handoff() {
+    let _watchdog = Watchdog::minutes(5, "replaced_replica_recovers_by_handoff");
     let mut cluster = Cluster::start(SMALL);
     let (new, kept) = (3, 1);
     write_round(&mut cluster.wire(kept), 1);
@@ -180,7 +179,7 @@ fn a_replica_that_was_replaced_is_handed_the_state() {
     };
     change(format!("REPLICA REMOVE {new}"));
     let mut addition = Some(format!("REPLICA ADD {new} {}", cluster.addresses().peer(new)));
-    // It gets a checkpoint where the others don't know yet of each other that they have everything.
+    // The replica gets a checkpoint instead if its peers do not yet know that each other's state is complete.
     let is_handed = (0..5).any(|round| {
         if round > 0 {
             cluster.kill9(new);
@@ -202,8 +201,8 @@ fn a_replica_that_was_replaced_is_handed_the_state() {
 }
 
 #[test]
-fn what_a_replica_has_to_make_up_for_can_be_seen() {
-    let _watchdog = Watchdog::minutes(5, "what_a_replica_has_to_make_up_for_can_be_seen");
+fn recovery_backlog_is_observable() {
+    let _watchdog = Watchdog::minutes(5, "recovery_backlog_is_observable");
     let mut cluster = Cluster::start(&[SMALL, &["--recovery", "on-demand"]].concat());
     let late = cluster.follower();
     let checkpoint = cluster.checkpoint(late);
@@ -215,17 +214,17 @@ fn what_a_replica_has_to_make_up_for_can_be_seen() {
     let number = |name: &str| shown.text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok());
     assert_eq!(number("newest checkpoint"), Some(checkpoint as usize), "{}", shown.text);
     assert!(number("old batches") >= Some(KEYS + KEYS / 10), "{}", shown.text);
-    // Two keys may have one digest.
-    assert!((KEYS..=KEYS + KEYS / 10).contains(&number("keys, told apart by digests").unwrap()), "{}", shown.text);
+    // Two keys may have the same digest.
+    assert!((KEYS..=KEYS + KEYS / 10).contains(&number("distinct key digests").unwrap()), "{}", shown.text);
 
-    // A busy machine may let this thread look too late.
+    // On a busy machine, this thread may poll too late.
     assert!((0..5).any(|_| is_seen_catching_up(&mut cluster, late)), "{}", cluster.server(late).log());
     cluster.wait_for_info(late, "async_loading", |it| it == "0");
     assert_eq!(cluster.wire(late).say("GET key/0"), "$1\\r\\n1\\r\\n");
     cluster.finish();
 }
 
-/// A replica misses so much that it takes most of a second; whether `INFO` told of that while it answered.
+/// Makes a replica recover for most of a second. Returns whether `INFO` reported that while the replica was serving.
 fn is_seen_catching_up(cluster: &mut Cluster, late: usize) -> bool {
     if cluster.server_mut(late).is_alive() {
         cluster.kill9(late);

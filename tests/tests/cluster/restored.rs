@@ -1,4 +1,4 @@
-//! A cluster that begins with the state of a backup: that of another cluster, or of a server that was alone.
+//! Bootstrapping a cluster from the backup of another cluster or of a standalone server.
 
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, wait_until};
@@ -11,7 +11,7 @@ fn restore(backup: &Path, data: &Path, options: &[&str]) {
     assert_eq!(restored.code, Some(0), "{}", restored.text);
 }
 
-/// Writes keys of this name, takes a backup, and moves it to `backup`.
+/// Writes keys prefixed with `name`, takes a backup, and moves it to `backup`.
 fn fill(wire: &mut Wire, name: &str, backup: &Path) {
     for number in 0..500 {
         assert_eq!(wire.say(&format!("SET {name}:{number} {number}")), "+OK\\r\\n");
@@ -23,7 +23,7 @@ fn fill(wire: &mut Wire, name: &str, backup: &Path) {
     assert_eq!(wire.say(&format!("SET {name}:late 1")), "+OK\\r\\n");
 }
 
-/// A cluster of restored directories, with the keys of the backup and no others.
+/// Starts a cluster from restored directories, and checks that it has exactly the backup's keys.
 fn begin(backup: &Path, names: &[&str]) -> Cluster {
     let cluster = Cluster::start_on(SMALL, |folder, replica| {
         let data = folder.join(format!("restored-{replica}"));
@@ -41,21 +41,21 @@ fn begin(backup: &Path, names: &[&str]) -> Cluster {
 }
 
 #[test]
-fn from_one_server_to_a_cluster_and_to_another_one() {
-    let _watchdog = Watchdog::minutes(5, "from_one_server_to_a_cluster_and_to_another_one");
+fn backup_migrates_between_standalone_and_clusters() {
+    let _watchdog = Watchdog::minutes(5, "backup_migrates_between_standalone_and_clusters");
     let folder = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| folder.path().join(name));
     let server = Server::start(SMALL);
     fill(&mut server.wire(), "alone", &first);
     let mut cluster = begin(&first, &["alone"]);
-    // It lives as any other: it votes, loses disks, and starts again.
+    // The restored cluster handles elections, disk loss and restarts like any other.
     let lost = cluster.leader();
     cluster.kill9(lost);
     std::fs::remove_dir_all(cluster.server(lost).data()).unwrap();
     cluster.restart(lost);
     cluster.wait_for_info(lost, "replica_state", |state| state == "serving");
     let read = || cluster.wire(lost).say("GET alone:7");
-    wait_until("what was restored is there", || read() == "$1\\r\\n7\\r\\n", read);
+    wait_until("the restored data", || read() == "$1\\r\\n7\\r\\n", read);
     cluster.kill9_all();
     cluster.restart_all();
     fill(&mut cluster.wire(1), "together", &second);
@@ -65,8 +65,8 @@ fn from_one_server_to_a_cluster_and_to_another_one() {
 }
 
 #[test]
-fn a_cluster_that_is_restored_on_demand_serves_and_copies_meanwhile() {
-    let _watchdog = Watchdog::minutes(5, "a_cluster_that_is_restored_on_demand_serves_and_copies_meanwhile");
+fn on_demand_cluster_restore_serves_while_copying() {
+    let _watchdog = Watchdog::minutes(5, "on_demand_cluster_restore_serves_while_copying");
     let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup");
     fill(&mut Server::start(&["--segments", "256", "--max-value-mb", "1"]).wire(), "old", &backup);
@@ -82,7 +82,7 @@ fn a_cluster_that_is_restored_on_demand_serves_and_copies_meanwhile() {
             assert_eq!(cluster.wire(replica).say("INCR old:7"), format!(":{count}\\r\\n"), "at {replica}");
         }
     };
-    // Killed and stopped in the middle of it, or after it.
+    // Kill and stop replicas during the copy, or after it if the copy is fast.
     go_on(&cluster);
     cluster.kill9_all();
     cluster.restart_all();
@@ -101,15 +101,15 @@ fn a_cluster_that_is_restored_on_demand_serves_and_copies_meanwhile() {
 }
 
 #[test]
-fn what_is_not_one_state_is_no_cluster() {
-    let _watchdog = Watchdog::minutes(5, "what_is_not_one_state_is_no_cluster");
+fn modified_restore_cannot_join_cluster() {
+    let _watchdog = Watchdog::minutes(5, "modified_restore_cannot_join_cluster");
     let folder = tempfile::tempdir().unwrap();
     let (backup, data) = (folder.path().join("backup"), folder.path().join("data"));
     let server = Server::start(SMALL);
     fill(&mut server.wire(), "alone", &backup);
     restore(&backup, &data, &[]);
     let together = ["--replica", "1", "--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"];
-    // Whoever has used it alone has another state.
+    // Standalone use makes the directory diverge from the backup.
     let mut used = Server::on(&data, &[]);
     assert_eq!(used.wire().say("SET a b"), "+OK\\r\\n");
     used.stop();

@@ -1,5 +1,5 @@
-//! Replicas that execute by different schedulers, with different numbers of workers, have the same states, and show nothing
-//! that is done together in part.
+//! Replicas with different schedulers and worker counts reach the same state, and never expose part of an atomic
+//! command.
 
 use crate::SMALL;
 use crate::load::Load;
@@ -10,22 +10,22 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Clients of each replica.
+/// Clients per replica.
 const CLIENTS: usize = 4;
-/// Acknowledged writes after which something goes on as it should.
+/// Number of acknowledged writes that shows that a replica is making progress.
 const SOME: u64 = 100;
-/// Length of values that take a worker longer than it takes to wake one.
+/// A value length that takes longer to write than waking a worker does.
 const LONG: usize = 200_000;
-/// Keys that are written together.
+/// Number of keys that are written atomically.
 const TOGETHER: usize = 8;
-/// How often each of those that do so does.
+/// Number of atomic writes per writer.
 const ROUNDS: usize = 60;
 
 fn options(more: &[&'static str]) -> Vec<&'static str> {
     SMALL.iter().chain(more).copied().collect()
 }
 
-/// Writes of long values under few keys, many at a time.
+/// Pipelines large writes to a few keys.
 fn write_long_values(address: &str, round: usize) {
     let mut stream = TcpStream::connect(address).unwrap();
     let mut requests = Vec::new();
@@ -42,8 +42,8 @@ fn write_long_values(address: &str, round: usize) {
     assert_eq!(&replies[..], "+OK\r\n".repeat(32).as_bytes());
 }
 
-/// Writes some keys at once again and again and empties all now and then. Nobody may see only a part of that, outside of
-/// the order or in it.
+/// Repeatedly writes several keys atomically, and occasionally flushes all keys. Neither local nor ordered reads may
+/// see a partial result.
 fn write_and_read_together(mut wire: Wire, writer: usize) {
     let names: Vec<String> = (0..TOGETHER).map(|number| format!("together/{number}")).collect();
     let mget: Vec<&[u8]> = std::iter::once("MGET").chain(names.iter().map(String::as_str)).map(str::as_bytes).collect();
@@ -111,7 +111,7 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
     });
     load.check(&cluster);
     for replica in REPLICAS {
-        // One alone is the thread that orders.
+        // With one worker, the consensus thread executes the commands itself.
         let has_workers = !["0", "1"].contains(&expected[replica - 1].1);
         let parallel = cluster.info(replica, "parallel_batches").unwrap();
         assert_eq!(parallel != "0", has_workers, "{parallel} batches in parallel at replica {replica}");
@@ -120,36 +120,36 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
 }
 
 #[test]
-fn states_are_equal_where_all_schedulers_differ() {
+fn different_schedulers_give_equal_states() {
     let each: [&[&str]; 3] = [
         &["--scheduler", "table", "--workers", "3"],
         &["--scheduler", "bitmap", "--bitmap-bits", "3000", "--workers", "2"],
         &["--scheduler", "graph", "--workers", "4", "--pin-workers"],
     ];
     let expected = [("table", "3"), ("bitmap", "2"), ("graph", "4")];
-    run("states_are_equal_where_all_schedulers_differ", each, expected, 1);
+    run("different_schedulers_give_equal_states", each, expected, 1);
 }
 
 #[test]
-fn states_are_equal_with_workers_and_without() {
+fn different_worker_counts_give_equal_states() {
     let each: [&[&str]; 3] = [
         &["--scheduler", "sequential", "--workers", "2"],
         &["--workers", "0"],
         &["--scheduler", "table", "--workers", "1", "--recovery", "classic"],
     ];
     let expected = [("sequential", "2"), ("table", "0"), ("table", "1")];
-    run("states_are_equal_with_workers_and_without", each, expected, 3);
+    run("different_worker_counts_give_equal_states", each, expected, 3);
 }
 
-/// What one client writes in this order, another one that asks for the last key first does not find the other way round.
+/// One client writes `first` and then `last`. A client that reads `last` and then `first` must not see `first` behind.
 #[test]
-fn reads_behind_each_other_keep_the_order_of_writes_while_workers_execute() {
-    let name = "reads_behind_each_other_keep_the_order_of_writes_while_workers_execute";
+fn parallel_execution_preserves_write_order() {
+    let name = "parallel_execution_preserves_write_order";
     let _watchdog = Watchdog::minutes(5, name);
     let options = options(&["--workers", "4"]);
     let cluster = Cluster::start_each([&options, &options, &options]);
     let is_over = AtomicBool::new(false);
-    // The number at the beginning of a value.
+    // Parses the number at the start of a value.
     let number = |reply: &[u8]| -> u64 {
         let line = reply.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
         let text: Vec<u8> = line.iter().copied().take_while(u8::is_ascii_digit).collect();

@@ -1,4 +1,4 @@
-//! A disk that does not answer: the replica can do nothing, and its clients hear of it.
+//! A stalled disk: the replica cannot make progress, and its clients get errors instead of hanging.
 
 use crate::SMALL;
 use crate::client::is_refused;
@@ -13,8 +13,8 @@ use std::time::Duration;
 const STALLED: usize = 2;
 
 #[test]
-fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
-    let _watchdog = Watchdog::minutes(5, "clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on");
+fn stalled_replica_refuses_clients_while_others_serve() {
+    let _watchdog = Watchdog::minutes(5, "stalled_replica_refuses_clients_while_others_serve");
     let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
     let options = [SMALL, &["--request-timeout-ms", "1000"]].concat();
     let mut cluster = Cluster::start_on(&options, |folder, replica| match replica {
@@ -22,12 +22,12 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         _ => folder.join(format!("data-{replica}")),
     });
     for _ in 0..2 {
-        // As the leader, and then as one that comes back.
+        // Stall the leader twice; the second time, it has recovered from the first stall.
         cluster.make_leader(STALLED);
         assert_eq!(cluster.wire(STALLED).say("SET k before"), "+OK\\r\\n");
         cluster.wait_for_info(STALLED, "replica_state", |state| state == "serving");
         if !disk.stall(true) {
-            return tools::forbidden("a file system can't be told to stall here");
+            return tools::forbidden("cannot freeze a file system");
         }
         let mut asked = cluster.wire(STALLED);
         [[b"SET".as_slice(), b"k", b"unknown"].as_slice(), &[b"GET", b"k"], &[b"GET", b"k"]]
@@ -45,7 +45,7 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         }
         for (words, code) in [("CHECKPOINT", "-ERR "), ("REPLICA REMOVE 9", "-UNCERTAIN ")] {
             let reply = cluster.wire(STALLED).say(words);
-            assert!(reply.starts_with(code) && reply.contains("stood still"), "{words}: {reply}");
+            assert!(reply.starts_with(code) && reply.contains("has been stalled"), "{words}: {reply}");
         }
         let mut saver = cluster.wire(STALLED);
         assert!((0..200).any(|_| saver.say("BGSAVE").contains("already in progress")), "they pile up");
@@ -59,10 +59,10 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
         cluster.leader_of(&others(STALLED));
         assert_eq!(cluster.wire(others(STALLED)[0]).say("SET k after"), "+OK\\r\\n");
         cluster.wait_for_info(STALLED, "replica_state", |state| state != "serving");
-        // It takes the others for unreachable: one of them is asked.
+        // The stalled replica considers its peers unreachable, so `skink status` asks one of them.
         let addresses = [STALLED, others(STALLED)[0]].map(|replica| cluster.addresses().client(replica));
         let status = || run(["status", "--connect", &addresses.join(",")]).text;
-        let says = format!("2 of 3 replicas serve, says {}", addresses[1]);
+        let says = format!("2 of 3 replicas are serving, according to {}", addresses[1]);
         wait_until("the status is that of the others", || status().contains(&says), status);
         assert!(disk.stall(false));
         let answers = || {
@@ -70,17 +70,17 @@ fn clients_of_a_replica_whose_disk_stalls_are_refused_and_the_others_go_on() {
             value.contains("after") || value.contains("unknown")
         };
         wait_until("it answers again", answers, || cluster.wire(STALLED).say("GET k"));
-        assert!(cluster.server(STALLED).log().contains("this replica stood still"));
+        assert!(cluster.server(STALLED).log().contains("replica stalled: its disk"));
     }
     cluster.finish();
 }
 
-/// The others find a new leader at once where connections end, and would else wait for an election timeout.
+/// Closed connections trigger an immediate election. Otherwise the peers would wait for the election timeout.
 #[test]
-fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
-    let _watchdog = Watchdog::minutes(2, "a_replica_that_stops_leaves_the_others_before_its_last_checkpoint");
+fn shutdown_disconnects_peers_before_final_checkpoint() {
+    let _watchdog = Watchdog::minutes(2, "shutdown_disconnects_peers_before_final_checkpoint");
     let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
-    // What it says to people must not wait for that disk.
+    // The server's log file must not be on the stalled disk.
     let log = tempfile::NamedTempFile::new().unwrap();
     std::os::unix::fs::symlink(log.path(), disk.path("data.log")).unwrap();
     let mut cluster = Cluster::start_on(SMALL, |folder, replica| match replica {
@@ -89,7 +89,8 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
     });
     cluster.make_leader(STALLED);
     assert_eq!(cluster.wire(STALLED).say("SET k v"), "+OK\\r\\n");
-    // The log has its seal by then, and no election is to come of the pauses: only the checkpoint is left to wait for the disk.
+    // Wait until the WAL is sealed and the pauses can cause no more elections, so that only the checkpoint needs the
+    // disk.
     let is_calm = || {
         let before = cluster.server(STALLED).log();
         std::thread::sleep(Duration::from_millis(1500));
@@ -97,10 +98,10 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
     };
     wait_until("calm", is_calm, || cluster.server(STALLED).log());
     if !disk.stall(true) {
-        return tools::forbidden("a file system can't be told to stall here");
+        return tools::forbidden("cannot freeze a file system");
     }
     cluster.server(STALLED).ask_to_stop();
-    // A port that is open, and where nobody accepts, lets only so many connect without waiting.
+    // Poll slowly: an open port that accepts nothing blocks new connections once its backlog is full.
     let is_gone = || std::net::TcpStream::connect(cluster.addresses().peer(STALLED)).is_err();
     let has_left = (0..40).inspect(|_| std::thread::sleep(Duration::from_millis(700))).any(|_| is_gone());
     let is_at_work = cluster.server_mut(STALLED).is_alive();
@@ -112,19 +113,19 @@ fn a_replica_that_stops_leaves_the_others_before_its_last_checkpoint() {
 }
 
 #[test]
-fn a_stop_does_not_wait_for_a_backup() {
-    let _watchdog = Watchdog::minutes(2, "a_stop_does_not_wait_for_a_backup");
+fn shutdown_does_not_wait_for_backup() {
+    let _watchdog = Watchdog::minutes(2, "shutdown_does_not_wait_for_backup");
     let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
     let mut server = Server::start(&[SMALL, &["--backup-dir", disk.path("backups").to_str().unwrap()]].concat());
     let mut wire = server.wire();
     assert_eq!(wire.say("SET k v"), "+OK\\r\\n");
     if !disk.stall(true) {
-        return tools::forbidden("a file system can't be told to stall here");
+        return tools::forbidden("cannot freeze a file system");
     }
     wire.send(&request(&[b"STATEMENT", b"BACKUP TO 'today'"]));
     wait_until("the backup", || server.log().contains("backup started"), || server.log());
     server.ask_to_stop();
-    // The system keeps the thread that waits for this disk, and so the process; the one that it began with has ended.
+    // The thread blocked on the disk keeps the process alive, so check that the main thread has exited.
     let has_ended = || std::fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap().contains(") Z ");
     let has_ended = (0..600).inspect(|_| std::thread::sleep(Duration::from_millis(100))).any(|_| has_ended());
     assert!(disk.stall(false));

@@ -1,4 +1,4 @@
-//! Each command at least once.
+//! Runs every command at least once.
 
 use super::{check, say};
 use redis::Value;
@@ -181,12 +181,12 @@ const SERVER: &[(&str, &str)] = &[
     ("NONSENSE a b", "-ERR unknown command 'NONSENSE', with args beginning with: 'a' 'b' "),
 ];
 
-/// They leave the connection as the client does not expect it.
+/// These run last, because they leave the connection in a state that the client does not expect.
 const LAST: &[(&str, &str)] = &[("RESET", "+RESET"), ("QUIT", "+OK")];
 
 #[test]
-fn every_command_answers_in_both_versions_of_the_protocol() {
-    let _watchdog = Watchdog::minutes(5, "every_command_answers_in_both_versions_of_the_protocol");
+fn every_command_works_in_resp2_and_resp3() {
+    let _watchdog = Watchdog::minutes(5, "every_command_works_in_resp2_and_resp3");
     for mut connection in [Server::start(&[])].iter().flat_map(|server| [server.connect(), server.connect_resp3()]) {
         say(&mut connection, "FLUSHALL");
         for dialogue in [VALUES, KEYS, SERVER, LAST] {
@@ -196,8 +196,8 @@ fn every_command_answers_in_both_versions_of_the_protocol() {
 }
 
 #[test]
-fn no_command_is_left_out() {
-    let _watchdog = Watchdog::minutes(5, "no_command_is_left_out");
+fn catalog_covers_every_command() {
+    let _watchdog = Watchdog::minutes(5, "catalog_covers_every_command");
     let server = Server::start(&[]);
     let mut connection = server.connect();
     let all: Vec<Vec<Value>> = redis::cmd("COMMAND").query(&mut connection).unwrap();
@@ -226,8 +226,8 @@ fn no_command_is_left_out() {
 }
 
 #[test]
-fn both_versions_of_the_protocol_have_their_own_maps_and_nulls() {
-    let _watchdog = Watchdog::minutes(5, "both_versions_of_the_protocol_have_their_own_maps_and_nulls");
+fn maps_and_nulls_follow_protocol_version() {
+    let _watchdog = Watchdog::minutes(5, "maps_and_nulls_follow_protocol_version");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     assert_eq!(wire.say("GET none"), "$-1\\r\\n");

@@ -1,15 +1,15 @@
-//! Keys that end by themselves.
+//! Key expiry.
 
 use super::{check, say};
 use skink_tests::{Server, Watchdog};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_key_that_had_expired_when_it_was_watched_aborts_nothing() {
-    let _watchdog = Watchdog::minutes(5, "a_key_that_had_expired_when_it_was_watched_aborts_nothing");
+fn watching_expired_key_does_not_abort() {
+    let _watchdog = Watchdog::minutes(5, "watching_expired_key_does_not_abort");
     let server = Server::start(&[]);
     let mut wire = server.wire();
-    // Most of them before a sweep has come.
+    // In most iterations, the sweeper has not removed the key yet.
     for _ in 0..20 {
         assert_eq!(wire.say("SET lease v PX 1"), "+OK\\r\\n");
         std::thread::sleep(Duration::from_millis(3));
@@ -37,7 +37,7 @@ fn keys_expire_and_are_swept() {
     }
     let after = [("GET ends:7", "nil"), ("TTL ends:7", ":-2"), ("GET stays", "\"v\""), ("STATEMENT COUNT", ":2")];
     check(&mut connection, &after);
-    // What a kill leaves has expired at the start too.
+    // A key that expires while the server is down is gone after the restart.
     check(&mut connection, &[("SET soon v PX 50", "+OK"), ("SET later v EX 1000", "+OK")]);
     server.kill9();
     std::thread::sleep(Duration::from_millis(60));
@@ -49,8 +49,8 @@ fn keys_expire_and_are_swept() {
 }
 
 #[test]
-fn an_expired_key_is_gone_for_every_command() {
-    let _watchdog = Watchdog::minutes(5, "an_expired_key_is_gone_for_every_command");
+fn expired_key_is_invisible_to_every_command() {
+    let _watchdog = Watchdog::minutes(5, "expired_key_is_invisible_to_every_command");
     let server = Server::start(&[]);
     let mut connection = server.connect();
     let dialogue = [
@@ -81,7 +81,7 @@ fn an_expired_key_is_gone_for_every_command() {
         check(&mut connection, &[("SET k 5 PX 1", "+OK")]);
         std::thread::sleep(Duration::from_millis(5));
         check(&mut connection, &[(line, reply)]);
-        // What was made anew does not inherit the expiry.
+        // A recreated key does not inherit the expiry.
         if !say(&mut connection, "EXISTS k").ends_with('0') {
             check(&mut connection, &[("TTL k", ":-1")]);
         }

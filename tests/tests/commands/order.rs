@@ -1,4 +1,4 @@
-//! The order of one connection's commands, and what others see of it.
+//! The order of one connection's commands, as seen by that connection and by others.
 
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Server, Watchdog};
@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]
-fn a_pipeline_takes_effect_in_its_order() {
-    let _watchdog = Watchdog::minutes(5, "a_pipeline_takes_effect_in_its_order");
+fn pipeline_executes_in_order() {
+    let _watchdog = Watchdog::minutes(5, "pipeline_executes_in_order");
     let server = Server::start(&[]);
     let mut connection = server.connect();
     let mut pipe = redis::pipe();
@@ -15,7 +15,7 @@ fn a_pipeline_takes_effect_in_its_order() {
     let replies: (String, i64, String, i64) = pipe.query(&mut connection).unwrap();
     assert_eq!(replies, ("OK".into(), 1, "OK".into(), 2));
 
-    // Reads of all kinds behind writes, and requests that are not the engine's between them.
+    // Follow each write with a different kind of read, or with a request that bypasses the engine.
     let mut pipe = redis::pipe();
     let mut expected = Vec::new();
     for number in 0..3000_i64 {
@@ -35,8 +35,8 @@ fn a_pipeline_takes_effect_in_its_order() {
 }
 
 #[test]
-fn reads_over_all_keys_and_checkpoints_keep_their_place_in_a_pipeline() {
-    let _watchdog = Watchdog::minutes(5, "reads_over_all_keys_and_checkpoints_keep_their_place_in_a_pipeline");
+fn scans_and_checkpoints_keep_pipeline_order() {
+    let _watchdog = Watchdog::minutes(5, "scans_and_checkpoints_keep_pipeline_order");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     let lines = [
@@ -68,8 +68,8 @@ fn reads_over_all_keys_and_checkpoints_keep_their_place_in_a_pipeline() {
 }
 
 #[test]
-fn a_change_of_the_protocols_version_keeps_its_place_in_a_pipeline() {
-    let _watchdog = Watchdog::minutes(5, "a_change_of_the_protocols_version_keeps_its_place_in_a_pipeline");
+fn protocol_switch_keeps_pipeline_order() {
+    let _watchdog = Watchdog::minutes(5, "protocol_switch_keeps_pipeline_order");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     for _ in 0..20 {
@@ -84,8 +84,8 @@ fn a_change_of_the_protocols_version_keeps_its_place_in_a_pipeline() {
 }
 
 #[test]
-fn a_client_that_has_finished_sending_gets_its_answers() {
-    let _watchdog = Watchdog::minutes(5, "a_client_that_has_finished_sending_gets_its_answers");
+fn half_closed_client_gets_its_replies() {
+    let _watchdog = Watchdog::minutes(5, "half_closed_client_gets_its_replies");
     let server = Server::start(&[]);
     for round in 0..20 {
         let mut wire = server.wire();
@@ -96,10 +96,10 @@ fn a_client_that_has_finished_sending_gets_its_answers() {
     }
 }
 
-/// Together they ask for more than a thread keeps of replies, so that their last requests wait for room, which each makes for the others.
+/// Together the replies exceed the I/O thread's budget, so each client's last requests wait until others free some.
 #[test]
-fn clients_that_have_finished_sending_get_all_of_their_long_replies() {
-    let _watchdog = Watchdog::minutes(5, "clients_that_have_finished_sending_get_all_of_their_long_replies");
+fn half_closed_clients_get_all_large_replies() {
+    let _watchdog = Watchdog::minutes(5, "half_closed_clients_get_all_large_replies");
     const REQUESTS: usize = 40;
     let (server, value) = (Server::start(&["--io-threads", "1"]), vec![b'v'; 1 << 20]);
     assert_eq!(server.wire().call(&[b"SET", b"k", &value]), b"+OK\r\n");
@@ -119,8 +119,8 @@ fn clients_that_have_finished_sending_get_all_of_their_long_replies() {
 }
 
 #[test]
-fn others_see_several_keys_change_at_once() {
-    let _watchdog = Watchdog::minutes(5, "others_see_several_keys_change_at_once");
+fn multi_key_writes_are_atomic() {
+    let _watchdog = Watchdog::minutes(5, "multi_key_writes_are_atomic");
     let server = Server::start(&["--io-threads", "2"]);
     server.wire().say("MSET a 0 b 0 c 0");
     let is_over = AtomicBool::new(false);
@@ -146,7 +146,7 @@ fn others_see_several_keys_change_at_once() {
                 let together = wire.say("MGET a b c");
                 let parts: BTreeSet<&str> =
                     together.split("\\r\\n").filter(|part| !part.starts_with(['$', '*'])).collect();
-                // The empty end and one value.
+                // The set holds the trailing empty string and a single value.
                 assert_eq!(parts.len(), 2, "{together}");
                 wire.send(&pipeline(&["MULTI", "GET a", "GET b", "GET c", "EXEC"]));
                 (0..4).for_each(|_| drop(wire.reply()));
@@ -160,8 +160,8 @@ fn others_see_several_keys_change_at_once() {
 }
 
 #[test]
-fn a_scan_finds_every_key_that_stays() {
-    let _watchdog = Watchdog::minutes(5, "a_scan_finds_every_key_that_stays");
+fn scan_finds_every_stable_key() {
+    let _watchdog = Watchdog::minutes(5, "scan_finds_every_stable_key");
     let server = Server::start(&["--io-threads", "2", "--segments", "16"]);
     let stays: BTreeSet<Vec<u8>> = (0..3000).map(|number| format!("stays:{number}").into_bytes()).collect();
     let mut wire = server.wire();
@@ -178,7 +178,7 @@ fn a_scan_finds_every_key_that_stays() {
                 let mut number = 0;
                 while !is_over.load(Ordering::Relaxed) {
                     number += 1;
-                    // Others come and go, and those that stay are written again.
+                    // Create and delete other keys, and overwrite the stable ones.
                     let lines = [
                         format!("SET goes:{writer}:{number} v"),
                         format!("DEL goes:{writer}:{}", number - 50),
@@ -208,10 +208,10 @@ fn a_scan_finds_every_key_that_stays() {
     });
 }
 
-/// Several threads execute one pipeline: whoever sees its last command sees those before it, too.
+/// Several workers execute one pipeline. A client that sees its last command must also see the earlier ones.
 #[test]
-fn nobody_sees_a_pipeline_out_of_its_order_while_workers_execute_it() {
-    let _watchdog = Watchdog::minutes(5, "nobody_sees_a_pipeline_out_of_its_order_while_workers_execute_it");
+fn parallel_execution_keeps_pipeline_order() {
+    let _watchdog = Watchdog::minutes(5, "parallel_execution_keeps_pipeline_order");
     let server = Server::start(&["--io-threads", "2", "--workers", "2"]);
     server.wire().say("MSET first 0 last 0");
     let is_over = AtomicBool::new(false);

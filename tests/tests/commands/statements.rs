@@ -1,4 +1,4 @@
-//! Statements over the protocol.
+//! The statement language, through the `STATEMENT` command.
 
 use super::{say, send};
 use redis::Connection;
@@ -22,7 +22,7 @@ fn statements_create_read_update_and_delete() {
             ("READ STALE 'ann', 'none'", "[\"one\" nil]"),
             ("READ STALE WHERE KEY LIKE 'a%'", "[[\"ann\" \"one\"]]"),
             ("BEGIN; READ STALE 'ann'; COMMIT", "-SYNTAX ..."),
-            ("READ STALE 'ann'; READ 'ann'", "-ERR READ STALE must be sent in a text of its own"),
+            ("READ STALE 'ann'; READ 'ann'", "-ERR READ STALE must be sent in a separate request"),
             ("READ 'ann', 'none'", "[\"one\" nil]"),
             ("UPDATE 'ann' = 'two' IF VALUE = 'one'", "+OK"),
             ("UPDATE 'ann' = 'three' IF VALUE = 'one'", "-CONDITIONFAILED ..."),
@@ -78,8 +78,8 @@ fn statements_create_read_update_and_delete() {
 }
 
 #[test]
-fn several_statements_may_be_the_first_thing_that_a_server_is_asked() {
-    let _watchdog = Watchdog::minutes(5, "several_statements_may_be_the_first_thing_that_a_server_is_asked");
+fn multi_statement_request_works_right_after_start() {
+    let _watchdog = Watchdog::minutes(5, "multi_statement_request_works_right_after_start");
     let mut server = Server::start(&[]);
     for number in 0..3 {
         let mut connection = server.connect();
@@ -93,8 +93,8 @@ fn several_statements_may_be_the_first_thing_that_a_server_is_asked() {
 }
 
 #[test]
-fn statements_keep_their_place_among_commands() {
-    let _watchdog = Watchdog::minutes(5, "statements_keep_their_place_among_commands");
+fn statements_keep_pipeline_order() {
+    let _watchdog = Watchdog::minutes(5, "statements_keep_pipeline_order");
     let server = Server::start(&[]);
     let mut connection = server.connect();
     let mut pipe = redis::pipe();
@@ -111,8 +111,8 @@ fn statements_keep_their_place_among_commands() {
 }
 
 #[test]
-fn a_backup_is_a_copy_that_verifies() {
-    let _watchdog = Watchdog::minutes(5, "a_backup_is_a_copy_that_verifies");
+fn backup_statement_creates_verifiable_copy() {
+    let _watchdog = Watchdog::minutes(5, "backup_statement_creates_verifiable_copy");
     let server = Server::start(&[]);
     let mut connection = server.connect();
     for number in 0..500 {
@@ -129,14 +129,14 @@ fn a_backup_is_a_copy_that_verifies() {
 }
 
 #[test]
-fn a_transaction_of_statements_does_not_pass_over_a_watch_in_silence() {
-    let _watchdog = Watchdog::minutes(5, "a_transaction_of_statements_does_not_pass_over_a_watch_in_silence");
+fn statement_transaction_is_refused_under_watch() {
+    let _watchdog = Watchdog::minutes(5, "statement_transaction_is_refused_under_watch");
     let server = Server::start(&[]);
     let mut connection = server.connect();
     let pay = "BEGIN; UPSERT 'account' = '90'; COMMIT";
     assert_eq!(say(&mut connection, "WATCH account"), "+OK");
     for text in [pay.to_owned(), format!("UPSERT 'account' = '1'; {pay}")] {
-        assert!(statement(&mut connection, &text).starts_with("-ERR WATCH holds for EXEC alone"));
+        assert!(statement(&mut connection, &text).starts_with("-ERR WATCH applies to EXEC"));
     }
     assert_eq!(statement(&mut connection, "BEGIN; READ 'account'; COMMIT"), "[nil]");
     assert_eq!(say(&mut connection, "UNWATCH"), "+OK");

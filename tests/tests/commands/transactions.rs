@@ -5,8 +5,8 @@ use skink_tests::wire::pipeline;
 use skink_tests::{Server, Watchdog};
 
 #[test]
-fn a_transaction_with_a_mistake_does_nothing() {
-    let _watchdog = Watchdog::minutes(5, "a_transaction_with_a_mistake_does_nothing");
+fn queueing_error_aborts_transaction() {
+    let _watchdog = Watchdog::minutes(5, "queueing_error_aborts_transaction");
     let (server, long) = (Server::start(&[]), format!("SET l {}", "v".repeat((16 << 20) + 1)));
     for mut connection in [server.connect(), server.connect_resp3()] {
         for mistake in ["SET k", "NONSENSE", "GET", "INFO x", "EXPIRE k 5 XX LT", &long] {
@@ -26,8 +26,8 @@ fn a_transaction_with_a_mistake_does_nothing() {
 }
 
 #[test]
-fn wrong_arguments_are_answered_by_exec_and_leave_the_other_commands() {
-    let _watchdog = Watchdog::minutes(5, "wrong_arguments_are_answered_by_exec_and_leave_the_other_commands");
+fn argument_errors_are_reported_by_exec() {
+    let _watchdog = Watchdog::minutes(5, "argument_errors_are_reported_by_exec");
     let server = Server::start(&[]);
     for version in ["2", "3"] {
         let mut wire = server.wire();
@@ -47,11 +47,11 @@ fn wrong_arguments_are_answered_by_exec_and_leave_the_other_commands() {
                         -ERR wrong number of arguments for 'ping' command\r\n+OK\r\n\
                         -ERR value is not an integer or out of range\r\n+OK\r\n:3\r\n";
         assert_eq!(String::from_utf8(wire.call(&[b"EXEC"])).unwrap(), expected);
-        // Nothing for the engine in it.
+        // This transaction has no command for the engine.
         wire.send(&pipeline(&["MULTI", "PING", "EXEC"]));
         let replies: Vec<Vec<u8>> = (0..3).map(|_| wire.reply()).collect();
         assert_eq!(replies[2], b"*1\r\n+PONG\r\n");
-        // They take room in memory, too.
+        // Such commands also count toward the transaction's size limit.
         let long = vec![b'x'; 15 << 20];
         assert_eq!(wire.say("MULTI"), "+OK\\r\\n");
         let replies: Vec<Vec<u8>> = (0..6).map(|_| wire.call(&[b"ECHO", &long])).collect();
@@ -61,8 +61,8 @@ fn wrong_arguments_are_answered_by_exec_and_leave_the_other_commands() {
 }
 
 #[test]
-fn an_error_in_a_transaction_leaves_the_other_commands() {
-    let _watchdog = Watchdog::minutes(5, "an_error_in_a_transaction_leaves_the_other_commands");
+fn runtime_error_does_not_abort_transaction() {
+    let _watchdog = Watchdog::minutes(5, "runtime_error_does_not_abort_transaction");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     let lines = ["MULTI", "SET k v", "INCR k", "SET l w", "GETDEL k", "GETEX l PERSIST", "MGET k l", "EXEC"];
@@ -79,8 +79,8 @@ fn an_error_in_a_transaction_leaves_the_other_commands() {
 }
 
 #[test]
-fn a_watched_key_that_changes_stops_the_transaction() {
-    let _watchdog = Watchdog::minutes(5, "a_watched_key_that_changes_stops_the_transaction");
+fn changed_watched_key_aborts_transaction() {
+    let _watchdog = Watchdog::minutes(5, "changed_watched_key_aborts_transaction");
     let server = Server::start(&["--io-threads", "2"]);
     let (mut one, mut other) = (server.connect(), server.connect_resp3());
     let begin = [("WATCH k l", "+OK"), ("MULTI", "+OK"), ("SET k mine", "+QUEUED")];
@@ -109,7 +109,7 @@ fn a_watched_key_that_changes_stops_the_transaction() {
         assert_eq!(say(&mut other, "GET k"), k, "{change}");
         assert!(change.starts_with("PEXPIRE") || say(&mut other, "GET l") == l, "{change}");
     }
-    // What does not change a key does not stop it; watching ends with the transaction.
+    // Commands that change no watched key do not abort the transaction, and EXEC clears the watch.
     let others = ["GET k", "SET m 1", "SET k new NX", "DEL none", "EXPIRE none 100"];
     for other_command in others {
         check(&mut other, &[("MSET k 1 l 1", "+OK")]);
@@ -128,20 +128,20 @@ fn a_watched_key_that_changes_stops_the_transaction() {
         check(&mut other, &[("SET k 3", "+OK")]);
         check(&mut one, &[("MULTI", "+OK"), ("GET k", "+QUEUED"), ("EXEC", "[\"3\"]")]);
     }
-    // A DISCARD that drops nothing does not stop the watching.
+    // A DISCARD without MULTI does not clear the watch.
     check(&mut one, &[("WATCH k", "+OK"), ("DISCARD", "-ERR DISCARD without MULTI")]);
     check(&mut other, &[("SET k 4", "+OK")]);
     check(&mut one, &[("MULTI", "+OK"), ("GET k", "+QUEUED"), ("EXEC", "nil")]);
-    // A key that is not there is watched too.
+    // A missing key can be watched too.
     check(&mut one, &[("DEL k", ":1"), ("WATCH k", "+OK"), ("MULTI", "+OK"), ("SET k mine", "+QUEUED")]);
     check(&mut other, &[("SET k theirs", "+OK")]);
     check(&mut one, &[("EXEC", "nil"), ("GET k", "\"theirs\"")]);
 }
 
-/// Else it would be spent twice.
+/// Otherwise the voucher could be spent twice.
 #[test]
-fn a_key_that_was_seen_between_its_coming_and_its_going_stops_the_transaction() {
-    let _watchdog = Watchdog::minutes(5, "a_key_that_was_seen_between_its_coming_and_its_going_stops_the_transaction");
+fn observed_transient_key_aborts_transaction() {
+    let _watchdog = Watchdog::minutes(5, "observed_transient_key_aborts_transaction");
     let server = Server::start(&[]);
     let (mut one, mut other) = (server.connect(), server.connect());
     let spend = |outcome| [("MULTI", "+OK"), ("DEL voucher", "+QUEUED"), ("EXEC", outcome)];
@@ -159,7 +159,7 @@ fn a_key_that_was_seen_between_its_coming_and_its_going_stops_the_transaction() 
         check(&mut one, &[(read, with), (read, with)]);
         check(&mut other, &[("DEL voucher", ":1")]);
         check(&mut one, &spend("nil"));
-        // The next attempt is a new one.
+        // The next attempt starts afresh.
         check(&mut one, &[("WATCH rate voucher", "+OK"), (read, without)]);
         check(&mut one, &spend("[:0]"));
     }
@@ -171,8 +171,8 @@ fn a_key_that_was_seen_between_its_coming_and_its_going_stops_the_transaction() 
 }
 
 #[test]
-fn counters_by_optimistic_transactions_lose_nothing() {
-    let _watchdog = Watchdog::minutes(5, "counters_by_optimistic_transactions_lose_nothing");
+fn optimistic_increments_lose_no_updates() {
+    let _watchdog = Watchdog::minutes(5, "optimistic_increments_lose_no_updates");
     let server = Server::start(&["--io-threads", "2"]);
     std::thread::scope(|scope| {
         for _ in 0..3 {
@@ -193,10 +193,10 @@ fn counters_by_optimistic_transactions_lose_nothing() {
     assert_eq!(server.wire().say("GET n"), "$3\\r\\n150\\r\\n");
 }
 
-/// Its answer would say that the database is chosen, and it would not be.
+/// A queued `SELECT 0` would reply `OK` without actually selecting the database.
 #[test]
-fn a_transaction_does_not_make_up_for_a_wrong_select() {
-    let _watchdog = Watchdog::minutes(5, "a_transaction_does_not_make_up_for_a_wrong_select");
+fn transaction_cannot_undo_failed_select() {
+    let _watchdog = Watchdog::minutes(5, "transaction_cannot_undo_failed_select");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     assert!(wire.say("SELECT 1").starts_with("-ERR"));

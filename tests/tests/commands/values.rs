@@ -1,4 +1,4 @@
-//! Values up to the longest, of any bytes.
+//! Binary values, up to the maximum size.
 
 use super::{say, send};
 use redis::Value;
@@ -7,7 +7,7 @@ use skink_tests::{Server, Watchdog};
 
 const MAX: usize = 16 << 20;
 
-/// Bytes that don't compress and differ from place to place.
+/// Returns incompressible pseudo-random bytes.
 fn noise(len: usize, mut state: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len + 8);
     while bytes.len() < len {
@@ -19,8 +19,8 @@ fn noise(len: usize, mut state: u64) -> Vec<u8> {
 }
 
 #[test]
-fn the_longest_value_is_kept_and_a_longer_one_refused() {
-    let _watchdog = Watchdog::minutes(5, "the_longest_value_is_kept_and_a_longer_one_refused");
+fn value_size_limit_is_exact() {
+    let _watchdog = Watchdog::minutes(5, "value_size_limit_is_exact");
     let mut server = Server::start(&[]);
     let mut connection = server.connect_resp3();
     let value = noise(MAX + 1, 7);
@@ -59,8 +59,8 @@ fn the_longest_value_is_kept_and_a_longer_one_refused() {
 }
 
 #[test]
-fn the_longest_value_fits_the_smallest_log_files_that_are_accepted_for_it() {
-    let _watchdog = Watchdog::minutes(5, "the_longest_value_fits_the_smallest_log_files_that_are_accepted_for_it");
+fn maximum_value_fits_smallest_accepted_wal_file() {
+    let _watchdog = Watchdog::minutes(5, "maximum_value_fits_smallest_accepted_wal_file");
     let folder = tempfile::tempdir().unwrap();
     let mut accepted = 0;
     for (log_file_mb, max_value_mb) in [("1", "1"), ("2", "1"), ("3", "1"), ("5", "4")] {
@@ -78,7 +78,7 @@ fn the_longest_value_fits_the_smallest_log_files_that_are_accepted_for_it() {
         let key = [b'k'; 4096];
         let mut wire = server.wire();
         assert_eq!(wire.call(&[b"SET", b"k", &value]), b"+OK\r\n", "{options:?}");
-        // Small ones and long ones, from several connections, so that they share batches.
+        // Mix small and large values from several connections, so that they share batches.
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
@@ -103,8 +103,8 @@ fn the_longest_value_fits_the_smallest_log_files_that_are_accepted_for_it() {
 }
 
 #[test]
-fn keys_and_values_are_any_bytes() {
-    let _watchdog = Watchdog::minutes(5, "keys_and_values_are_any_bytes");
+fn keys_and_values_are_binary_safe() {
+    let _watchdog = Watchdog::minutes(5, "keys_and_values_are_binary_safe");
     let mut server = Server::start(&[]);
     let mut connection = server.connect();
     let all: Vec<u8> = (0..=255).collect();

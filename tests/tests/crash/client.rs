@@ -1,4 +1,4 @@
-//! A client that remembers: what was acknowledged, and what it had sent when the connection broke.
+//! A model-checking client that records its acknowledged writes, and those in flight when the connection broke.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -6,20 +6,20 @@ use skink_tests::Wire;
 use skink_tests::wire::request;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What a client sends.
+/// A client's workload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mix {
     /// Short values.
     Usual,
-    /// Long ones among them.
+    /// Short and long values.
     Long,
-    /// FLUSHALL now and then.
+    /// Like `Long`, with an occasional FLUSHALL.
     Flushes,
 }
 
-/// Keys of a client.
+/// Number of keys per client.
 const KEYS: usize = 40;
-/// Commands that are sent without waiting for their replies, at most.
+/// Maximum pipeline depth.
 const PIPELINE: usize = 24;
 
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -58,7 +58,7 @@ impl Write {
         }
     }
 
-    /// Replies before the one that acknowledges it.
+    /// Returns the number of replies that precede the acknowledgement.
     fn replies_before(&self) -> usize {
         match self {
             Write::Together(writes) => writes.len() + 1,
@@ -82,26 +82,26 @@ impl Write {
     }
 }
 
-/// A client with keys of its own.
+/// A client that owns its keys.
 pub struct Client {
     number: u64,
     mix: Mix,
     random: StdRng,
-    /// After all that was acknowledged.
+    /// The expected state after all acknowledged writes.
     state: State,
-    /// Sent, in this order, and not acknowledged.
+    /// Unacknowledged writes, in the order sent.
     in_flight: VecDeque<Write>,
     acknowledged: u64,
 }
 
 impl Client {
-    /// A client with this number.
+    /// Creates client `number`.
     pub fn new(number: u64, seed: u64, mix: Mix) -> Client {
         let random = StdRng::seed_from_u64(seed.wrapping_add(number + 1));
         Client { number, mix, random, state: State::new(), in_flight: VecDeque::new(), acknowledged: 0 }
     }
 
-    /// How much was acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
@@ -176,7 +176,7 @@ impl Client {
                 if reply[0] == b'-' {
                     let text = String::from_utf8_lossy(&reply);
                     assert!(text.contains("shutting down"), "{text}");
-                    // Refused, so it must not have happened.
+                    // A refused write must not have been executed.
                     self.in_flight.pop_front();
                     continue;
                 }
@@ -187,7 +187,7 @@ impl Client {
         }
     }
 
-    /// Checks that the server has what was acknowledged and the first so many of the writes that were not.
+    /// Checks that the server has every acknowledged write, followed by some prefix of the unacknowledged ones.
     pub fn check(&mut self, wire: &mut Wire) {
         let mut keys: Vec<Vec<u8>> = (0..KEYS).map(|index| self.key(index)).collect();
         keys.push(self.counter());
@@ -205,7 +205,7 @@ impl Client {
         while differences.last().is_some_and(Option::is_some) {
             let Some(write) = self.in_flight.pop_front() else {
                 panic!(
-                    "client {}: the state is none that it could be; compared with what was acknowledged: {}",
+                    "client {}: impossible state; difference from the acknowledged state: {}",
                     self.number,
                     differences[0].as_deref().unwrap_or_default()
                 );
@@ -216,7 +216,7 @@ impl Client {
         self.in_flight.clear();
     }
 
-    /// Checks that there are no keys but this client's.
+    /// Checks that the server has only this client's keys.
     pub fn check_nothing_else(&self, wire: &mut Wire) {
         let keys = self.state.len();
         assert_eq!(wire.say("DBSIZE"), format!(":{keys}\\r\\n"));

@@ -1,4 +1,4 @@
-//! Each alarm shows in the log, in metrics and in `skink status`, without a client request, and ends with its cause.
+//! Each alarm appears in the log, the metrics and `skink status` without a client request, and clears with its cause.
 
 use crate::files;
 use crate::process::Process;
@@ -14,7 +14,7 @@ fn single(data: &Path) -> Process {
     Process::spawn(data, &Addresses::free().client(1), |command| command)
 }
 
-/// Writes a certificate for this address that expires at this time, with its key.
+/// Writes a certificate for `address` that expires at `not_after`, together with its key.
 fn write_certificate(path: &Path, address: &str, not_after: SystemTime) {
     let mut parameters = rcgen::CertificateParams::new([address.rsplit_once(':').unwrap().0.to_string()]).unwrap();
     parameters.not_after = not_after.into();
@@ -29,8 +29,8 @@ fn days(count: u64) -> Duration {
 }
 
 #[test]
-fn a_single_server_with_a_truncated_segment_is_not_healthy() {
-    let _watchdog = Watchdog::minutes(3, "a_single_server_with_a_truncated_segment_is_not_healthy");
+fn truncated_segment_raises_corruption_alarm() {
+    let _watchdog = Watchdog::minutes(3, "truncated_segment_raises_corruption_alarm");
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let mut server = single(&data);
@@ -46,8 +46,8 @@ fn a_single_server_with_a_truncated_segment_is_not_healthy() {
 }
 
 #[test]
-fn the_corruption_alarm_ends_when_all_data_verifies_again() {
-    let _watchdog = Watchdog::minutes(3, "the_corruption_alarm_ends_when_all_data_verifies_again");
+fn corruption_alarm_clears_after_repair() {
+    let _watchdog = Watchdog::minutes(3, "corruption_alarm_clears_after_repair");
     let folder = tempfile::tempdir().unwrap();
     let server = single(&folder.path().join("data"));
     assert_eq!(server.wire().say("SET a its-value"), "+OK\\r\\n");
@@ -62,8 +62,8 @@ fn the_corruption_alarm_ends_when_all_data_verifies_again() {
 }
 
 #[test]
-fn low_disk_space_raises_an_alarm() {
-    let _watchdog = Watchdog::minutes(3, "low_disk_space_raises_an_alarm");
+fn low_disk_space_raises_alarm() {
+    let _watchdog = Watchdog::minutes(3, "low_disk_space_raises_alarm");
     let Some(disk) = SmallDisk::mount(40) else { return };
     let server = single(&disk.path("data"));
     server.wait_for_status(&[], 0, &[]);
@@ -79,8 +79,8 @@ fn low_disk_space_raises_an_alarm() {
 }
 
 #[test]
-fn one_replica_shows_the_certificate_alarms_of_another_and_its_own_lost_quorum() {
-    let _watchdog = Watchdog::minutes(3, "one_replica_shows_the_certificate_alarms_of_another");
+fn status_shows_peer_certificate_and_quorum_alarms() {
+    let _watchdog = Watchdog::minutes(3, "status_shows_peer_certificate_and_quorum_alarms");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
     let certificate = folder.path().join("certificate");
     let renew = |not_after| write_certificate(&certificate, &addresses.client(3), not_after);
@@ -108,8 +108,8 @@ fn one_replica_shows_the_certificate_alarms_of_another_and_its_own_lost_quorum()
 }
 
 #[test]
-fn status_reports_the_connection_limit_that_keeps_it_out() {
-    let _watchdog = Watchdog::minutes(3, "status_reports_the_connection_limit_that_keeps_it_out");
+fn status_reports_connection_limit() {
+    let _watchdog = Watchdog::minutes(3, "status_reports_connection_limit");
     let (folder, address) = (tempfile::tempdir().unwrap(), Addresses::free().client(1));
     let certificate = folder.path().join("certificate");
     write_certificate(&certificate, &address, SystemTime::now() + days(30));

@@ -56,12 +56,12 @@ fn is_refused(reply: &str) -> bool {
 }
 
 #[test]
-fn a_single_server_refuses_expiry_after_its_clock_was_ahead() {
-    let _watchdog = Watchdog::minutes(3, "a_single_server_refuses_expiry_after_its_clock_was_ahead");
+fn standalone_refuses_expiry_after_clock_was_ahead() {
+    let _watchdog = Watchdog::minutes(3, "standalone_refuses_expiry_after_clock_was_ahead");
     let Some(machines) = Machines::new() else { return };
     let server = machines.start(1, "+365d", false);
     assert_eq!(server.wire().say("SET k v EX 100"), OK);
-    // Killed, so that only the log has the time.
+    // Kill the server, so that only the WAL records the time.
     drop(server);
     let server = machines.start(1, "+0", false);
     let mut wire = server.wire();
@@ -86,12 +86,12 @@ fn a_single_server_refuses_expiry_after_its_clock_was_ahead() {
     server.wait_for_alarm("clock_ahead", false);
     assert_eq!(wire.say("SET k v EX 100"), OK);
     machines.set_clock(1, "+0");
-    assert!(is_refused(&wire.say("SET k v EX 100")), "a live step counts at once");
+    assert!(is_refused(&wire.say("SET k v EX 100")), "a clock step takes effect without a restart");
 }
 
 #[test]
-fn a_cluster_refuses_expiry_only_when_a_majority_of_clocks_is_behind() {
-    let _watchdog = Watchdog::minutes(5, "a_cluster_refuses_expiry_only_when_a_majority_of_clocks_is_behind");
+fn expiry_is_refused_only_if_majority_is_behind() {
+    let _watchdog = Watchdog::minutes(5, "expiry_is_refused_only_if_majority_is_behind");
     let Some(machines) = Machines::new() else { return };
     let servers = REPLICAS.map(|replica| machines.start(replica, if replica == 3 { "-365d" } else { "+0" }, true));
     servers[0].wait_for_status(&[], 0, &[]);
@@ -109,7 +109,7 @@ fn a_cluster_refuses_expiry_only_when_a_majority_of_clocks_is_behind() {
     }
     servers.iter().for_each(|server| assert!(!server.log().contains("clock_ahead"), "{}", server.log()));
 
-    // All clocks jump ahead for a write, and back.
+    // All clocks jump ahead for one write, and then back.
     REPLICAS.iter().for_each(|replica| machines.set_clock(*replica, "+365d"));
     while servers[0].wire().insist_on("SET k v EX 100") == OK && !is_next_year(&servers[0]) {}
     REPLICAS.iter().for_each(|replica| machines.set_clock(*replica, "+0"));
@@ -121,8 +121,8 @@ fn a_cluster_refuses_expiry_only_when_a_majority_of_clocks_is_behind() {
 }
 
 #[test]
-fn a_replica_that_missed_the_jump_refuses_its_first_expiry() {
-    let _watchdog = Watchdog::minutes(5, "a_replica_that_missed_the_jump_refuses_its_first_expiry");
+fn replica_that_missed_clock_jump_refuses_expiry() {
+    let _watchdog = Watchdog::minutes(5, "replica_that_missed_clock_jump_refuses_expiry");
     let Some(machines) = Machines::new() else { return };
     let [first, second, mut third] = REPLICAS.map(|replica| machines.start(replica, "+0", true));
     first.wait_for_status(&[], 0, &[]);
@@ -139,7 +139,7 @@ fn a_replica_that_missed_the_jump_refuses_its_first_expiry() {
     }
 }
 
-/// Whether the expiry of `k` shows that the ordered time has jumped.
+/// Returns whether the expiry of `k` shows that the ordered time has jumped.
 fn is_next_year(server: &Process) -> bool {
     let seconds: u64 = server.wire().insist_on("EXPIRETIME k").trim_matches([':', '\\', 'r', 'n']).parse().unwrap_or(0);
     seconds > std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 300 * 24 * 3600

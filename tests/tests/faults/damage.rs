@@ -1,5 +1,5 @@
-//! A flipped bit in each kind of file of a server that has ended: `skink verify` names file and offset, and the server
-//! refuses to start, or gives every answer right or as an error.
+//! Bit flips in each kind of file of a stopped server. `skink verify` must name the file and offset, and the server
+//! must refuse to start or reply with correct values or errors.
 
 use super::{OPTIONS, State, copy, files, load, newest_checkpoint, read_all};
 use rand::rngs::StdRng;
@@ -13,32 +13,32 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
-/// Flips in each kind of file.
+/// Number of bit flips per kind of file.
 const FLIPS: usize = 8;
-/// Keys; so many that segments have images.
+/// Number of keys, enough for the segments to get index images.
 const KEYS: usize = 20_000;
-/// Keys behind the last checkpoint, each in a write of its own.
+/// Number of keys written after the last checkpoint, each in its own WAL write.
 const LAST_KEYS: usize = 60;
 
-/// A data directory to take damaged copies of.
+/// An intact data directory from which corrupted copies are made.
 struct Original {
     folder: TempDir,
     state: State,
     random: StdRng,
 }
 
-/// What a damaged copy did when it was served.
+/// How a server behaved on a corrupted copy.
 #[derive(Debug)]
 enum Served {
     Refused(String),
-    /// The errors among the answers.
+    /// It served, with these error replies.
     Answered(Vec<String>),
-    /// It ended by itself, with this log.
+    /// It exited, with this log.
     Stopped(String),
 }
 
 impl Original {
-    /// Two checkpoints, and something behind them; stopped in order, or killed.
+    /// Creates a directory with two checkpoints and later writes, then stops the server gracefully or kills it.
     fn new(test: &str, is_stopped: bool) -> Original {
         let folder = tempfile::tempdir().unwrap();
         let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
@@ -62,7 +62,7 @@ impl Original {
         self.folder.path().join("data")
     }
 
-    /// A place in the file that is not zero: what is, may be filling that nothing depends on.
+    /// Returns the offset of a random nonzero byte. Zero bytes may be padding, which nothing depends on.
     fn any_place(&mut self, file: &Path) -> usize {
         let bytes = std::fs::read(file).unwrap();
         loop {
@@ -77,14 +77,14 @@ impl Original {
         files.swap_remove(self.random.random_range(0..files.len()))
     }
 
-    /// A place in or about a record of a file that has this key.
+    /// Returns a random offset in or near a record of `file` that contains `key`.
     fn place_of(&mut self, file: &Path, key: &[u8]) -> Option<usize> {
         let bytes = std::fs::read(file).unwrap();
         let at = bytes.windows(key.len()).position(|window| window == key)?;
         Some(at + self.random.random_range(0..key.len() + 20))
     }
 
-    /// Flips a bit of a copy, and says what `skink verify` does and the server.
+    /// Flips a bit at each of `places` in a copy, and returns how `skink verify` and the server respond.
     fn flip(&mut self, places: &[(PathBuf, usize)]) -> (Verified, Served) {
         let copied = tempfile::tempdir().unwrap();
         let data = copied.path().join("data");
@@ -93,7 +93,7 @@ impl Original {
             let file = data.join(file.strip_prefix(self.data()).unwrap());
             let mut bytes = std::fs::read(&file).unwrap();
             bytes[*at] ^= 1 << self.random.random_range(0..8);
-            // In place, as other links to the file are to see it.
+            // Write in place, so that all hard links see the change.
             std::fs::write(&file, bytes).unwrap();
         }
         (verify(&data), self.serve(&data))
@@ -113,7 +113,7 @@ impl Original {
             Served::Stopped(server.log())
         };
         let Ok(errors) = read_all(&server, &self.state) else { return end(&mut server) };
-        // A write is acknowledged and there, or refused, or the server stops.
+        // A write must be acknowledged and readable, or be refused, or the server must stop.
         let written = Wire::try_connect(server.address()).and_then(|mut wire| {
             wire.try_send(b"SET new value\r\nGET new\r\n")?;
             Ok((wire.try_reply()?, wire.try_reply()?))
@@ -130,7 +130,7 @@ impl Original {
     }
 }
 
-/// Checks that it was found, with the file's name and the offset.
+/// Checks that `skink verify` reported corruption with the file's name and an offset.
 fn assert_found(verified: &Verified, file: &Path) {
     let name = file.file_name().unwrap().to_string_lossy().into_owned();
     let says = verified.text.lines().any(|line| line.contains(&name) && line.contains("is damaged at offset "));
@@ -138,8 +138,8 @@ fn assert_found(verified: &Verified, file: &Path) {
 }
 
 #[test]
-fn a_flipped_bit_in_a_segment_file_is_found_and_never_answered_from() {
-    let test = "a_flipped_bit_in_a_segment_file_is_found_and_never_answered_from";
+fn segment_corruption_is_detected_and_never_served() {
+    let test = "segment_corruption_is_detected_and_never_served";
     let _watchdog = Watchdog::minutes(5, test);
     let mut original = Original::new(test, true);
     let all = files(&original.data().join("segments"), ".seg");
@@ -158,7 +158,7 @@ fn a_flipped_bit_in_a_segment_file_is_found_and_never_answered_from() {
             Served::Refused(text) | Served::Stopped(text) => assert!(text.contains("is damaged at offset "), "{text}"),
         }
     }
-    // A value that is the key's newest: it is answered with the error, at a record's offset.
+    // Corrupt a key's latest value: reading it returns an error with the record's offset.
     let key = format!("key:{:05}", KEYS - LAST_KEYS);
     let (file, at) =
         all.iter().find_map(|file| Some((file.clone(), original.place_of(file, key.as_bytes())?))).unwrap();
@@ -171,8 +171,8 @@ fn a_flipped_bit_in_a_segment_file_is_found_and_never_answered_from() {
 }
 
 #[test]
-fn a_read_behind_a_write_hears_of_damage_as_any_other_read() {
-    let _watchdog = Watchdog::minutes(5, "a_read_behind_a_write_hears_of_damage_as_any_other_read");
+fn pipelined_read_after_write_reports_corruption() {
+    let _watchdog = Watchdog::minutes(5, "pipelined_read_after_write_reports_corruption");
     let server = Server::start(OPTIONS);
     let mut wire = server.wire();
     assert_eq!(wire.say("SET bad precious-value"), "+OK\\r\\n");
@@ -189,10 +189,10 @@ fn a_read_behind_a_write_hears_of_damage_as_any_other_read() {
     assert_eq!(wire.reply(), b"$1\r\n1\r\n");
 }
 
-/// Older checkpoints go while they are read, and the log before them.
+/// Old checkpoints and the WAL before them are deleted while `skink verify` reads them.
 #[test]
-fn a_directory_whose_server_takes_checkpoints_is_not_called_damaged() {
-    let test = "a_directory_whose_server_takes_checkpoints_is_not_called_damaged";
+fn verify_tolerates_concurrent_checkpoints() {
+    let test = "verify_tolerates_concurrent_checkpoints";
     let _watchdog = Watchdog::minutes(5, test);
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     let server = Server::start(OPTIONS);
@@ -214,10 +214,10 @@ fn a_directory_whose_server_takes_checkpoints_is_not_called_damaged() {
     });
 }
 
-/// A checkpoint's files are then others than those with which a server goes on.
+/// Without hard links, the checkpoint's files are distinct from those that the server would use.
 #[test]
-fn of_a_copy_without_links_both_files_are_verified() {
-    let test = "of_a_copy_without_links_both_files_are_verified";
+fn verify_checks_both_files_of_unlinked_copy() {
+    let test = "verify_checks_both_files_of_unlinked_copy";
     let _watchdog = Watchdog::minutes(5, test);
     let mut original = Original::new(test, true);
     let copied = tempfile::tempdir().unwrap();
@@ -235,13 +235,13 @@ fn of_a_copy_without_links_both_files_are_verified() {
 }
 
 #[test]
-fn a_flipped_bit_in_an_image_costs_nothing() {
-    let test = "a_flipped_bit_in_an_image_costs_nothing";
+fn index_image_corruption_is_harmless() {
+    let test = "index_image_corruption_is_harmless";
     let _watchdog = Watchdog::minutes(5, test);
     for is_stopped in [true, false] {
         let mut original = Original::new(test, is_stopped);
         let all = files(&newest_checkpoint(&original.data()), ".idx");
-        // A stop in order makes them; a server that is killed may not have come to it.
+        // A graceful shutdown writes the images; a killed server may not have written them yet.
         assert!(!all.is_empty() || !is_stopped, "there are images");
         for _ in 0..FLIPS * usize::from(!all.is_empty()) {
             let file = original.any_file(all.clone());
@@ -254,8 +254,8 @@ fn a_flipped_bit_in_an_image_costs_nothing() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_newest_manifest_costs_nothing_and_in_all_the_start() {
-    let test = "a_flipped_bit_in_the_newest_manifest_costs_nothing_and_in_all_the_start";
+fn manifest_corruption_falls_back_to_older_checkpoint() {
+    let test = "manifest_corruption_falls_back_to_older_checkpoint";
     let _watchdog = Watchdog::minutes(5, test);
     for is_stopped in [true, false] {
         let mut original = Original::new(test, is_stopped);
@@ -275,13 +275,13 @@ fn a_flipped_bit_in_the_newest_manifest_costs_nothing_and_in_all_the_start() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_log_is_never_executed() {
-    let test = "a_flipped_bit_in_the_log_is_never_executed";
+fn corrupt_wal_frame_is_never_executed() {
+    let test = "corrupt_wal_frame_is_never_executed";
     let _watchdog = Watchdog::minutes(5, test);
     let mut original = Original::new(test, false);
     let log = original.data().join("log");
     for number in 0..FLIPS {
-        // Not the last writes: damage of the last one looks like a torn one.
+        // Avoid the last writes: corruption there looks like a torn write.
         let key = format!("key:{:05}", KEYS + number);
         let place = files(&log, ".log").into_iter().find_map(|file| {
             let at = original.place_of(&file, key.as_bytes())?;
@@ -290,7 +290,7 @@ fn a_flipped_bit_in_the_log_is_never_executed() {
         let (file, at) = place.expect("writes of one short command are not compressed");
         let (verified, served) = original.flip(&[(file.clone(), at)]);
         assert_found(&verified, &file);
-        // A frame's head is looked at before the start, its body as it is executed: before that, nothing is answered.
+        // Frame headers are checked at start-up and bodies on replay. No request is answered before that.
         let (Served::Refused(text) | Served::Stopped(text)) = served else { panic!("{} {at}", file.display()) };
         let name = file.file_name().unwrap().to_string_lossy().into_owned();
         assert!(text.contains(&format!("{name} is damaged at offset ")), "{text}");
@@ -298,8 +298,8 @@ fn a_flipped_bit_in_the_log_is_never_executed() {
 }
 
 #[test]
-fn a_flipped_bit_in_format_stops_the_start() {
-    let test = "a_flipped_bit_in_format_stops_the_start";
+fn corrupt_format_file_prevents_startup() {
+    let test = "corrupt_format_file_prevents_startup";
     let _watchdog = Watchdog::minutes(5, test);
     let mut original = Original::new(test, true);
     let format = original.data().join("FORMAT");
@@ -311,10 +311,10 @@ fn a_flipped_bit_in_format_stops_the_start() {
     }
 }
 
-/// A server that is alone writes nothing there: it may have been a replica's.
+/// A standalone server writes no catalog, so a corrupt one may indicate a replica's directory.
 #[test]
-fn a_damaged_catalog_stops_the_start_and_none_is_none() {
-    let test = "a_damaged_catalog_stops_the_start_and_none_is_none";
+fn catalog_may_be_missing_but_not_corrupt() {
+    let test = "catalog_may_be_missing_but_not_corrupt";
     let _watchdog = Watchdog::minutes(5, test);
     for is_stopped in [true, false] {
         let mut original = Original::new(test, is_stopped);
@@ -327,7 +327,7 @@ fn a_damaged_catalog_stops_the_start_and_none_is_none() {
             matches!(&served, Served::Refused(text) if text.contains("facts is damaged at offset 0")),
             "{served:?}"
         );
-        // Without it, writes go on, and are there after the next start.
+        // Without a catalog, writes succeed and survive a restart.
         std::fs::remove_dir_all(data.join("catalog")).unwrap();
         for _ in 0..2 {
             assert!(matches!(original.serve(&data), Served::Answered(errors) if errors.is_empty()));

@@ -1,4 +1,4 @@
-//! Data directories that can't be used: refused with exit code 1 and a message that says what to do.
+//! Unusable data directories are refused with exit code 1 and a message that says what to do.
 
 use super::{OPTIONS, State, copy, files, load, newest_checkpoint, read_all};
 use rand::SeedableRng;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// A data directory of a server that was stopped, and what is in it.
+/// Returns the data directory of a gracefully stopped server, and its contents.
 fn original() -> (TempDir, PathBuf, State) {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
@@ -27,19 +27,19 @@ fn original() -> (TempDir, PathBuf, State) {
     (folder, data, state)
 }
 
-/// Checks that a server refuses the directory and says so.
+/// Checks that a server refuses the directory and prints everything in `says`.
 fn assert_refused(data: &Path, says: &[&str]) {
-    let Err(refusal) = Server::try_on(data, OPTIONS) else { panic!("{} was taken", data.display()) };
+    let Err(refusal) = Server::try_on(data, OPTIONS) else { panic!("{} was accepted", data.display()) };
     assert_eq!(refusal.status.code(), Some(1), "{}", refusal.text);
     for what in says {
         assert!(refusal.text.contains(what), "{what:?} is not in: {}", refusal.text);
     }
 }
 
-/// Folders of a data directory in which files come and go.
+/// The subdirectories of a data directory whose files change.
 const FOLDERS: [&str; 4] = ["checkpoints", "images", "log", "segments"];
 
-/// CRC-32 as zlib has it.
+/// Computes zlib's CRC-32.
 fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |crc: u32, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 })
@@ -47,11 +47,11 @@ fn crc32(bytes: &[u8]) -> u32 {
 }
 
 #[test]
-fn a_directory_that_is_in_use_is_refused_and_the_user_goes_on() {
-    let _watchdog = Watchdog::minutes(5, "a_directory_that_is_in_use_is_refused_and_the_user_goes_on");
+fn directory_in_use_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "directory_in_use_is_refused");
     let mut server = Server::start(OPTIONS);
     assert_refused(server.data(), &["is in use by another skink process", "stop that one first"]);
-    // Who takes its file for a leftover gets no further.
+    // Deleting the lock file as if it were stale does not release the lock.
     std::fs::remove_file(server.data().join("LOCK")).unwrap();
     assert_refused(server.data(), &["is in use by another skink process"]);
     assert!(server.is_alive());
@@ -62,10 +62,10 @@ fn a_directory_that_is_in_use_is_refused_and_the_user_goes_on() {
 }
 
 #[test]
-fn another_version_is_refused_and_named() {
-    let _watchdog = Watchdog::minutes(5, "another_version_is_refused_and_named");
+fn newer_format_version_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "newer_format_version_is_refused");
     let (_folder, data, state) = original();
-    // An older checkpoint, which is there, is no way out.
+    // The server must not fall back to the older checkpoint.
     let manifest = newest_checkpoint(&data).join("MANIFEST");
     for (path, reads) in [(manifest, "reads versions 1 to 3"), (data.join("FORMAT"), "reads version 1")] {
         let bytes = fs::read(&path).unwrap();
@@ -85,13 +85,13 @@ fn another_version_is_refused_and_named() {
 }
 
 #[test]
-fn what_is_not_skinks_is_refused_and_stays() {
-    let _watchdog = Watchdog::minutes(5, "what_is_not_skinks_is_refused_and_stays");
+fn foreign_files_are_refused_and_preserved() {
+    let _watchdog = Watchdog::minutes(5, "foreign_files_are_refused_and_preserved");
     let (folder, data, state) = original();
     let newest = newest_checkpoint(&data);
     let before = files(&newest, "");
     for folder in [data.clone(), newest.clone()].into_iter().chain(FOLDERS.map(|name| data.join(name))) {
-        // Names that are nearly Skink's, too.
+        // Include names that resemble Skink's own.
         for name in ["notes.txt", "notes.seg", "0000.notes.idx", "notes.new", "notes.old", "notes.replaced"] {
             fs::create_dir_all(&folder).unwrap();
             let path = folder.join(name);
@@ -101,7 +101,7 @@ fn what_is_not_skinks_is_refused_and_stays() {
             assert!(!verified.is_clean && verified.text.contains(path.to_str().unwrap()), "{}", verified.text);
             assert_eq!(fs::read(&path).unwrap(), b"mine");
             fs::remove_file(&path).unwrap();
-            // A folder of that name.
+            // Also try a directory with that name.
             fs::create_dir(&path).unwrap();
             fs::write(path.join("mine"), "mine").unwrap();
             assert_refused(&data, &[path.to_str().unwrap(), "move it out of the data directory"]);
@@ -111,23 +111,23 @@ fn what_is_not_skinks_is_refused_and_stays() {
     }
     assert_eq!(files(&newest, ""), before);
     assert!(read_all(&Server::on(&data, OPTIONS), &state).unwrap().is_empty());
-    // Folders of somebody else, and no folders.
+    // An unrelated directory, and a path that is not a directory.
     let other = folder.path().join("other");
     fs::create_dir(&other).unwrap();
     fs::write(other.join("notes.txt"), "mine").unwrap();
-    assert_refused(&other, &["is not empty and no Skink data directory", "notes.txt", "name an empty or new folder"]);
+    assert_refused(&other, &["is not empty and not a Skink data directory", "notes.txt", "choose an empty"]);
     assert_eq!(files(&other, ""), [other.join("notes.txt")]);
     let file = folder.path().join("file");
     fs::write(&file, "mine").unwrap();
-    assert_refused(&file, &["is not a folder", "name another data directory"]);
+    assert_refused(&file, &["is not a folder", "choose another data directory"]);
     assert_eq!(fs::read(&file).unwrap(), b"mine");
 }
 
 #[test]
-fn a_directory_that_was_deleted_in_part_is_refused() {
-    let _watchdog = Watchdog::minutes(5, "a_directory_that_was_deleted_in_part_is_refused");
+fn partially_deleted_directory_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "partially_deleted_directory_is_refused");
     let (folder, data, state) = original();
-    let in_part = "was deleted in part";
+    let in_part = "was partly deleted";
     let newest = newest_checkpoint(&data);
     let newest = newest.strip_prefix(&data).unwrap().to_str().unwrap().to_string();
     let segment = files(&data.join("segments"), ".seg")[0].file_name().unwrap().to_str().unwrap().to_string();
@@ -154,34 +154,34 @@ fn a_directory_that_was_deleted_in_part_is_refused() {
             };
             for path in paths {
                 let done = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-                // There are no images of so few keys.
+                // So few keys produce no index images.
                 assert!(done.is_ok() || path.ends_with("images"), "{}", path.display());
             }
         }
         assert_refused(&copied, says);
         assert!(removed[0] == "FORMAT" || !verify(&copied).is_clean, "{removed:?}");
     }
-    // The newest checkpoint's manifest alone: the older checkpoint and the log have everything.
+    // If only the latest manifest is missing, the older checkpoint and the WAL still have all the data.
     let copied = folder.path().join("manifest");
     copy(&data, &copied);
     fs::remove_file(copied.join(&newest).join("MANIFEST")).unwrap();
     let verified = verify(&copied);
     assert!(!verified.is_clean && verified.text.contains("MANIFEST is damaged at offset 0: the file is missing"));
     assert!(read_all(&Server::on(&copied, OPTIONS), &state).unwrap().is_empty());
-    // What can go, can.
+    // Redundant files can be deleted safely.
     fs::remove_dir_all(data.join("images")).unwrap();
     fs::remove_file(data.join(&in_segments)).unwrap();
     assert!(read_all(&Server::on(&data, OPTIONS), &state).unwrap().is_empty());
 }
 
 #[test]
-fn a_directory_without_permission_is_refused() {
-    let _watchdog = Watchdog::minutes(5, "a_directory_without_permission_is_refused");
+fn directory_without_permission_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "directory_without_permission_is_refused");
     let (folder, data, state) = original();
-    // Root is denied nothing, so somebody else tries, with a copy of the program that he may run.
+    // Root bypasses permission checks, so run as another user, with a copy of the binary that it can execute.
     let is_root = rustix::process::geteuid().is_root();
     if is_root && !tools::can_run("setpriv") {
-        tools::forbidden("root is denied nothing, and there is no setpriv here to be somebody else");
+        tools::forbidden("root bypasses permission checks, and setpriv is not installed");
         return;
     }
     let program = folder.path().join("skink");
@@ -211,17 +211,17 @@ fn a_directory_without_permission_is_refused() {
     allow(&data, 0o000);
     let what_to_do = "must belong to the user that runs skink";
     assert!(refused(&data).contains(what_to_do));
-    // A new one where no folder may be made.
+    // A new directory in a read-only parent.
     let closed = folder.path().join("closed");
     fs::create_dir(&closed).unwrap();
     allow(&closed, 0o555);
     assert!(refused(&closed.join("data")).contains(what_to_do));
-    // It may be looked at, and not written.
+    // A readable but unwritable directory.
     allow(&data, 0o555);
     let lock = data.join("LOCK");
     allow(&lock, 0o444);
     assert!(refused(&data).contains(&data.display().to_string()));
-    // A file in it that is somebody else's.
+    // An unreadable file inside the directory.
     allow(&lock, 0o666);
     allow(&data, 0o777);
     assert!(Command::new("chmod").args(["-R", "o+rX"]).arg(&data).status().unwrap().success());

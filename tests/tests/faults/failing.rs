@@ -1,5 +1,4 @@
-//! A disk that fails: writes and syncs answer with an error from some moment on, by `strace`, which gets between the server and
-//! the system.
+//! A failing disk: `strace` injects errors into the server's writes and syncs.
 
 use super::{OPTIONS, State, load, read_all};
 use rand::SeedableRng;
@@ -9,7 +8,7 @@ use skink_tests::{Server, tools};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-/// Ends with the test, and lets the server go.
+/// An `strace` process. Dropping it detaches from the server.
 struct Tracer(Child);
 
 impl Drop for Tracer {
@@ -19,7 +18,8 @@ impl Drop for Tracer {
     }
 }
 
-/// From now on these system calls of a server fail with EIO. `None` where nobody may get between: the test passes by then.
+/// Makes the server's system calls in `calls` fail with EIO. Returns `None`, skipping the test, if tracing is
+/// unavailable.
 fn fail(server: &Server, calls: &str) -> Option<Tracer> {
     if !tools::is_there("strace") {
         return None;
@@ -32,11 +32,11 @@ fn fail(server: &Server, calls: &str) -> Option<Tracer> {
     let mut said = BufReader::new(tracer.0.stderr.take().unwrap()).lines();
     let first = said.next().transpose().unwrap().unwrap_or_default();
     if !first.contains("attached") {
-        // Containers may forbid it, and so may the system where nobody is root, whatever is installed.
-        tools::forbidden(&format!("strace can't look at another process here: {first}"));
+        // Containers may forbid ptrace, and so may the kernel for non-root users.
+        tools::forbidden(&format!("strace cannot attach: {first}"));
         return None;
     }
-    // It stops where nobody reads what it says.
+    // Drain the output, or strace blocks.
     std::thread::spawn(move || said.for_each(drop));
     Some(tracer)
 }
@@ -48,7 +48,7 @@ fn loaded() -> (Server, State) {
     (server, state)
 }
 
-/// It says why it ended, and is started again.
+/// Checks that the server exits and logs `why`, then restarts it.
 fn ends(server: &mut Server, tracer: Tracer, why: &str) {
     assert!(!server.wait_for_end().success());
     drop(tracer);
@@ -57,19 +57,19 @@ fn ends(server: &mut Server, tracer: Tracer, why: &str) {
     server.restart();
 }
 
-/// Everything that it acknowledged is there when the disk works again.
+/// Checks that every acknowledged write is present once the disk works again.
 fn has_all(server: Server, state: &State) {
     assert_eq!(read_all(&server, state).unwrap(), Vec::<String>::new());
     server.assert_verifies();
 }
 
 #[test]
-fn what_the_log_does_not_take_is_not_acknowledged_and_the_server_ends() {
+fn wal_write_failure_stops_server_without_acknowledging() {
     let (mut server, state) = loaded();
     let mut wire = server.wire();
     let Some(tracer) = fail(&server, "pwrite64") else { return };
     wire.send(&request(&[b"SET", b"new", b"value"]));
-    // An error, or the end of the connection.
+    // The reply is an error, or the connection closes.
     let reply = wire.try_reply().unwrap_or_default();
     assert!(!reply.starts_with(b"+"), "{}", reply.escape_ascii());
     ends(&mut server, tracer, "writing ");
@@ -77,11 +77,11 @@ fn what_the_log_does_not_take_is_not_acknowledged_and_the_server_ends() {
 }
 
 #[test]
-fn a_failed_sync_is_not_tried_again() {
+fn failed_sync_is_not_retried() {
     let (mut server, state) = loaded();
     let mut wire = server.wire();
     let Some(tracer) = fail(&server, "fsync,fdatasync,msync,syncfs") else { return };
-    // What the system had of the file may be gone, and the next sync would succeed without it: the log has it all.
+    // The kernel may have dropped the dirty pages, so a retry could succeed without them. The WAL still has the data.
     wire.send(&request(&[b"STATEMENT", b"CHECKPOINT"]));
     let reply = wire.try_reply().unwrap_or_default();
     assert!(!reply.starts_with(b"+"), "{}", reply.escape_ascii());
@@ -89,21 +89,21 @@ fn a_failed_sync_is_not_tried_again() {
     has_all(server, &state);
 }
 
-/// The system tells of such a failure once: the sync of the next checkpoint would say that all is well.
+/// The kernel reports such a failure only once, so the next checkpoint's sync would wrongly succeed.
 #[test]
-fn a_segment_that_can_not_be_written_behind_ends_the_server() {
+fn segment_writeback_failure_stops_server() {
     let (mut server, mut state) = loaded();
     let mut wire = server.wire();
     let Some(tracer) = fail(&server, "sync_file_range") else { return };
     let value = vec![7; 100_000];
-    // Far more than segments may keep in memory alone.
+    // Write far more than the limit on dirty segment data.
     let unanswered = (0..2_000).map(|number| format!("long:{number}").into_bytes()).find(|key| {
         let reply = wire.try_send(&request(&[b"SET", key, &value])).and_then(|()| wire.try_reply());
         let is_written = reply.is_ok_and(|reply| reply.starts_with(b"+"));
         state.extend(is_written.then(|| (key.clone(), value.clone())));
         !is_written
     });
-    let unanswered = unanswered.expect("it goes on without its disk");
+    let unanswered = unanswered.expect("the server ignored the writeback failure");
     ends(&mut server, tracer, "syncing ");
     server.wire().call(&[b"DEL", &unanswered]);
     has_all(server, &state);

@@ -1,4 +1,4 @@
-//! A disk that is really full: a small file system of the test's own. It takes root to make one; others skip this.
+//! A full disk, using a small private file system. Mounting requires root; without it these tests are skipped.
 
 use super::{OPTIONS, State, load, read_all};
 use rand::rngs::StdRng;
@@ -11,11 +11,11 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 const DISK_MB: u32 = 40;
-/// What is put in the way, and taken out of it.
+/// Size of the file that occupies disk space until the test removes it.
 const BALLAST: usize = 14 << 20;
 const VALUE_LEN: usize = 20_000;
 
-/// Sets a key to a long value; `None` where it is refused because of the disk.
+/// Sets a key to a large value. Returns `None` if the write is refused because the disk is full.
 fn set(wire: &mut Wire, state: &mut State, random: &mut StdRng, key: String) -> Option<()> {
     let mut value = vec![0; VALUE_LEN];
     random.fill_bytes(&mut value);
@@ -36,14 +36,14 @@ fn fill(wire: &mut Wire, state: &mut State, random: &mut StdRng) {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_until_there_is_room() {
-    refuses_writes("a_full_disk_refuses_writes_until_there_is_room", OPTIONS);
+fn full_disk_refuses_writes_until_space_is_freed() {
+    refuses_writes("full_disk_refuses_writes_until_space_is_freed", OPTIONS);
 }
 
-/// As with a quota: the log's next file can't be made, and nobody says that the disk is full.
+/// As with a quota: the next WAL file cannot be created, although the disk reports free space.
 #[test]
-fn writes_are_refused_where_the_log_has_no_room_though_the_disk_says_that_it_has() {
-    let test = "writes_are_refused_where_the_log_has_no_room_though_the_disk_says_that_it_has";
+fn exhausted_inodes_refuse_writes() {
+    let test = "exhausted_inodes_refuse_writes";
     let _watchdog = Watchdog::minutes(5, test);
     let Some(disk) = SmallDisk::mount_of_few_files(200) else { return };
     let server = Server::on(&disk.path("data"), &["--log-file-mb", "2", "--max-value-mb", "1", "--segments", "4"]);
@@ -59,17 +59,17 @@ fn writes_are_refused_where_the_log_has_no_room_though_the_disk_says_that_it_has
     let refused = set(0);
     assert!(refused.starts_with(b"-DISKFULL "), "{}", refused.escape_ascii());
     in_the_way.iter().for_each(|path| std::fs::remove_file(path).unwrap());
-    // Room is noticed with the next tick.
+    // The server notices the free space on its next tick.
     while set(0) != b"+OK\r\n" {
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     assert_eq!(set(1), b"+OK\r\n");
 }
 
-/// Whoever stops a server is told to copy its newest checkpoint, which must then have all.
+/// Operators copy the latest checkpoint after a shutdown, so a clean exit must mean that it has every write.
 #[test]
-fn a_stop_says_by_its_exit_code_that_its_checkpoint_failed() {
-    let _watchdog = Watchdog::minutes(5, "a_stop_says_by_its_exit_code_that_its_checkpoint_failed");
+fn failed_final_checkpoint_sets_exit_code() {
+    let _watchdog = Watchdog::minutes(5, "failed_final_checkpoint_sets_exit_code");
     let Some(disk) = SmallDisk::mount_of_few_files(200) else { return };
     let options = ["--log-file-mb", "2", "--max-value-mb", "1", "--segments", "4"];
     let mut server = Server::on(&disk.path("data"), &options);
@@ -84,8 +84,8 @@ fn a_stop_says_by_its_exit_code_that_its_checkpoint_failed() {
 }
 
 #[test]
-fn so_does_one_whose_workers_execute() {
-    refuses_writes("so_does_one_whose_workers_execute", &[OPTIONS, &["--workers", "3"]].concat());
+fn full_disk_refuses_writes_with_workers() {
+    refuses_writes("full_disk_refuses_writes_with_workers", &[OPTIONS, &["--workers", "3"]].concat());
 }
 
 fn refuses_writes(test: &'static str, options: &[&str]) {
@@ -97,7 +97,7 @@ fn refuses_writes(test: &'static str, options: &[&str]) {
     let mut wire = server.wire();
     load(&mut wire, &mut state, &mut random, 0..1000, 100);
     fill(&mut wire, &mut state, &mut random);
-    // It stays so, for all writes that take room; reads go on, and deletes.
+    // All writes that need space keep being refused, while reads and deletes continue.
     for number in 0..20 {
         assert!(set(&mut wire, &mut state, &mut random, format!("more:{number}")).is_none(), "{number}");
     }
@@ -111,26 +111,27 @@ fn refuses_writes(test: &'static str, options: &[&str]) {
     assert!(replies[2].starts_with(b"-DISKFULL "), "{}", replies[2].escape_ascii());
     assert_eq!(wire.say("GET k"), "$-1\\r\\n");
     assert!(read_all(&server, &state).unwrap().is_empty());
-    // Deletes go on while some of the reserve is left.
+    // Deletes succeed while some of the reserve is left.
     match wire.say("DEL key:00000 none").as_str() {
         ":1\\r\\n" => drop(state.remove(b"key:00000".as_slice())),
         refused => assert!(refused.starts_with("-DISKFULL "), "{refused}"),
     }
-    // Somebody takes the rest, too; and again what the server frees meanwhile, as a checkpoint lets go of its log.
+    // Consume the reserve too, and whatever the server frees when a checkpoint truncates the WAL.
     let last = (0..20).find(|number| {
         disk.put(&format!("rest {number}"), usize::MAX);
         assert!(read_all(&server, &state).unwrap().is_empty());
         set(&mut wire, &mut state, &mut random, "none".to_string()).is_none()
     });
-    (0..=last.expect("writes are refused without any room")).for_each(|number| disk.remove(&format!("rest {number}")));
+    (0..=last.expect("writes are refused with no free space"))
+        .for_each(|number| disk.remove(&format!("rest {number}")));
     disk.remove("ballast");
-    // Room is noticed without a restart.
+    // The server notices the free space without a restart.
     let mut refused = 0;
     while set(&mut wire, &mut state, &mut random, "room".to_string()).is_none() {
         refused += 1;
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-    eprintln!("{refused} writes were refused after there was room");
+    eprintln!("{refused} writes were refused after space was freed");
     for number in 0..100 {
         assert!(set(&mut wire, &mut state, &mut random, format!("room:{number}")).is_some(), "{number}");
     }
@@ -146,18 +147,18 @@ fn refuses_writes(test: &'static str, options: &[&str]) {
 }
 
 #[test]
-fn a_disk_that_the_server_has_filled_is_freed_by_deletes() {
-    let test = "a_disk_that_the_server_has_filled_is_freed_by_deletes";
+fn deletes_free_a_full_disk() {
+    let test = "deletes_free_a_full_disk";
     let _watchdog = Watchdog::minutes(5, test);
     let Some(disk) = SmallDisk::mount(120) else { return };
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
-    // Its log files wait to be used again: they are a part of what fills the disk.
+    // Recycled WAL files also take up part of the disk.
     let options = ["--segments", "16", "--log-file-mb", "10", "--max-value-mb", "1", "--checkpoint-log-mb", "20"];
     let server = Server::on(&disk.path("data"), &options);
     let mut wire = server.wire();
     let is_there = |key: &Vec<u8>| key.starts_with(b"long:");
     for round in 0..3 {
-        // What is refused for a moment is accepted when the spare files are gone.
+        // A briefly refused write is accepted once the recycled files are deleted.
         let mut number = 0;
         let mut refused = 0;
         while refused < 100 {
@@ -171,7 +172,7 @@ fn a_disk_that_the_server_has_filled_is_freed_by_deletes() {
         }
         let keys: Vec<Vec<u8>> = state.keys().filter(|key| is_there(key)).cloned().collect();
         for key in keys.iter().step_by(2) {
-            // For a moment, compaction may have taken the last room.
+            // Compaction may briefly use the last free space.
             let mut reply = wire.call(&[b"DEL", key]);
             for _ in 0..1000 {
                 if reply == b":1\r\n" {
@@ -191,15 +192,15 @@ fn a_disk_that_the_server_has_filled_is_freed_by_deletes() {
 }
 
 #[test]
-fn a_start_on_a_full_disk_reads_or_says_that_it_is_full() {
-    let test = "a_start_on_a_full_disk_reads_or_says_that_it_is_full";
+fn startup_on_full_disk_serves_or_reports_it() {
+    let test = "startup_on_full_disk_serves_or_reports_it";
     let _watchdog = Watchdog::minutes(5, test);
     let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     disk.put("ballast", BALLAST);
     // A new directory.
     disk.put("rest", usize::MAX);
-    let refusal = Server::try_on(&disk.path("data"), OPTIONS).err().expect("there is no room for a data directory");
+    let refusal = Server::try_on(&disk.path("data"), OPTIONS).err().expect("the disk is full");
     assert_eq!(refusal.status.code(), Some(1), "{}", refusal.text);
     assert!(refusal.text.contains("the disk is full") && refusal.text.contains("free some space"), "{}", refusal.text);
     disk.remove("rest");
@@ -207,13 +208,13 @@ fn a_start_on_a_full_disk_reads_or_says_that_it_is_full() {
     let mut wire = server.wire();
     load(&mut wire, &mut state, &mut random, 0..1000, 100);
     for round in 0..3 {
-        // Killed in the middle, full by its own writes, and with a log to replay.
+        // Kill the server with a WAL to replay; in one round, after its own writes have filled the disk.
         if round == 1 {
             fill(&mut server.wire(), &mut state, &mut random);
         }
         server.kill9();
         disk.put("rest", usize::MAX);
-        // It answers rightly, or ends and says why.
+        // The server must reply correctly, or exit and say why.
         let started = server.try_restart();
         let is_serving = started.is_ok() && read_all(&server, &state).is_ok_and(|errors| errors.is_empty());
         if !is_serving {
@@ -243,8 +244,8 @@ fn a_start_on_a_full_disk_reads_or_says_that_it_is_full() {
 }
 
 #[test]
-fn a_log_for_people_that_is_full_stops_nobody() {
-    let _watchdog = Watchdog::minutes(5, "a_log_for_people_that_is_full_stops_nobody");
+fn full_stderr_does_not_stop_server() {
+    let _watchdog = Watchdog::minutes(5, "full_stderr_does_not_stop_server");
     let folder = tempfile::tempdir().unwrap();
     let mut child = Command::new(binary::skink())
         .args(["serve", "--log", "debug", "--listen", "127.0.0.1:0", "--data"])

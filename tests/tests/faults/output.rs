@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 
 const PASSWORD: &str = "the password of the tests";
 
-/// A stream whose buffer is full, as when journald hangs: the end to read from, and the end for the server.
+/// Returns the read end and the server's end of a stream whose buffer is full, as when journald hangs.
 fn blocked_stream() -> (UnixStream, OwnedFd) {
     let (reader, mut writer) = UnixStream::pair().unwrap();
     writer.set_nonblocking(true).unwrap();
@@ -25,8 +25,8 @@ fn dropped_lines(server: &Process) -> u64 {
 }
 
 #[test]
-fn a_blocked_log_drops_and_counts_lines_while_the_server_works() {
-    let _watchdog = Watchdog::minutes(3, "a_blocked_log_drops_and_counts_lines_while_the_server_works");
+fn blocked_log_drops_and_counts_lines() {
+    let _watchdog = Watchdog::minutes(3, "blocked_log_drops_and_counts_lines");
     let folder = tempfile::tempdir().unwrap();
     // Each reload logs this long path, which fills the queue quickly.
     let passwords = folder.path().join("./".repeat(1800)).join("passwords");
@@ -52,8 +52,8 @@ fn a_blocked_log_drops_and_counts_lines_while_the_server_works() {
 }
 
 #[test]
-fn a_server_exits_although_its_output_is_blocked() {
-    let _watchdog = Watchdog::minutes(3, "a_server_exits_although_its_output_is_blocked");
+fn server_exits_despite_blocked_output() {
+    let _watchdog = Watchdog::minutes(3, "server_exits_despite_blocked_output");
     let (folder, address) = (tempfile::tempdir().unwrap(), Addresses::free().client(1));
     let (_reader, output) = blocked_stream();
     let start = |name: &str| {
@@ -69,8 +69,8 @@ fn a_server_exits_although_its_output_is_blocked() {
 }
 
 #[test]
-fn lines_for_a_closed_pipe_are_counted() {
-    let _watchdog = Watchdog::minutes(3, "lines_for_a_closed_pipe_are_counted");
+fn closed_log_pipe_counts_dropped_lines() {
+    let _watchdog = Watchdog::minutes(3, "closed_log_pipe_counts_dropped_lines");
     let folder = tempfile::tempdir().unwrap();
     let (_, output) = std::io::pipe().unwrap();
     let server = Process::spawn(&folder.path().join("data"), &Addresses::free().client(1), |command| {
@@ -81,8 +81,8 @@ fn lines_for_a_closed_pipe_are_counted() {
 }
 
 #[test]
-fn sighup_reloads_the_passwords_also_while_a_cluster_forms() {
-    let _watchdog = Watchdog::minutes(3, "sighup_reloads_the_passwords_also_while_a_cluster_forms");
+fn sighup_during_bootstrap_reloads_passwords() {
+    let _watchdog = Watchdog::minutes(3, "sighup_during_bootstrap_reloads_passwords");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
     let (passwords, secret) = (folder.path().join("passwords"), folder.path().join("secret"));
     std::fs::write(&passwords, PASSWORD).unwrap();

@@ -70,8 +70,8 @@ fn restore(source: &Path, data: &Path, flags: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn commands_run_as_root_leave_a_directory_that_the_service_can_use() {
-    let _watchdog = Watchdog::minutes(5, "commands_run_as_root_leave_a_directory_that_the_service_can_use");
+fn root_commands_preserve_service_ownership() {
+    let _watchdog = Watchdog::minutes(5, "root_commands_preserve_service_ownership");
     let Some(machine) = Machine::new() else { return };
     let data = machine.service_folder("data");
     Server::on(&data, OPTIONS).kill9();
@@ -98,8 +98,8 @@ fn commands_run_as_root_leave_a_directory_that_the_service_can_use() {
 }
 
 #[test]
-fn intact_data_is_never_called_damaged() {
-    let _watchdog = Watchdog::minutes(5, "intact_data_is_never_called_damaged");
+fn access_errors_are_not_reported_as_corruption() {
+    let _watchdog = Watchdog::minutes(5, "access_errors_are_not_reported_as_corruption");
     let Some(machine) = Machine::new() else { return };
     let data = machine.service_folder("data");
     let mut server = Server::on(&data, OPTIONS);
@@ -140,8 +140,8 @@ fn intact_data_is_never_called_damaged() {
 }
 
 #[test]
-fn a_checkpoint_without_permission_fails_and_the_server_goes_on() {
-    let _watchdog = Watchdog::minutes(5, "a_checkpoint_without_permission_fails_and_the_server_goes_on");
+fn checkpoint_permission_error_is_not_fatal() {
+    let _watchdog = Watchdog::minutes(5, "checkpoint_permission_error_is_not_fatal");
     let Some(machine) = Machine::new() else { return };
     let data = machine.service_folder("data");
     let mut command = machine.skink_as(SERVICE);
@@ -161,8 +161,8 @@ fn a_checkpoint_without_permission_fails_and_the_server_goes_on() {
 }
 
 #[test]
-fn an_interrupted_restore_leaves_nothing_and_a_killed_one_can_be_repeated() {
-    let _watchdog = Watchdog::minutes(5, "an_interrupted_restore_leaves_nothing_and_a_killed_one_can_be_repeated");
+fn interrupted_restore_can_be_repeated() {
+    let _watchdog = Watchdog::minutes(5, "interrupted_restore_can_be_repeated");
     if !tools::is_there("strace") {
         return;
     }
@@ -183,7 +183,7 @@ fn an_interrupted_restore_leaves_nothing_and_a_killed_one_can_be_repeated() {
     }
     assert!(!is_ok && text.contains("interrupted") && !data.exists(), "{text}");
     assert!(!restore_until("KILL").0);
-    let refusal = Server::try_on(&data, &[]).err().expect("half of a state is not served");
+    let refusal = Server::try_on(&data, &[]).err().expect("a partial restore is not served");
     assert!(refusal.text.contains("half restored"), "{refusal:?}");
     let (is_ok, text) = restore(&backup, &data, &[]);
     assert!(is_ok, "{text}");

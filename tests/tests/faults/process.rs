@@ -23,7 +23,7 @@ impl Process {
         Process::spawn_with(Command::new(binary::skink()), data, address, configure)
     }
 
-    /// The same, through a command that runs `skink` with the arguments added to it.
+    /// Like [`Process::spawn`], but through a wrapper `command` that passes its arguments to `skink`.
     pub fn spawn_with(
         mut command: Command,
         data: &Path,
@@ -38,7 +38,7 @@ impl Process {
         Process { child, log, address: address.to_string() }
     }
 
-    /// A connection, as soon as the server listens.
+    /// Connects as soon as the server listens.
     pub fn wire(&self) -> Wire {
         let began = Instant::now();
         loop {
@@ -73,7 +73,7 @@ impl Process {
         }
     }
 
-    /// The HTTP response for a path; empty if the server does not listen yet.
+    /// Returns the HTTP response for `path`, or an empty string if the server is not listening yet.
     pub fn http(&self, path: &str) -> String {
         let mut response = String::new();
         if let Ok(mut stream) = TcpStream::connect(metrics_address(&self.address)) {

@@ -1,4 +1,4 @@
-//! A bit that flips under a running server, in a record that nobody reads: the scrubber finds it, and says where.
+//! A bit flip in an unread record of a running server: the scrubber must find it and report its location.
 
 use super::{OPTIONS, State, files, load, read_all};
 use rand::SeedableRng;
@@ -8,12 +8,12 @@ use skink_tests::{Server, Watchdog, seed};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-/// Keys, which are so few that the scrubber is soon through.
+/// Number of keys, small enough for a quick scrubber pass.
 const KEYS: usize = 1000;
-/// Length of a record before its key: docs/formats.md.
+/// Length of the record header that precedes the key; see docs/formats.md.
 const HEAD_LEN: usize = 48;
 
-/// Where the record of a key is, in which file; its value follows it.
+/// Returns the segment file and offset of the record with this key and value.
 fn record_of(server: &Server, key: &[u8], value: &[u8]) -> (PathBuf, usize) {
     let sought = [key, value].concat();
     let found = files(&server.data().join("segments"), ".seg").into_iter().find_map(|file| {
@@ -25,8 +25,8 @@ fn record_of(server: &Server, key: &[u8], value: &[u8]) -> (PathBuf, usize) {
 }
 
 #[test]
-fn the_scrubber_finds_damage_before_anybody_reads_it() {
-    let test = "the_scrubber_finds_damage_before_anybody_reads_it";
+fn scrubber_finds_unread_corruption() {
+    let test = "scrubber_finds_unread_corruption";
     let _watchdog = Watchdog::minutes(5, test);
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     let mut server = Server::start(OPTIONS);
@@ -34,7 +34,7 @@ fn the_scrubber_finds_damage_before_anybody_reads_it() {
     load(&mut wire, &mut state, &mut random, 0..KEYS, 500);
     assert_eq!(wire.say("CHECKPOINT"), "+OK\\r\\n");
     load(&mut wire, &mut state, &mut random, KEYS..2 * KEYS, 500);
-    // One below the checkpoint and one behind it, in files of their own.
+    // Corrupt one record from before the checkpoint and one from after it, in different files.
     let mut damaged: Vec<(&[u8], PathBuf)> = Vec::new();
     let mut lines = Vec::new();
     for numbers in [0..KEYS, KEYS..2 * KEYS] {
@@ -60,10 +60,10 @@ fn the_scrubber_finds_damage_before_anybody_reads_it() {
         damaged.push((key, file));
         lines.push(line);
     }
-    // It has been there again since, as it is through in a moment.
+    // Passes are quick, so the scrubber has revisited the corrupt records by now.
     let log = server.log();
-    assert!(lines.iter().all(|line| log.matches(line).count() == 1), "it is told once:\n{log}");
-    // That is all that it costs: two values can't be had, and the others can.
+    assert!(lines.iter().all(|line| log.matches(line).count() == 1), "each corruption is logged once:\n{log}");
+    // Only the two corrupt values are unreadable.
     let errors = read_all(&server, &state).unwrap();
     assert_eq!(errors.len(), damaged.len(), "{errors:?}");
     for (key, _) in &damaged {
@@ -75,15 +75,15 @@ fn the_scrubber_finds_damage_before_anybody_reads_it() {
 }
 
 #[test]
-fn damage_that_compaction_meets_stops_no_server() {
-    let _watchdog = Watchdog::minutes(5, "damage_that_compaction_meets_stops_no_server");
+fn corruption_during_compaction_is_not_fatal() {
+    let _watchdog = Watchdog::minutes(5, "corruption_during_compaction_is_not_fatal");
     let mut server = Server::start(&["--segments", "1", "--log-file-mb", "2", "--max-value-mb", "1"]);
     let mut wire = server.wire();
     assert_eq!(wire.say("SET damaged its-value"), "+OK\\r\\n");
     let (file, record) = record_of(&server, b"damaged", b"its-value");
     let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();
     file.write_all_at(b"x", (record + HEAD_LEN + "damaged".len()) as u64).unwrap();
-    // Of other lengths, so that none takes the place of the one before.
+    // Vary the length, so that no write updates the previous record in place.
     (0..100).for_each(|number| assert_eq!(wire.call(&[b"SET", b"other", &vec![1; 100_000 + number]]), b"+OK\r\n"));
     wait_until("compaction", || server.log().contains("a segment can't be compacted"), || server.log());
     assert!(wire.say("GET damaged").starts_with("-DAMAGED "));

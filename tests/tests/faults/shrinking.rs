@@ -1,4 +1,4 @@
-//! Files that shrink under a running server: it ends, and answers nothing wrong before.
+//! Files truncated under a running server: the server dies without first giving a wrong reply.
 
 use super::{OPTIONS, State, files, load, read_all};
 use rand::SeedableRng;
@@ -11,8 +11,8 @@ use std::os::unix::process::ExitStatusExt;
 const SIGBUS: i32 = 7;
 
 #[test]
-fn a_segment_file_that_shrinks_stops_the_server_and_the_next_start_says_so() {
-    let test = "a_segment_file_that_shrinks_stops_the_server_and_the_next_start_says_so";
+fn truncated_segment_stops_server_and_is_reported() {
+    let test = "truncated_segment_stops_server_and_is_reported";
     let _watchdog = Watchdog::minutes(5, test);
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     let mut server = Server::start(OPTIONS);
@@ -23,7 +23,7 @@ fn a_segment_file_that_shrinks_stops_the_server_and_the_next_start_says_so() {
     for file in files(&server.data().join("segments"), ".seg") {
         OpenOptions::new().write(true).open(&file).unwrap().set_len(8192).unwrap();
     }
-    // What was right in it before is right, and then there is no server.
+    // Replies are correct until the server dies.
     assert!(read_all(&server, &state).is_err());
     let status = server.wait_for_end();
     assert_eq!(status.signal(), Some(SIGBUS), "{status}");

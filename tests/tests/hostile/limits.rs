@@ -1,4 +1,4 @@
-//! Limits of the process. More connections than it may have files: the server's own files come first.
+//! Process resource limits. When file descriptors are scarce, the server's own files take priority over connections.
 
 use skink_tests::cluster::wait_until;
 use skink_tests::limited::{self, LimitedServer};
@@ -10,16 +10,16 @@ use std::time::Duration;
 
 const SMALL: &[&str] = &["--segments", "8", "--io-threads", "1"];
 
-/// Connects so many clients, of which each asks something and stays; answers with how many were refused.
+/// Opens `count` connections that each send a request and stay open. Returns the number refused.
 fn crowd(address: &str, count: usize) -> usize {
     let mut wires: Vec<Wire> = (0..count).map(|_| Wire::try_connect(address).unwrap()).collect();
     let is_refused = |wire: &mut Wire| {
-        // Who is refused may be gone before the question.
+        // A refused connection may be closed before the request is sent.
         let _ = wire.try_send(&request(&[b"PING"]));
         !wire.try_reply().is_ok_and(|reply| reply == b"+PONG\r\n")
     };
     let refused = wires.iter_mut().filter_map(|wire| is_refused(wire).then_some(())).count();
-    // The files that work takes are there: a new log file, a checkpoint.
+    // The server can still open the files that it needs for writes and checkpoints.
     let one = wires.first_mut().unwrap();
     for number in 0..10 {
         assert_eq!(one.call(&[b"SET", format!("k{number}").as_bytes(), &[b'v'; 9_000]]), b"+OK\r\n");
@@ -29,8 +29,8 @@ fn crowd(address: &str, count: usize) -> usize {
 }
 
 #[test]
-fn idle_connections_leave_the_server_the_files_that_it_needs() {
-    let _watchdog = Watchdog::minutes(5, "idle_connections_leave_the_server_the_files_that_it_needs");
+fn idle_connections_cannot_exhaust_descriptors() {
+    let _watchdog = Watchdog::minutes(5, "idle_connections_cannot_exhaust_descriptors");
     let folder = tempfile::tempdir().unwrap();
     let server = LimitedServer::start(folder.path(), "-n 300", SMALL);
     let refused = crowd(server.address(), 150);
@@ -40,16 +40,16 @@ fn idle_connections_leave_the_server_the_files_that_it_needs() {
 }
 
 #[test]
-fn a_low_limit_is_raised_where_that_is_allowed() {
-    let _watchdog = Watchdog::minutes(5, "a_low_limit_is_raised_where_that_is_allowed");
+fn low_soft_limit_is_raised() {
+    let _watchdog = Watchdog::minutes(5, "low_soft_limit_is_raised");
     let folder = tempfile::tempdir().unwrap();
     let server = LimitedServer::start(folder.path(), "-Sn 100", SMALL);
     assert_eq!(crowd(server.address(), 150), 0);
 }
 
 #[test]
-fn limits_that_are_too_low_are_refused_at_start_by_name() {
-    let _watchdog = Watchdog::minutes(5, "limits_that_are_too_low_are_refused_at_start_by_name");
+fn insufficient_limits_are_named_at_startup() {
+    let _watchdog = Watchdog::minutes(5, "insufficient_limits_are_named_at_startup");
     let folder = tempfile::tempdir().unwrap();
     // The directory exists, so a start creates no file that could reveal a limit.
     Server::on(&folder.path().join("data"), SMALL).stop();
@@ -67,8 +67,8 @@ fn limits_that_are_too_low_are_refused_at_start_by_name() {
 }
 
 #[test]
-fn server_and_offline_commands_live_within_an_address_space_limit() {
-    let _watchdog = Watchdog::minutes(5, "server_and_offline_commands_live_within_an_address_space_limit");
+fn commands_work_under_address_space_limit() {
+    let _watchdog = Watchdog::minutes(5, "commands_work_under_address_space_limit");
     let folder = tempfile::tempdir().unwrap();
     let limit = format!("-v {}", 4 << 20);
     // Each value outgrows the first mapping of its segment.
@@ -97,8 +97,8 @@ fn server_and_offline_commands_live_within_an_address_space_limit() {
 }
 
 #[test]
-fn pinned_cuts_do_not_use_up_the_open_file_limit() {
-    let _watchdog = Watchdog::minutes(5, "pinned_cuts_do_not_use_up_the_open_file_limit");
+fn pinned_cuts_cannot_exhaust_descriptors() {
+    let _watchdog = Watchdog::minutes(5, "pinned_cuts_cannot_exhaust_descriptors");
     let folder = tempfile::tempdir().unwrap();
     let server = LimitedServer::start(folder.path(), "-n 1024", &["--io-threads", "1"]);
     let mut wire = server.wire();
@@ -121,8 +121,8 @@ fn pinned_cuts_do_not_use_up_the_open_file_limit() {
 }
 
 #[test]
-fn concurrent_backups_do_not_use_up_the_open_file_limit() {
-    let _watchdog = Watchdog::minutes(5, "concurrent_backups_do_not_use_up_the_open_file_limit");
+fn concurrent_backups_cannot_exhaust_descriptors() {
+    let _watchdog = Watchdog::minutes(5, "concurrent_backups_cannot_exhaust_descriptors");
     let folder = tempfile::tempdir().unwrap();
     let server = LimitedServer::start(folder.path(), "-n 300", SMALL);
     let mut wires: Vec<Wire> = (0..80).map(|_| server.wire()).collect();

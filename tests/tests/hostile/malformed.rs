@@ -1,4 +1,4 @@
-//! What is not the protocol, or not in its spirit.
+//! Malformed requests, and valid requests that abuse the protocol.
 
 use super::{attack, noise};
 use rand::rngs::StdRng;
@@ -8,8 +8,8 @@ use skink_tests::{Server, Watchdog, Wire, seed};
 use std::io::Write;
 
 #[test]
-fn garbage_gets_an_error_and_the_connections_end() {
-    let test = "garbage_gets_an_error_and_the_connections_end";
+fn garbage_gets_error_and_disconnect() {
+    let test = "garbage_gets_error_and_disconnect";
     let _watchdog = Watchdog::minutes(5, test);
     let mut server = Server::start(&[]);
     attack(&mut server, |server| {
@@ -36,11 +36,11 @@ fn garbage_gets_an_error_and_the_connections_end() {
             assert!(rest.starts_with(b"-ERR Protocol error"), "{}: {}", case.escape_ascii(), rest.escape_ascii());
             assert_eq!(rest.iter().filter(|byte| **byte == b'\n').count(), 1, "{}", rest.escape_ascii());
         }
-        // Answers to what came before it come first.
+        // Replies to earlier requests precede the error.
         let mut wire = server.wire();
         wire.send(&[pipeline(&["SET a 1", "GET a", "INCR a"]), b"*1\r\n!".to_vec()].concat());
         assert!(wire.rest().starts_with(b"+OK\r\n$1\r\n1\r\n:2\r\n-ERR Protocol error"));
-        // Nothing at all, nothing much.
+        // Empty requests are ignored.
         let mut wire = server.wire();
         wire.send(b"\r\n\r\n*0\r\n*-1\r\n   \r\nPING\r\n");
         assert_eq!(wire.reply(), b"+PONG\r\n");
@@ -59,7 +59,7 @@ fn garbage_gets_an_error_and_the_connections_end() {
                 _ => bytes.truncate(random.random_range(0..bytes.len())),
             }
             let mut wire = server.wire();
-            // It may have had enough before all is sent.
+            // The server may close the connection before everything is sent.
             if wire.try_send(&bytes).is_ok() {
                 let _ = wire.stream().shutdown(std::net::Shutdown::Write);
                 wire.rest();
@@ -69,14 +69,14 @@ fn garbage_gets_an_error_and_the_connections_end() {
 }
 
 #[test]
-fn endless_lines_and_arguments_come_to_an_end() {
-    let _watchdog = Watchdog::minutes(5, "endless_lines_and_arguments_come_to_an_end");
+fn endless_requests_are_cut_off() {
+    let _watchdog = Watchdog::minutes(5, "endless_requests_are_cut_off");
     let mut server = Server::start(&[]);
     let before = server.anonymous_memory();
     attack(&mut server, |server| {
         let endless: [(&[u8], &[u8], usize); 3] = [
             (b"", &[b'x'; 4096], 1 << 20),
-            // Requests and arguments without an end.
+            // Endless arrays of small and of large arguments.
             (b"*1048576\r\n", b"$1\r\nx\r\n", 64 << 20),
             (b"*1048576\r\n", &[b"$60000\r\n".as_slice(), &[b'x'; 60_000], b"\r\n"].concat(), 128 << 20),
         ];
@@ -87,7 +87,7 @@ fn endless_lines_and_arguments_come_to_an_end() {
             let pieces = piece.repeat((64 << 10) / piece.len() + 1);
             std::thread::scope(|scope| {
                 scope.spawn(move || {
-                    // It may have had enough before all is sent.
+                    // The server may close the connection before everything is sent.
                     (0..max / pieces.len()).take_while(|_| sender.write_all(&pieces).is_ok()).count();
                     let _ = sender.shutdown(std::net::Shutdown::Write);
                 });
@@ -102,8 +102,8 @@ fn endless_lines_and_arguments_come_to_an_end() {
 }
 
 #[test]
-fn a_slow_client_is_served_and_holds_up_nobody() {
-    let _watchdog = Watchdog::minutes(5, "a_slow_client_is_served_and_holds_up_nobody");
+fn slow_client_blocks_no_others() {
+    let _watchdog = Watchdog::minutes(5, "slow_client_blocks_no_others");
     let mut server = Server::start(&["--io-threads", "1"]);
     attack(&mut server, |server| {
         let mut wires: Vec<Wire> = (0..20).map(|_| server.wire()).collect();
@@ -121,11 +121,11 @@ fn a_slow_client_is_served_and_holds_up_nobody() {
 }
 
 #[test]
-fn a_thousand_connections_are_served() {
-    let _watchdog = Watchdog::minutes(5, "a_thousand_connections_are_served");
+fn serves_thousand_connections() {
+    let _watchdog = Watchdog::minutes(5, "serves_thousand_connections");
     let mut server = Server::start(&[]);
     let before = server.anonymous_memory();
-    // Both sides need files; a test that may not have so many takes fewer.
+    // Both sides need descriptors, so use fewer connections under a low limit.
     let count = match rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
         Some(limit) => (limit.saturating_sub(200) / 2).min(1000),
         None => 1000,
@@ -147,7 +147,7 @@ fn a_thousand_connections_are_served() {
         }
         let memory = server.anonymous_memory();
         assert!(memory < before + (100 << 20), "{} MiB", memory >> 20);
-        // Half of them go without a word, the others in the middle of one.
+        // Half of the clients disconnect in the middle of a request, and the rest while idle.
         for wire in wires.iter_mut().step_by(2) {
             wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nh\r\n$100\r\nhalf");
         }
@@ -156,8 +156,8 @@ fn a_thousand_connections_are_served() {
 }
 
 #[test]
-fn a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order() {
-    let _watchdog = Watchdog::minutes(5, "a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order");
+fn huge_pipeline_is_answered_in_order() {
+    let _watchdog = Watchdog::minutes(5, "huge_pipeline_is_answered_in_order");
     let mut server = Server::start(&[]);
     attack(&mut server, |server| {
         let mut wire = server.wire();
@@ -177,8 +177,8 @@ fn a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order() {
 }
 
 #[test]
-fn deep_and_long_statements_are_errors_or_work() {
-    let _watchdog = Watchdog::minutes(5, "deep_and_long_statements_are_errors_or_work");
+fn pathological_statements_are_handled() {
+    let _watchdog = Watchdog::minutes(5, "pathological_statements_are_handled");
     let mut server = Server::start(&[]);
     attack(&mut server, |server| {
         let mut wire = server.wire();
@@ -201,14 +201,14 @@ fn deep_and_long_statements_are_errors_or_work() {
             let shown = &reply[..reply.len().min(200)];
             assert!(reply[0] == b'-' && reply.len() < 4096, "{}...: {}", &text[..30], shown.escape_ascii());
         }
-        // Patterns that could take for ever.
+        // Patterns that could cause exponential backtracking.
         wire.call(&[b"SET", &[b'a'; 4000], b"v"]);
         let stars = "a*".repeat(2000) + "b";
         assert_eq!(wire.call(&[b"KEYS", stars.as_bytes()]), b"*0\r\n");
         let text = format!("COUNT WHERE KEY LIKE '{}b'", "a%".repeat(2000));
         assert_eq!(wire.call(&[b"STATEMENT", text.as_bytes()]), b":0\r\n");
         assert_eq!(wire.call(&[b"KEYS", &[b'['; 100_000]]), b"*0\r\n");
-        // As many as are allowed.
+        // The maximum number of statements.
         let text = "UPSERT 'k' = 'v';".repeat(65_536);
         let reply = wire.call(&[b"STATEMENT", text.as_bytes()]);
         assert!(reply.starts_with(b"*65536\r\n+OK\r\n") && reply.ends_with(b"+OK\r\n"));
@@ -219,8 +219,8 @@ fn deep_and_long_statements_are_errors_or_work() {
 }
 
 #[test]
-fn long_conditions_and_watched_keys_do_not_overflow_the_log() {
-    let _watchdog = Watchdog::minutes(5, "long_conditions_and_watched_keys_do_not_overflow_the_log");
+fn large_conditions_and_watches_cannot_overflow_wal() {
+    let _watchdog = Watchdog::minutes(5, "large_conditions_and_watches_cannot_overflow_wal");
     let mut server = Server::start(&["--log-file-mb", "18"]);
     attack(&mut server, |server| {
         let value = noise(12 << 20, 5);
@@ -233,12 +233,11 @@ fn long_conditions_and_watched_keys_do_not_overflow_the_log() {
         for _ in 0..8 {
             assert!(wire.reply().starts_with(b"-CONDITIONFAILED"));
         }
-        // Both at once are more than a log file.
-        // It may have had enough before all is sent, and says so.
+        // The value and condition together exceed a WAL file. The server may reply with an error before all is sent.
         let _ = wire.try_send(&request(&[b"UPDATE", b"k", &value, b"IFVALUE", &value]));
         let reply = wire.try_reply();
         assert!(reply.as_ref().is_ok_and(|reply| reply.starts_with(b"-ERR ")), "{reply:?}");
-        // More keys than a log file holds.
+        // Watch more key bytes than fit in a WAL file.
         let mut wire = server.wire();
         for number in 0..6000 {
             let key = [format!("{number}:").as_bytes(), &value[..4000]].concat();

@@ -1,14 +1,14 @@
-//! Clients that ask for much, and what the server takes for them.
+//! Bounds on the memory that demanding clients can make the server use.
 
 use super::{attack, noise};
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Server, Watchdog, Wire};
 use std::time::Duration;
 
-/// What one connection may cost at most, with all that it can make the server hold at the same time.
+/// Upper bound on the server memory that one connection can pin, in bytes.
 const MOST: u64 = 300 << 20;
 
-/// Sends from a thread, as much as the server takes, while the memory is looked at; nothing is read.
+/// Sends `bytes` from a thread without reading any reply, and checks that the server's memory stays bounded.
 fn flood(server: &Server, bytes: &[u8]) {
     let before = server.anonymous_memory();
     let wire = server.wire();
@@ -16,7 +16,7 @@ fn flood(server: &Server, bytes: &[u8]) {
     std::thread::scope(|scope| {
         scope.spawn(move || {
             use std::io::Write;
-            // It ends when the connection is shut down.
+            // The thread ends when the connection is shut down.
             let _ = sender.write_all(bytes);
         });
         for _ in 0..60 {
@@ -32,13 +32,13 @@ fn flood(server: &Server, bytes: &[u8]) {
 }
 
 #[test]
-fn a_client_that_never_reads_costs_little() {
-    let _watchdog = Watchdog::minutes(5, "a_client_that_never_reads_costs_little");
+fn non_reading_client_uses_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "non_reading_client_uses_bounded_memory");
     let mut server = Server::start(&[]);
     let value = noise(1 << 20, 9);
     assert_eq!(server.wire().call(&[b"SET", b"big", &value]), b"+OK\r\n");
     attack(&mut server, |server| {
-        // Reads that are answered at once, and reads behind a write, which are answered together.
+        // Cover reads that are answered immediately, and reads after a write, which are answered together.
         flood(server, &pipeline(&["GET big"]).repeat(4000));
         flood(server, &[pipeline(&["SET k v"]), pipeline(&["GET big"]).repeat(4000)].concat());
         flood(server, &pipeline(&["SET k v", "GET big"]).repeat(2000));
@@ -51,11 +51,11 @@ fn a_client_that_never_reads_costs_little() {
     });
 }
 
-/// As many client libraries do: what is sent and what is answered are both more than sockets hold.
+/// Many client libraries do this. Both the requests and the replies exceed the socket buffers.
 #[test]
-fn a_whole_pipeline_may_be_sent_before_its_replies_are_read() {
+fn whole_pipeline_can_be_sent_before_reading() {
     const COUNT: usize = 600_000;
-    let _watchdog = Watchdog::minutes(5, "a_whole_pipeline_may_be_sent_before_its_replies_are_read");
+    let _watchdog = Watchdog::minutes(5, "whole_pipeline_can_be_sent_before_reading");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     let value = noise(100, 9);
@@ -67,10 +67,10 @@ fn a_whole_pipeline_may_be_sent_before_its_replies_are_read() {
     }
 }
 
-/// What was answered at once stands behind a write, and a request that waits for both behind that.
+/// Immediate replies queue behind a write, followed by a request that waits for both.
 #[test]
-fn long_replies_behind_a_write_are_sent_on_while_a_request_waits_for_them() {
-    let _watchdog = Watchdog::minutes(5, "long_replies_behind_a_write_are_sent_on_while_a_request_waits_for_them");
+fn queued_large_replies_drain_while_request_waits() {
+    let _watchdog = Watchdog::minutes(5, "queued_large_replies_drain_while_request_waits");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     let value = noise(1 << 20, 9);
@@ -85,11 +85,11 @@ fn long_replies_behind_a_write_are_sent_on_while_a_request_waits_for_them() {
     (0..1_000_000).for_each(|_| assert_eq!(wire.reply(), b"$1\r\nv\r\n"));
 }
 
-/// The room for replies that were not read belongs to all connections of a thread.
+/// All connections of an I/O thread share one budget for unread replies.
 #[test]
-fn a_pipeline_that_others_hold_up_goes_on_when_they_have_read() {
+fn blocked_pipeline_resumes_when_others_read() {
     const COUNT: usize = 2_000_000;
-    let _watchdog = Watchdog::minutes(5, "a_pipeline_that_others_hold_up_goes_on_when_they_have_read");
+    let _watchdog = Watchdog::minutes(5, "blocked_pipeline_resumes_when_others_read");
     let server = Server::start(&["--io-threads", "1"]);
     let (mut first, mut second) = (server.wire(), server.wire());
     let value = noise(1 << 20, 9);
@@ -101,7 +101,7 @@ fn a_pipeline_that_others_hold_up_goes_on_when_they_have_read() {
             second.send(&pipeline(&["GET key"]).repeat(COUNT));
             (0..COUNT).for_each(|_| assert_eq!(second.reply().len(), 47));
         });
-        // By then nobody reads what it sends.
+        // By then the server has stopped reading from the second client.
         std::thread::sleep(Duration::from_secs(3));
         (0..120).for_each(|_| assert_eq!(first.reply().len(), value.len() + 12));
         second.join().unwrap();
@@ -109,11 +109,10 @@ fn a_pipeline_that_others_hold_up_goes_on_when_they_have_read() {
 }
 
 #[test]
-fn many_long_requests_that_never_end_take_bounded_memory_and_leave_others_alone() {
-    let _watchdog =
-        Watchdog::minutes(5, "many_long_requests_that_never_end_take_bounded_memory_and_leave_others_alone");
+fn unfinished_large_requests_use_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "unfinished_large_requests_use_bounded_memory");
     never_end(&[b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16000000\r\n".as_slice(), &noise(14 << 20, 9)].concat());
-    // Of arguments that are short by themselves.
+    // The same with many arguments that are individually small.
     let value = noise(30_000, 9);
     let many = request(&[vec![b"MSET".as_slice()], vec![&value[..]; 500]].concat());
     never_end(&many[..many.len() - 10]);
@@ -127,14 +126,14 @@ fn never_end(part: &[u8]) {
         let mut wires = Vec::new();
         for _ in 0..40 {
             let mut wire = server.wire();
-            // The server may have closed it by then.
+            // The server may have closed the connection already.
             let _ = wire.try_send(part);
             wires.push(wire);
             assert_eq!(server.wire().say("SET small v"), "+OK\\r\\n");
         }
         for wire in &mut wires {
             wire.set_patience(Duration::from_millis(100));
-            refused += usize::from(wire.try_reply().is_ok_and(|reply| reply.starts_with(b"-ERR other clients")));
+            refused += usize::from(wire.try_reply().is_ok_and(|reply| reply.starts_with(b"-ERR out of request")));
         }
         let taken = server.anonymous_memory().saturating_sub(before);
         assert!(taken < 2 * MOST, "{} MiB", taken >> 20);
@@ -143,8 +142,8 @@ fn never_end(part: &[u8]) {
 }
 
 #[test]
-fn the_memory_of_a_long_request_goes_though_the_next_one_has_begun() {
-    let _watchdog = Watchdog::minutes(5, "the_memory_of_a_long_request_goes_though_the_next_one_has_begun");
+fn large_request_is_freed_despite_partial_successor() {
+    let _watchdog = Watchdog::minutes(5, "large_request_is_freed_despite_partial_successor");
     let server = Server::start(&["--io-threads", "1"]);
     let long = [request(&[b"INCRBY", b"k", &noise(15 << 20, 9)]), b"*2\r\n$3\r\nGET\r\n".to_vec()].concat();
     let before = server.anonymous_memory();
@@ -162,16 +161,16 @@ fn the_memory_of_a_long_request_goes_though_the_next_one_has_begun() {
 }
 
 #[test]
-fn the_longest_value_comes_in_though_it_is_longer_than_what_all_may_hold() {
-    let _watchdog = Watchdog::minutes(5, "the_longest_value_comes_in_though_it_is_longer_than_what_all_may_hold");
+fn maximum_value_may_exceed_shared_request_budget() {
+    let _watchdog = Watchdog::minutes(5, "maximum_value_may_exceed_shared_request_budget");
     let server = Server::start(&["--max-value-mb", "270", "--log-file-mb", "300"]);
-    // An error of the command's: it has come in whole.
+    // An error from the command itself shows that the whole request was received.
     assert!(server.wire().call(&[b"SELECT", &vec![b'x'; 265 << 20]]).starts_with(b"-ERR value is not an integer"));
 }
 
 #[test]
-fn many_range_reads_at_once_wait_for_each_other() {
-    let _watchdog = Watchdog::minutes(5, "many_range_reads_at_once_wait_for_each_other");
+fn concurrent_range_reads_use_bounded_threads() {
+    let _watchdog = Watchdog::minutes(5, "concurrent_range_reads_use_bounded_threads");
     let server = Server::start(&[]);
     let mut wire = server.wire();
     wire.send(&(0..20_000).flat_map(|number| pipeline(&[&format!("SET key:{number} v")])).collect::<Vec<u8>>());
@@ -181,13 +180,13 @@ fn many_range_reads_at_once_wait_for_each_other() {
     let mut wires: Vec<Wire> = (0..100).map(|_| server.wire()).collect();
     wires.iter_mut().for_each(|wire| wire.send(&pipeline(&["KEYS *19999"])));
     wires.iter_mut().for_each(|wire| assert_eq!(wire.reply(), b"*1\r\n$9\r\nkey:19999\r\n"));
-    // Those that have read stay for some seconds.
+    // Reader threads linger for a few seconds, so they can still be counted.
     assert!(threads() < before + 40, "{} threads, {before} before", threads());
 }
 
 #[test]
-fn one_reply_that_is_too_long_is_an_error() {
-    let _watchdog = Watchdog::minutes(5, "one_reply_that_is_too_long_is_an_error");
+fn oversized_reply_uses_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "oversized_reply_uses_bounded_memory");
     let mut server = Server::start(&[]);
     let value = noise(1 << 20, 9);
     assert_eq!(server.wire().call(&[b"SET", b"big", &value]), b"+OK\r\n");
@@ -206,8 +205,8 @@ fn one_reply_that_is_too_long_is_an_error() {
 }
 
 #[test]
-fn a_transaction_that_is_never_executed_costs_little() {
-    let _watchdog = Watchdog::minutes(5, "a_transaction_that_is_never_executed_costs_little");
+fn unexecuted_transaction_uses_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "unexecuted_transaction_uses_bounded_memory");
     let mut server = Server::start(&[]);
     let value = noise(15 << 20, 9);
     attack(&mut server, |server| {
@@ -215,7 +214,7 @@ fn a_transaction_that_is_never_executed_costs_little() {
         let long = request(&[b"ECHO", &value]);
         let mut spoiled = server.wire();
         spoiled.send(&pipeline(&["MULTI", "NONSENSE"]));
-        // Short commands among long ones, so that each may hold the memory that the long one was read into.
+        // Interleave short commands with long ones: each could pin the buffer that a long one was read into.
         for _ in 0..40 {
             spoiled.send(&[pipeline(&["SET k v"]), long.clone()].concat());
         }
@@ -232,7 +231,7 @@ fn a_transaction_that_is_never_executed_costs_little() {
         let mut queued = server.wire();
         queued.send(&pipeline(&["MULTI"]));
         for _ in 0..40 {
-            // Not a mistake in a transaction, as in Redis.
+            // As in Redis, WATCH inside MULTI does not abort the transaction.
             queued.send(&[pipeline(&["SET k v"]), request(&[b"WATCH", &value])].concat());
         }
         (0..81).for_each(|_| drop(queued.reply()));
@@ -241,10 +240,10 @@ fn a_transaction_that_is_never_executed_costs_little() {
     });
 }
 
-/// Each of them may have that much.
+/// Each transaction is within the per-connection limit.
 #[test]
-fn many_transactions_that_are_never_executed_take_bounded_memory() {
-    let _watchdog = Watchdog::minutes(5, "many_transactions_that_are_never_executed_take_bounded_memory");
+fn many_unexecuted_transactions_use_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "many_unexecuted_transactions_use_bounded_memory");
     let mut server = Server::start(&["--io-threads", "1"]);
     let set = request(&[b"SET", b"k", &noise(7 << 20, 9)]);
     attack(&mut server, |server| {
@@ -254,9 +253,9 @@ fn many_transactions_that_are_never_executed_take_bounded_memory() {
         for _ in 0..60 {
             let mut wire = server.wire();
             assert_eq!(wire.say("MULTI"), "+OK\\r\\n");
-            // The server may have closed it by then.
+            // The server may have closed the connection already.
             let _ = wire.try_send(&set);
-            refused += usize::from(wire.try_reply().is_ok_and(|reply| reply.starts_with(b"-ERR other clients")));
+            refused += usize::from(wire.try_reply().is_ok_and(|reply| reply.starts_with(b"-ERR out of request")));
             wires.push(wire);
             assert_eq!(server.wire().say("SET small v"), "+OK\\r\\n");
         }
@@ -267,13 +266,13 @@ fn many_transactions_that_are_never_executed_take_bounded_memory() {
 }
 
 #[test]
-fn many_long_replies_that_nobody_reads_take_bounded_memory() {
-    let _watchdog = Watchdog::minutes(5, "many_long_replies_that_nobody_reads_take_bounded_memory");
+fn many_unread_replies_use_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "many_unread_replies_use_bounded_memory");
     let mut server = Server::start(&["--io-threads", "1"]);
     assert_eq!(server.wire().call(&[b"SET", b"long", &noise(15 << 20, 9)]), b"+OK\r\n");
     attack(&mut server, |server| {
         let before = server.anonymous_memory();
-        // Of one command, as whoever has many is not read from when there are too many.
+        // Use a single command, because the server stops reading a pipeline once too many replies are pending.
         let many = request(&[b"MGET", b"long", b"long", b"long", b"long"]);
         let mut wires: Vec<Wire> = (0..30).map(|_| server.wire()).collect();
         for wire in &mut wires {
@@ -283,14 +282,14 @@ fn many_long_replies_that_nobody_reads_take_bounded_memory() {
         let taken = server.anonymous_memory().saturating_sub(before);
         assert!(taken < 3 * MOST, "{} MiB", taken >> 20);
         let replies = wires.iter_mut().map(|wire| wire.reply());
-        let refused = replies.filter(|reply| reply.starts_with(b"-ERR other clients")).count();
+        let refused = replies.filter(|reply| reply.starts_with(b"-ERR out of reply")).count();
         assert!((15..29).contains(&refused), "{refused} of 30 are refused");
     });
 }
 
 #[test]
-fn long_replies_behind_writes_that_nobody_reads_take_bounded_memory() {
-    let _watchdog = Watchdog::minutes(5, "long_replies_behind_writes_that_nobody_reads_take_bounded_memory");
+fn unread_replies_after_writes_use_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "unread_replies_after_writes_use_bounded_memory");
     let server = Server::start(&["--io-threads", "1"]);
     assert_eq!(server.wire().call(&[b"SET", b"long", &noise(15 << 20, 9)]), b"+OK\r\n");
     let before = server.anonymous_memory();
@@ -302,14 +301,13 @@ fn long_replies_behind_writes_that_nobody_reads_take_bounded_memory() {
     let taken = server.anonymous_memory().saturating_sub(before);
     assert!(taken < 4 * MOST, "{} MiB", taken >> 20);
     let replies = wires.iter_mut().map(|wire| wire.reply());
-    let lost =
-        replies.filter(|reply| reply.starts_with(b"-ERR other clients take all memory for long replies")).count();
+    let lost = replies.filter(|reply| reply.starts_with(b"-ERR out of reply memory")).count();
     assert!(lost >= 10, "{lost} of 30 are lost");
 }
 
 #[test]
-fn many_long_keys_that_are_watched_take_bounded_memory() {
-    let _watchdog = Watchdog::minutes(5, "many_long_keys_that_are_watched_take_bounded_memory");
+fn many_watched_keys_use_bounded_memory() {
+    let _watchdog = Watchdog::minutes(5, "many_watched_keys_use_bounded_memory");
     let mut server = Server::start(&["--io-threads", "1"]);
     attack(&mut server, |server| {
         let before = server.anonymous_memory();
@@ -319,15 +317,15 @@ fn many_long_keys_that_are_watched_take_bounded_memory() {
         let mut wires: Vec<Wire> = (0..60).map(|_| server.wire()).collect();
         let mut refused = 0;
         for wire in &mut wires {
-            // The server may have closed it by then.
+            // The server may have closed the connection already.
             let _ = wire.try_send(&watch);
             let mut reply = wire.try_reply();
             if reply.as_ref().is_ok_and(|reply| reply == b"+OK\r\n") {
-                // Then it may not be listened to any more.
+                // The server may still reject the connection after replying OK.
                 wire.set_patience(Duration::from_millis(50));
                 reply = wire.try_reply();
             }
-            refused += usize::from(reply.is_ok_and(|reply| reply.starts_with(b"-ERR other clients")));
+            refused += usize::from(reply.is_ok_and(|reply| reply.starts_with(b"-ERR out of request")));
         }
         let taken = server.anonymous_memory().saturating_sub(before);
         assert!(taken < 2 * MOST, "{} MiB", taken >> 20);
@@ -335,13 +333,13 @@ fn many_long_keys_that_are_watched_take_bounded_memory() {
     });
 }
 
-/// A text waits behind replies that are not read, with statements that take twenty times its length.
+/// A statement request waits behind unread replies, and its parsed form takes twenty times its length.
 #[test]
-fn names_and_statements_that_wait_count_among_what_clients_hold() {
-    let _watchdog = Watchdog::minutes(5, "names_and_statements_that_wait_count_among_what_clients_hold");
+fn names_and_queued_statements_count_toward_budget() {
+    let _watchdog = Watchdog::minutes(5, "names_and_queued_statements_count_toward_budget");
     let server = Server::start(&["--io-threads", "1"]);
     assert_eq!(server.wire().call(&[b"SET", b"v", &noise(1 << 20, 9)]), b"+OK\r\n");
-    // These leave 16 MiB of what the thread has.
+    // These leave 16 MiB of the I/O thread's budget.
     let mut named: Vec<Wire> = (0..16).map(|_| server.wire()).collect();
     for wire in &mut named {
         assert_eq!(wire.call(&[b"CLIENT", b"SETNAME", &vec![b'n'; 15 << 20]]), b"+OK\r\n");
@@ -354,13 +352,13 @@ fn names_and_statements_that_wait_count_among_what_clients_hold() {
         wire.stream().peek(first).unwrap();
     }
     assert!(first_bytes.starts_with(b"**") && first_bytes.ends_with(b"-"), "{}", first_bytes.escape_ascii());
-    assert!(wires[4].reply().starts_with(b"-ERR other clients take all memory"));
+    assert!(wires[4].reply().starts_with(b"-ERR out of request memory"));
     assert_eq!(wires[4].say("PING"), "+PONG\\r\\n");
 }
 
 #[test]
-fn few_commands_and_settings_are_asked_for_at_a_time() {
-    let _watchdog = Watchdog::minutes(5, "few_commands_and_settings_are_asked_for_at_a_time");
+fn introspection_commands_limit_argument_count() {
+    let _watchdog = Watchdog::minutes(5, "introspection_commands_limit_argument_count");
     let server = Server::start(&[]);
     for words in ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET"] {
         let answer = |names| server.wire().say(&format!("{words}{}", " client".repeat(names)));

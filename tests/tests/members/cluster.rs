@@ -1,4 +1,4 @@
-//! A cluster whose replicas come and go: a process for each, on a loopback address of its own.
+//! A cluster with changing membership: one process per replica, each on its own loopback address.
 
 use rand::RngExt;
 use skink_tests::{Server, Wire, binary, server};
@@ -12,19 +12,19 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long anything may take on a busy machine.
+/// Timeout for any step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 const OPTIONS: &[&str] = &["--segments", "8", "--log-file-mb", "4", "--max-value-mb", "1", "--checkpoint-log-mb", "4"];
 
-/// Where clients find the replicas that run.
+/// The client addresses of the running replicas.
 pub type Clients = Arc<Mutex<BTreeMap<usize, String>>>;
 
-/// The replicas, which end with this value.
+/// The replicas, which are killed on drop.
 pub struct Cluster {
     net: (u8, u8),
     servers: BTreeMap<usize, Server>,
     clients: Clients,
-    /// Removed last.
+    /// Declared last, so that it is removed after the servers exit.
     folder: TempDir,
 }
 
@@ -32,7 +32,7 @@ fn peer(net: (u8, u8), replica: usize) -> String {
     format!("127.{}.{}.{replica}:7380", net.0, net.1)
 }
 
-/// Addresses that nobody has: no connection that goes out ever takes one there.
+/// Picks an unused loopback range, whose ports outgoing connections never take.
 fn free_net() -> (u8, u8) {
     let mut random = rand::rng();
     let mut any = (0..100).map(|_| (random.random_range(1..=254), random.random_range(0..=254)));
@@ -40,11 +40,11 @@ fn free_net() -> (u8, u8) {
 }
 
 impl Cluster {
-    /// A new cluster of the replicas from 1 on.
+    /// Starts a new cluster of replicas 1 to `replicas`.
     pub fn start(replicas: usize) -> Cluster {
         let folder = tempfile::tempdir().unwrap();
         let mut cluster = Cluster { net: free_net(), servers: BTreeMap::new(), clients: Clients::default(), folder };
-        // None is ready before all are there.
+        // Start them concurrently: no replica is ready until all are up.
         let launched: Vec<_> = (1..=replicas).map(|replica| (replica, cluster.begin(replica, replicas))).collect();
         for (replica, server) in launched {
             cluster.take_in(replica, server);
@@ -66,19 +66,19 @@ impl Cluster {
         self.folder.path().join(format!("data-{replica}"))
     }
 
-    /// Starts a replica that may not be a member yet. It knows itself and those before it.
+    /// Starts a replica that may not be a member yet. Its member list has itself and all lower numbers.
     pub fn launch_before(&self, replica: usize) -> JoinHandle<Server> {
         self.begin(replica, replica)
     }
 
-    /// Waits until a replica that was started is ready.
+    /// Waits until a launched replica is ready, and registers it.
     pub fn take_in(&mut self, replica: usize, launched: JoinHandle<Server>) {
         let server = launched.join().unwrap();
         self.clients.lock().unwrap().insert(replica, server.address().to_string());
         self.servers.insert(replica, server);
     }
 
-    /// Where a replica listens for the others.
+    /// Returns a replica's peer address.
     pub fn peer(&self, replica: usize) -> String {
         peer(self.net, replica)
     }
@@ -102,7 +102,7 @@ impl Cluster {
         self.clients.lock().unwrap().insert(replica, server.address().to_string());
     }
 
-    /// Runs `skink replica`, said to a replica. A number after `add` gets its address.
+    /// Runs `skink replica` against replica `at`, appending the address to the number after `add`.
     fn replica(&self, at: usize, arguments: &[&str]) -> server::Ended {
         let mut line: Vec<String> = vec!["replica".into()];
         line.extend(arguments.iter().map(ToString::to_string));
@@ -114,14 +114,14 @@ impl Cluster {
         server::run(line)
     }
 
-    /// The members change; what was told meanwhile.
+    /// Runs a `skink replica` command that must succeed, and returns its output.
     pub fn command(&mut self, at: usize, arguments: &[&str]) -> String {
         let (began, mut ended) = (Instant::now(), self.replica(at, arguments));
-        // On a busy machine a replica may say nothing for a while. Nothing has happened then.
+        // On a busy machine a replica may be briefly unresponsive. These refusals change nothing, so retry.
         let reasons = [
             "have the whole state",
-            "left to agree can be reached",
-            "is being handed the state",
+            "remaining replicas can be reached",
+            "is recovering by hand-off",
             "the handshake failed",
         ];
         while reasons.iter().any(|it| ended.text.contains(it)) && ended.code == Some(1) && began.elapsed() < PATIENCE {
@@ -135,8 +135,8 @@ impl Cluster {
         ended.text
     }
 
-    /// Runs `skink replica replace`, lets `start` bring the replica back when the command has said that it is away, and waits
-    /// until the command ends; what was told.
+    /// Runs `skink replica replace`, calls `start` once the command reports the replica as down, and returns the
+    /// command's output when it exits.
     pub fn replace(&mut self, at: usize, replica: usize, start: impl FnOnce(&mut Cluster)) -> String {
         let mut child = Command::new(binary::skink())
             .args(["replica", "replace", &replica.to_string(), "--connect", self.server(at).address()])
@@ -147,8 +147,8 @@ impl Cluster {
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let mut told = String::new();
         out.read_line(&mut told).unwrap();
-        assert_eq!(told, format!("replica {replica} is away, and stays a member\n"));
-        // It has looked once more.
+        assert_eq!(told, format!("replica {replica} is down, and remains a member\n"));
+        // Wait for the command's next poll.
         out.read_line(&mut told).unwrap();
         start(self);
         out.read_to_string(&mut told).unwrap();
@@ -156,14 +156,14 @@ impl Cluster {
         told
     }
 
-    /// The members don't change; why.
+    /// Runs a `skink replica` command that must be refused, and returns its output.
     pub fn refused(&self, at: usize, arguments: &[&str]) -> String {
         let ended = self.replica(at, arguments);
         assert_eq!(ended.code, Some(1), "{arguments:?}: {}", ended.text);
         ended.text
     }
 
-    /// Rows of a `SHOW` statement, without the names of columns.
+    /// Returns the rows of a `SHOW` statement, without the header row.
     fn show(&self, at: usize, what: &str) -> Vec<Vec<String>> {
         let mut connection = self.server(at).connect();
         let rows: redis::RedisResult<Vec<Vec<String>>> =
@@ -171,30 +171,30 @@ impl Cluster {
         rows.unwrap_or_default().into_iter().skip(1).collect()
     }
 
-    /// How a replica stands, as another one sees it.
+    /// Returns the state of `replica` according to replica `at`.
     pub fn state(&self, at: usize, replica: usize) -> String {
         let rows = self.show(at, "REPLICAS");
         rows.into_iter().find(|row| row[0] == replica.to_string()).map(|row| row[2].clone()).unwrap_or_default()
     }
 
-    /// Who leads.
+    /// Returns the leader according to replica `at`.
     pub fn leader(&self, at: usize) -> usize {
         let leads = || self.show(at, "REPLICAS").into_iter().find(|row| row[1] == "leader");
-        self.until("somebody leads", |_| leads().is_some());
+        self.until("a leader is elected", |_| leads().is_some());
         leads().map_or_else(|| self.leader(at), |row| row[0].parse().unwrap())
     }
 
-    /// Waits until something is so.
+    /// Polls until `is_so` returns true.
     pub fn until(&self, what: &str, is_so: impl Fn(&Cluster) -> bool) {
         let began = Instant::now();
         while !is_so(self) {
             let stand = || self.servers.keys().map(|it| (*it, self.show(*it, "REPLICAS"))).collect::<Vec<_>>();
-            assert!(began.elapsed() < PATIENCE, "never {what}: {:?}", stand());
+            assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}: {:?}", stand());
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Replicas have executed the same, and a checkpoint of it has the same content; nobody may write meanwhile.
+    /// Checks that `replicas` reach the same instance and equal checkpoints. No client may write during the check.
     pub fn assert_states_equal(&self, replicas: &[usize]) {
         let executed = |replica: usize| {
             let rows = self.show(replica, "REPLICAS");
@@ -210,7 +210,7 @@ impl Cluster {
         self.until("all states are equal", |_| replicas.iter().all(|it| states(*it) == states(first)));
     }
 
-    /// All of these keys are at a replica, each with itself as its value.
+    /// Checks that a replica has all of `keys`, each with its own name as its value.
     pub fn assert_there(&self, replica: usize, keys: &[String]) {
         let mut connection = self.server(replica).connect();
         let values: Vec<Option<String>> = redis::cmd("MGET").arg(keys).query(&mut connection).unwrap();
@@ -219,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// Stops all, these first, and verifies their directories.
+    /// Stops all servers, `replicas` first, and verifies their directories.
     pub fn stop(mut self, replicas: &[usize]) {
         std::thread::scope(|scope| {
             for (_, server) in self.servers.iter_mut().filter(|(replica, _)| replicas.contains(replica)) {
@@ -235,7 +235,7 @@ impl Cluster {
     }
 }
 
-/// A connection to any of these.
+/// Connects to the running replica selected by `number`.
 pub fn connect_any(clients: &Clients, number: usize) -> Option<Wire> {
     let addresses: Vec<String> = clients.lock().unwrap().values().cloned().collect();
     Wire::try_connect(addresses.get(number % addresses.len().max(1))?).ok()

@@ -1,4 +1,4 @@
-//! Clients that write new keys at whichever replica takes them, and remember what was acknowledged.
+//! Clients that write new keys to any available replica, and record the acknowledged ones.
 
 use super::cluster::{Clients, connect_any};
 use skink_tests::wire::request;
@@ -8,11 +8,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const WRITERS: usize = 6;
-/// Writes that must be acknowledged before a test goes on.
+/// Number of acknowledged writes that shows that the cluster is making progress.
 const STEP: usize = 200;
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Clients at work.
+/// The running clients.
 pub struct Load {
     is_over: Arc<AtomicBool>,
     done: Arc<AtomicUsize>,
@@ -21,7 +21,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Lets them begin.
+    /// Starts the clients.
     pub fn start(clients: Clients) -> Load {
         let mut load =
             Load { is_over: Arc::default(), done: Arc::default(), acknowledged: Arc::default(), writers: Vec::new() };
@@ -37,16 +37,16 @@ impl Load {
         load
     }
 
-    /// Writes go on.
+    /// Waits until `STEP` more writes are acknowledged.
     pub fn goes_on(&self) {
         let (began, before) = (Instant::now(), self.done.load(Ordering::Relaxed));
         while self.done.load(Ordering::Relaxed) < before + STEP {
-            assert!(began.elapsed() < PATIENCE, "nothing is written any more");
+            assert!(began.elapsed() < PATIENCE, "writes have stalled");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Lets them end; the keys that were acknowledged.
+    /// Stops the clients and returns the acknowledged keys.
     pub fn stop(self) -> Vec<String> {
         self.is_over.store(true, Ordering::Relaxed);
         for writer in self.writers {
@@ -73,7 +73,7 @@ fn write(writer: usize, clients: &Clients, is_over: &AtomicBool, done: &AtomicUs
                 acknowledged.push(key);
                 done.fetch_add(1, Ordering::Relaxed);
             }
-            // The replica was killed or removed, or finds no majority: another one may do better.
+            // The replica was killed or removed, or has no quorum. Try another one.
             Ok(reply) => {
                 let usual = ["-CLUSTERDOWN", "-ERR the server is", "-UNCERTAIN"];
                 assert!(usual.iter().any(|it| reply.starts_with(it.as_bytes())), "{}", reply.escape_ascii());

@@ -6,8 +6,8 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 #[test]
-fn add_is_refused_unless_the_new_replica_can_join() {
-    let _watchdog = Watchdog::minutes(5, "add_is_refused_unless_the_new_replica_can_join");
+fn add_is_refused_unless_replica_can_join() {
+    let _watchdog = Watchdog::minutes(5, "add_is_refused_unless_replica_can_join");
     let mut cluster = Cluster::start(3);
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_string();

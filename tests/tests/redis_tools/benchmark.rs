@@ -2,11 +2,11 @@
 
 use skink_tests::{Server, Watchdog, tools};
 
-/// Requests of each test, and clients.
+/// Numbers of requests per test and of clients.
 const REQUESTS: usize = 4000;
 const CLIENTS: &str = "50";
 
-/// Runs it and gives its lines of CSV: a test's name and its requests a second.
+/// Runs redis-benchmark, and returns each test's name and requests per second.
 fn run(server: &Server, arguments: &[&str]) -> Vec<(String, f64)> {
     let requests = REQUESTS.to_string();
     let mut all = vec!["-p", server.port(), "-n", &requests, "-c", CLIENTS, "--csv"];
@@ -15,7 +15,7 @@ fn run(server: &Server, arguments: &[&str]) -> Vec<(String, f64)> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{text}\n{said}");
-    // It goes on after errors of the server, and prints them among its lines.
+    // redis-benchmark continues after server errors, and only prints them.
     assert!(!text.to_lowercase().contains("error") && !said.to_lowercase().contains("error"), "{text}\n{said}");
     let rows = text.lines().filter(|line| !line.starts_with("\"test\"")).map(|line| {
         let cells: Vec<&str> = line.split(',').map(|cell| cell.trim_matches('"')).collect();
@@ -25,8 +25,8 @@ fn run(server: &Server, arguments: &[&str]) -> Vec<(String, f64)> {
 }
 
 #[test]
-fn redis_benchmark_runs_without_errors_and_its_writes_are_there() {
-    let _watchdog = Watchdog::minutes(5, "redis_benchmark_runs_without_errors_and_its_writes_are_there");
+fn redis_benchmark_succeeds_and_its_writes_persist() {
+    let _watchdog = Watchdog::minutes(5, "redis_benchmark_succeeds_and_its_writes_persist");
     if !tools::is_there("redis-benchmark") {
         return;
     }
@@ -36,15 +36,15 @@ fn redis_benchmark_runs_without_errors_and_its_writes_are_there() {
     assert_eq!(names, ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET (10 keys)"]);
     assert!(rows.iter().all(|(_, rate)| *rate > 0.0), "{rows:?}");
     let mut wire = server.wire();
-    // A test ends with the pipeline that reaches the number.
+    // A test ends with the pipeline that reaches the request count.
     let pipelines = REQUESTS.div_ceil(16) * 16;
     let counted = wire.say("GET counter:__rand_int__").split("\\r\\n").nth(1).unwrap().parse::<usize>().unwrap();
     assert!((REQUESTS..=pipelines + 50 * 16).contains(&counted), "{counted}");
-    // The others write to one key each.
+    // The other tests all write to a single key.
     assert_eq!(wire.say("EXISTS key:__rand_int__ counter:__rand_int__"), ":2\\r\\n");
     assert_eq!(wire.say("STRLEN key:__rand_int__"), ":3\\r\\n");
     assert_eq!(wire.say("DBSIZE"), ":2\\r\\n");
-    // With random keys, one client's request at a time.
+    // Run again with random keys and no pipelining.
     run(&server, &["-t", "set,incr", "-r", "100"]);
     let keys: Vec<String> = redis::cmd("KEYS").arg("counter:0*").query(&mut server.connect()).unwrap();
     assert!((50..=100).contains(&keys.len()), "{keys:?}");

@@ -3,15 +3,15 @@
 use skink_tests::wire::request;
 use skink_tests::{Server, Watchdog, tools};
 
-/// Runs redis-cli with these arguments and this input; what it printed.
+/// Runs redis-cli with `arguments` and `input`, and returns its output.
 fn cli(server: &Server, arguments: &[&str], input: &str) -> String {
     let all = [&["-h", "127.0.0.1", "-p", server.port()], arguments].concat();
     tools::run("redis-cli", &all, input)
 }
 
 #[test]
-fn redis_cli_shows_replies_of_both_versions() {
-    let _watchdog = Watchdog::minutes(5, "redis_cli_shows_replies_of_both_versions");
+fn redis_cli_shows_resp2_and_resp3_replies() {
+    let _watchdog = Watchdog::minutes(5, "redis_cli_shows_resp2_and_resp3_replies");
     if !tools::is_there("redis-cli") {
         return;
     }
@@ -36,8 +36,8 @@ fn redis_cli_shows_replies_of_both_versions() {
 }
 
 #[test]
-fn redis_cli_runs_transactions_from_its_input() {
-    let _watchdog = Watchdog::minutes(5, "redis_cli_runs_transactions_from_its_input");
+fn redis_cli_runs_piped_transactions() {
+    let _watchdog = Watchdog::minutes(5, "redis_cli_runs_piped_transactions");
     if !tools::is_there("redis-cli") {
         return;
     }
@@ -47,13 +47,13 @@ fn redis_cli_runs_transactions_from_its_input() {
     let expected = "OK\nQUEUED\nQUEUED\nQUEUED\nQUEUED\nQUEUED\nOK\n1\nERR value is not an integer or out of range\n\
                     PONG\nERR syntax error\n\ntwo words\nOK\nOK\nOK\nQUEUED\n\nw\nOK\nOK\n";
     assert_eq!(cli(&server, &[], input).replace("\n\n", "\n"), expected.replace("\n\n", "\n"));
-    // One connection of redis-cli's, a command again and again.
+    // Repeat a command on one connection.
     assert_eq!(cli(&server, &["-r", "5", "INCRBY", "n", "3"], ""), "4\n7\n10\n13\n16\n");
 }
 
 #[test]
-fn redis_cli_inserts_a_mass_and_walks_it() {
-    let _watchdog = Watchdog::minutes(5, "redis_cli_inserts_a_mass_and_walks_it");
+fn redis_cli_bulk_loads_and_scans() {
+    let _watchdog = Watchdog::minutes(5, "redis_cli_bulk_loads_and_scans");
     if !tools::is_there("redis-cli") {
         return;
     }

@@ -1,22 +1,22 @@
-//! The same commands to Redis and to Skink: the same bytes come back.
+//! Differential test: Redis and Skink must reply to the same commands with the same bytes.
 //!
-//! What may differ, each said in `docs/protocol.md`:
+//! These differences are allowed, and documented in `docs/protocol.md`:
 //!
-//! | commands | differ | here |
+//! | commands | difference | handling in this test |
 //! | --- | --- | --- |
-//! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `TIME` `LASTSAVE` `CLIENT ID`, `HELP` of a command | they tell of the server | sent with mistakes alone |
-//! | `HELLO` | version and number of the connection | left out of the comparison |
-//! | `TTL` `PTTL` `EXPIRETIME` `PEXPIRETIME` | clocks: the second server is asked later | compared to 5 s |
-//! | `SCAN` `KEYS` | order; cursors | compared in order of the lines, not sent in `MULTI` |
-//! | `DBSIZE` | when keys go that expired | sent behind an `EXISTS` of all keys, with which they go |
-//! | `SETRANGE` `APPEND` | the longest value, and the error's text | [`is_deliberate`] |
-//! | `GETEX` | a wrong time is an error without the key, too | [`is_deliberate`] |
-//! | `EXPIRE` and the like | `XX` with `LT` is refused | not sent |
-//! | `WATCH` | a key that was made and deleted meanwhile has not changed | keys are made before |
-//! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `WAIT` `BGSAVE` in `MULTI` | can't be queued | not sent there |
-//! | `SELECT` | an error stays | other databases are not sent; `SELECT 0` behind a mistake, and none in `MULTI` |
-//! | `READONLY` `READWRITE` `CLUSTER` | accepted, or refused, whatever is asked | not sent |
-//! | errors that repeat an argument | what is no text has signs in its place | sent with text |
+//! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `TIME` `LASTSAVE` `CLIENT ID`, `HELP` subcommands | they describe the server | sent only with invalid arguments |
+//! | `HELLO` | server version and connection ID | masked |
+//! | `TTL` `PTTL` `EXPIRETIME` `PEXPIRETIME` | the second server is queried later | compared within 5 s |
+//! | `SCAN` `KEYS` | order and cursors | compared with sorted lines; not sent in `MULTI` |
+//! | `DBSIZE` | when expired keys are removed | sent after an `EXISTS` of all keys, which removes them |
+//! | `SETRANGE` `APPEND` | the maximum value size and the error text | [`is_deliberate`] |
+//! | `GETEX` | an invalid time is an error even if the key is missing | [`is_deliberate`] |
+//! | `EXPIRE` and variants | `XX` with `LT` is refused | not sent |
+//! | `WATCH` | a key that was created and deleted again counts as unchanged | keys are created first |
+//! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `WAIT` `BGSAVE` in `MULTI` | cannot be queued | not sent in `MULTI` |
+//! | `SELECT` | an error persists until `SELECT 0` | no other databases; a failure is followed by `SELECT 0`, and never sent in `MULTI` |
+//! | `READONLY` `READWRITE` `CLUSTER` | accepted or refused regardless of arguments | not sent |
+//! | errors that echo an argument | unprintable bytes are replaced | sent with text arguments |
 
 use super::random::{self, Words};
 use rand::rngs::StdRng;
@@ -25,14 +25,14 @@ use skink_tests::wire::request;
 use skink_tests::{RedisServer, Server, Watchdog, Wire, seed, tools};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Commands that are sent in each version of the protocol.
+/// Number of commands sent per protocol version.
 const COMMANDS: usize = 5000;
 
 /// A connection to each server.
 struct Pair {
     redis: Wire,
     skink: Wire,
-    /// Names of what is queued; `None` outside of `MULTI`.
+    /// Names of the queued commands; `None` outside `MULTI`.
     queued: Option<Vec<String>>,
 }
 
@@ -49,7 +49,7 @@ impl Pair {
         Pair { redis: redis.wire(), skink: skink.wire(), queued: None }
     }
 
-    /// Sends a command to both; what they answered where it differs.
+    /// Sends a command to both servers, and returns their replies if they differ.
     fn differs(&mut self, words: &Words) -> Option<(Vec<u8>, Vec<u8>)> {
         let bytes = request(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         self.redis.send(&bytes);
@@ -81,12 +81,12 @@ impl Pair {
     }
 }
 
-/// Looks at all keys.
+/// Returns an `EXISTS` command for all keys.
 fn exists() -> Words {
     [&[b"EXISTS".as_slice()], random::keys()].concat().into_iter().map(<[u8]>::to_vec).collect()
 }
 
-/// Whether the replies to these commands are the same, but for what may differ.
+/// Returns whether the replies to the commands in `names` are equal, apart from the allowed differences.
 fn is_same(names: &[String], redis: &[u8], skink: &[u8]) -> bool {
     let has = |some: &[&str]| names.iter().any(|name| some.contains(&name.as_str()));
     if redis == skink {
@@ -112,7 +112,7 @@ fn lines(reply: &[u8]) -> Vec<String> {
     reply.escape_ascii().to_string().replace("\\'", "'").split("\\r\\n").map(str::to_string).collect()
 }
 
-/// Takes from the answer to HELLO what is the server's and the connection's own.
+/// Blanks the server version and connection ID in a reply to HELLO.
 fn mask(lines: &mut [String]) {
     for at in 2..lines.len() {
         if ["version", "id"].contains(&lines[at - 1].as_str()) {
@@ -134,7 +134,7 @@ fn is_deliberate(names: &[String], redis: &str, skink: &str) -> bool {
     is_too_long && (has("setrange") || has("append")) || is_wrong_time && has("getex")
 }
 
-/// Long times that differ by less than two clocks do.
+/// Returns whether both lines are large times that differ only by the delay between the two requests.
 fn is_near(redis: &str, skink: &str) -> bool {
     let number = |line: &str| line.strip_prefix(':').and_then(|number| number.parse::<i64>().ok());
     matches!((number(redis), number(skink)), (Some(one), Some(other)) if one > 10_000 && (one - other).abs() < 5000)
@@ -170,7 +170,7 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
         if is_wrong_select {
             batch.push(vec![b"SELECT".to_vec(), b"0".to_vec()]);
         }
-        // Both change the version.
+        // Both commands can change the protocol version.
         if name == "hello" || name == "reset" {
             batch.push(vec![b"HELLO".to_vec(), version.as_bytes().to_vec()]);
         }
@@ -193,7 +193,7 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
             }
         }
     }
-    // What has come of it all.
+    // Compare the final states.
     let [mut pair, mut other] = pairs;
     pair.say("RESET");
     other.say("RESET");
@@ -208,8 +208,8 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
 }
 
 #[test]
-fn replies_are_those_of_redis_byte_by_byte() {
-    let test = "replies_are_those_of_redis_byte_by_byte";
+fn replies_match_redis_byte_for_byte() {
+    let test = "replies_match_redis_byte_for_byte";
     let _watchdog = Watchdog::minutes(5, test);
     if !tools::is_there("redis-server") {
         return;
@@ -222,11 +222,11 @@ fn replies_are_those_of_redis_byte_by_byte() {
 }
 
 #[test]
-fn every_command_that_redis_has_too_is_compared() {
-    let _watchdog = Watchdog::minutes(5, "every_command_that_redis_has_too_is_compared");
+fn every_shared_command_is_compared() {
+    let _watchdog = Watchdog::minutes(5, "every_shared_command_is_compared");
     let server = Server::start(&[]);
     let all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut server.connect()).unwrap();
-    // Skink's own, those that tell of the server, and the one that ends the connection.
+    // Skip Skink's own commands, those that describe the server, and QUIT.
     let left_out = ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "delex", "cluster"];
     let left_out = [&left_out[..], &["readonly", "readwrite", "info", "time", "lastsave", "role", "quit"]].concat();
     let compared: BTreeSet<&str> = random::names().collect();

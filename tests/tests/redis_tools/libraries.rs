@@ -1,12 +1,12 @@
-//! Client libraries: the redis crate, with and without threads of its own, and redis-py.
+//! Client libraries: the redis crate, blocking and async, and redis-py.
 
 use redis::{AsyncCommands, Commands, Pipeline, RedisResult, Value};
 use skink_tests::{Server, Watchdog, tools};
 use std::collections::HashMap;
 
 #[test]
-fn the_redis_crate_works_in_both_versions() {
-    let _watchdog = Watchdog::minutes(5, "the_redis_crate_works_in_both_versions");
+fn redis_crate_works_in_resp2_and_resp3() {
+    let _watchdog = Watchdog::minutes(5, "redis_crate_works_in_resp2_and_resp3");
     let server = Server::start(&[]);
     for mut connection in [server.connect(), server.connect_resp3()] {
         redis::cmd("FLUSHALL").exec(&mut connection).unwrap();
@@ -20,21 +20,21 @@ fn the_redis_crate_works_in_both_versions() {
         let settings: HashMap<String, String> =
             redis::cmd("CONFIG").arg("GET").arg("data*").query(&mut connection).unwrap();
         assert_eq!(settings["databases"], "1");
-        // More than a SCAN gives at once.
+        // Write more keys than one SCAN returns.
         let pairs: Vec<(String, usize)> = (0..500).map(|number| (format!("many:{number}"), number)).collect();
         let () = connection.mset(&pairs).unwrap();
         let mut found: Vec<String> = connection.scan_match("many:*").unwrap().map(Result::unwrap).collect();
         found.sort();
         found.dedup();
         assert_eq!(found.len(), 500);
-        // A pipeline, with a mistake in it that is nobody else's.
+        // An error in a pipeline does not affect its other commands.
         let mut pipe = Pipeline::new();
         pipe.set("a", 1).ignore().incr("a", 41).get("a").cmd("INCR").arg("k").cmd("STRLEN").arg("k");
         pipe.ignore_errors();
         let (sum, text, failed, len): (i64, String, RedisResult<i64>, i64) = pipe.query(&mut connection).unwrap();
         assert_eq!((sum, text.as_str(), len), (42, "42", 1));
         assert!(failed.is_err());
-        // A transaction that others get in the way of: the function runs again.
+        // A conflicting write makes the library retry the transaction.
         let mut other = server.connect();
         let mut runs = 0;
         let (result,): (i64,) = redis::transaction(&mut connection, &["a"], |connection, pipe| {
@@ -51,8 +51,8 @@ fn the_redis_crate_works_in_both_versions() {
 }
 
 #[test]
-fn many_tasks_share_a_connection_of_the_redis_crate() {
-    let _watchdog = Watchdog::minutes(5, "many_tasks_share_a_connection_of_the_redis_crate");
+fn async_tasks_share_multiplexed_connection() {
+    let _watchdog = Watchdog::minutes(5, "async_tasks_share_multiplexed_connection");
     let server = Server::start(&["--io-threads", "2"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for query in ["", "?protocol=resp3"] {
@@ -85,7 +85,7 @@ fn many_tasks_share_a_connection_of_the_redis_crate() {
     }
 }
 
-/// What redis-py is to do; it prints `done` at the end.
+/// The redis-py script, which prints `done` at the end.
 const PYTHON: &str = r#"
 import sys, redis
 for protocol in (2, 3):

@@ -1,9 +1,9 @@
-//! Random commands: every command that Redis has too, with right and wrong arguments.
+//! Generates random commands shared with Redis, with valid and invalid arguments.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// A command with its name.
+/// A command's name and arguments.
 pub type Words = Vec<Vec<u8>>;
 
 const KEYS: [&[u8]; 8] = [b"k0", b"k1", b"k2", b"k3", b"k4", b"", b"\0", b"a b"];
@@ -51,7 +51,8 @@ const INTEGERS: [&[u8]; 24] = [
     b"1.0",
     b"x",
 ];
-/// Long times, times long past, and what is none: whatever expires while the test runs could differ.
+/// Times far in the future, in the past, or invalid. A key that expired during the test could cause a spurious
+/// difference.
 const TIMES: [&[u8]; 16] = [
     b"50000000",
     b"60000000",
@@ -70,7 +71,7 @@ const TIMES: [&[u8]; 16] = [
     b"1.0",
     b"x",
 ];
-/// Near a value's ends; and past the longest value of Redis, which both refuse.
+/// Offsets near a value's ends, and beyond Redis's maximum value size, which both servers refuse.
 const OFFSETS: [&[u8]; 10] = [
     b"0",
     b"1",
@@ -84,7 +85,7 @@ const OFFSETS: [&[u8]; 10] = [
     b"9223372036854775807",
 ];
 
-/// Commands and what each takes: a letter for each argument, as in [`argument`].
+/// Each command and its arguments, one letter per argument as defined in [`argument`].
 const COMMANDS: &[(&str, &str)] = &[
     ("get", "k"),
     ("set", "kvS"),
@@ -151,7 +152,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("nonsense", "U"),
 ];
 
-/// What one of the arguments stands for; several, or none, for a capital letter.
+/// Generates the argument for `letter`. A capital letter generates zero or more arguments.
 fn argument(random: &mut StdRng, letter: char) -> Words {
     let one = |random: &mut StdRng, words: &[&[u8]]| vec![pick(random, words).to_vec()];
     let words: &[&[&[u8]]] = match letter {
@@ -177,7 +178,7 @@ fn argument(random: &mut StdRng, letter: char) -> Words {
         'V' => return some(random, 3, |random| one(random, &VALUES)),
         'I' => return some(random, 3, |random| one(random, &INTEGERS)),
         'P' => return some(random, 3, |random| [one(random, &KEYS), one(random, &VALUES)].concat()),
-        // What is no text is repeated with signs in its place.
+        // Use only text: errors echo these arguments, and replace unprintable bytes.
         'U' => return some(random, 3, |random| one(random, &[b"", b"word", b"two words", b"\r\n", &[b'x'; 100]])),
         'S' => return some(random, 4, set_option),
         'G' => return some(random, 3, getex_option),
@@ -209,7 +210,7 @@ fn argument(random: &mut StdRng, letter: char) -> Words {
             &[b"SETNAME", b"an n", b"AUTH", b"ann", b"any"],
             &[b"x"],
         ],
-        other => panic!("{other:?} stands for nothing"),
+        other => panic!("unknown argument letter {other:?}"),
     };
     pick(random, words).iter().map(|word| word.to_vec()).collect()
 }
@@ -255,18 +256,18 @@ fn pick<T: Copy>(random: &mut StdRng, from: &[T]) -> T {
     from[random.random_range(0..from.len())]
 }
 
-/// Fewer than `end` of these, often none.
+/// Calls `one` fewer than `end` times, often not at all, and concatenates the results.
 fn some(random: &mut StdRng, end: usize, mut one: impl FnMut(&mut StdRng) -> Words) -> Words {
     let count = random.random_range(0..end) * usize::from(random.random_bool(0.7));
     (0..count).flat_map(|_| one(random)).collect()
 }
 
-/// Names of all commands that are made.
+/// Returns the names of all generated commands.
 pub fn names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|(name, _)| *name)
 }
 
-/// A command; now and then with an argument too many or too few.
+/// Generates a command, occasionally with one argument too many or too few.
 pub fn command(random: &mut StdRng) -> Words {
     let (name, arguments) = pick(random, COMMANDS);
     let name = if random.random_bool(0.1) { name.to_uppercase() } else { name.to_string() };
@@ -275,9 +276,9 @@ pub fn command(random: &mut StdRng) -> Words {
         words.extend(argument(random, letter));
     }
     match random.random_range(0..30) {
-        // COMMAND alone tells of the server.
+        // COMMAND without arguments describes the server.
         0 if words.len() > 1 && !words[0].eq_ignore_ascii_case(b"command") => drop(words.pop()),
-        // Text, as errors repeat it. HELLO does what stands before its mistake.
+        // Add text, because errors echo it. Skip HELLO, which applies the options before an invalid one.
         1 if !words[0].eq_ignore_ascii_case(b"hello") => {
             words.push(pick(random, &[b"v".as_slice(), b"", b"0", b"-1", b"NX", b"two words"]).to_vec())
         }
@@ -286,7 +287,7 @@ pub fn command(random: &mut StdRng) -> Words {
     words
 }
 
-/// The keys that commands are about.
+/// Returns the keys that the commands use.
 pub fn keys() -> &'static [&'static [u8]] {
     &KEYS
 }

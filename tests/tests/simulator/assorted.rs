@@ -1,5 +1,6 @@
-//! Commands of every kind on a few keys, which come, go and expire. No history is kept of them: the model says what their replies and the
-//! states must be, and where in the order a read can have been.
+//! Random commands of every kind on a few keys that are created, deleted and expired. They are not recorded in the
+//! history; instead the model checks their replies, the resulting states, and the log positions that can explain each
+//! read.
 
 use crate::random::Random;
 use bytes::Bytes;
@@ -11,11 +12,11 @@ use skink_engine::testing::model::Model;
 const PREFIX: &str = "assorted/";
 const KEYS: u64 = 10;
 
-/// Makes commands; a client's conditions are what it has just read, which is what `known` has.
+/// A command generator. Conditions are taken from `known`, as if the client had just read those values.
 pub struct Assorted<'a> {
     pub random: &'a mut Random,
     pub known: &'a Model,
-    /// Makes what is written unique.
+    /// Makes written values unique.
     pub number: u64,
 }
 
@@ -106,7 +107,7 @@ impl Assorted<'_> {
         }
     }
 
-    /// It may watch keys that it does not write, read, and be about no key at all.
+    /// Generates a transaction. It may watch keys that it does not write, may read, and may be empty.
     fn transaction(&mut self) -> Command {
         let watch = |this: &mut Self| {
             let key = this.key();

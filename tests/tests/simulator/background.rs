@@ -1,4 +1,4 @@
-//! The thread in the background of a process: checkpoints, checks of what donors send, compaction, the next log file, sweeps.
+//! A process's background thread: checkpoints, verification of donor transfers, compaction, WAL preallocation, sweeps.
 
 use crate::mistakes::Mistake;
 use crate::plan::MS;
@@ -15,7 +15,7 @@ impl World {
         }
     }
 
-    /// The first job is done after a while.
+    /// Schedules the completion of the first queued job.
     fn plan_job(&mut self, at: usize) {
         let life = self.machines[at].life;
         let usual = if self.random.percent(15) { self.random.between(30, 300) } else { self.random.between(1, 30) };
@@ -28,13 +28,13 @@ impl World {
         let Some(job) = process.jobs.pop_front() else { return Ok(()) };
         let has_more = !process.jobs.is_empty();
         match (job, process.jobs.front_mut()) {
-            // As a server does.
+            // A later checkpoint supersedes this one, as in the real server.
             (Job::Checkpoint { cut, mut replies }, Some(Job::Checkpoint { cut: later, replies: waiting }))
                 if later.instance > cut.instance =>
             {
                 waiting.append(&mut replies);
                 process.engine.abandon(&cut);
-                self.note(|| format!("{at} leaves its checkpoint at {} to a later one", cut.instance));
+                self.note(|| format!("{at} skips its checkpoint at {} for a later one", cut.instance));
                 self.input(at, Input::CheckpointDone(None));
             }
             (Job::Checkpoint { cut, replies }, _) => {
@@ -44,7 +44,7 @@ impl World {
                 match result {
                     Err(fault) if !fault.is_transient() => return self.failed(at, &fault),
                     result => {
-                        self.note(|| format!("{at} has its checkpoint at {}: {}", cut.instance, result.is_ok()));
+                        self.note(|| format!("{at} finished its checkpoint at {}: {}", cut.instance, result.is_ok()));
                         if self.plan.mistake != Some(Mistake::CheckpointIsDoneEarly) {
                             self.input(at, Input::CheckpointDone(result.ok()));
                         }
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// A little work, if there is any.
+    /// Runs one maintenance step and schedules the next.
     pub fn maintain(&mut self, at: usize) -> Result<(), String> {
         let life = self.machines[at].life;
         let pause = self.random.between(10 * MS, 60 * MS);

@@ -1,32 +1,32 @@
-//! The batches that clients' commands went into. Each begins with a command of its own, by which it is known wherever it
-//! turns up, whatever id it has there.
+//! The batches that carry client commands. Each starts with a unique tag command, which identifies it wherever it
+//! appears, regardless of its batch ID.
 
 use skink_engine::command::{Command, Put, PutMode};
 use skink_replication::batch::LocalCommand;
 use std::collections::BTreeMap;
 
-/// What became of a batch, as its proxy heard.
+/// A batch's outcome, as reported to its proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// Nothing was heard yet, or that nobody knows.
+    /// No outcome yet, or an uncertain one.
     Open,
     Answered,
-    /// It was refused: nothing of it has happened, and nothing will.
+    /// Refused: the batch has not executed and never will.
     Refused,
 }
 
-/// A batch that was handed in.
+/// A submitted batch.
 #[derive(Debug)]
 pub struct Batch {
     pub commands: Vec<LocalCommand>,
-    /// The operations in it, and how many of its commands each has.
+    /// The operations in the batch, each with its number of commands.
     pub operations: Vec<(u64, usize)>,
-    /// Where it was handed in, and in which life of that machine.
+    /// The machine that it was submitted to, and that machine's `life` at the time.
     pub at: usize,
     pub life: u64,
     pub proxy: u16,
     pub fate: Fate,
-    /// Its proxy has heard of it.
+    /// Whether its proxy has received an outcome.
     pub is_told: bool,
 }
 
@@ -39,13 +39,13 @@ pub struct Batches {
 
 const TAG: &[u8] = b"tag/";
 
-/// The command that tells which batch it is.
+/// Returns the tag command that identifies a batch.
 fn tag(at: usize, proxy: u16, number: u64) -> LocalCommand {
     let key = format!("tag/{at}/{proxy}");
     LocalCommand { command: Command::Put(Put::new(PutMode::Upsert, key, number.to_string())), is_ordered: true }
 }
 
-/// Which batch these commands are.
+/// Returns the batch number in the tag of these commands.
 pub fn batch_of(commands: &[Command]) -> Option<u64> {
     match commands.first() {
         Some(Command::Put(put)) if put.key.starts_with(TAG) => std::str::from_utf8(&put.value).ok()?.parse().ok(),
@@ -54,7 +54,7 @@ pub fn batch_of(commands: &[Command]) -> Option<u64> {
 }
 
 impl Batches {
-    /// A new batch with these operations' commands; answers with its number.
+    /// Creates a batch from these operations and returns its number.
     pub fn add(&mut self, at: usize, life: u64, proxy: u16, operations: Vec<(u64, Vec<LocalCommand>)>) -> u64 {
         self.last += 1;
         let mut commands = vec![tag(at, proxy, self.last)];

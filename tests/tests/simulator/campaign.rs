@@ -1,4 +1,4 @@
-//! Many runs, and what became of them.
+//! Runs simulations and collects their results.
 
 use crate::mistakes::Mistake;
 use crate::plan::Plan;
@@ -10,46 +10,46 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A number in the environment.
+/// Reads a number from an environment variable.
 pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// A seed that was not used before.
+/// Returns a new seed, based on the current time.
 pub fn fresh_seed() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
-/// What a run did, for those who want to see that it did something.
+/// Statistics of a run, used to check that it exercised the system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Done {
     pub instances: u64,
     pub batches: u64,
     pub operations: u64,
     pub changes: usize,
-    /// Disks that forgot what they had said to be durable.
+    /// Number of times a disk lost synced writes.
     pub lies: u64,
-    /// Replicas that were asked to stop, and did.
+    /// Number of graceful shutdowns.
     pub stops: u64,
-    /// Reads that went through the order, as a key had expired by the clock alone.
+    /// Reads that went through the replicated log because a key had expired only by the local clock.
     pub doubts: u64,
     pub recoveries: Recoveries,
     /// See [`crate::trace_hash`].
     pub trace_hash: u64,
 }
 
-/// How processes came back.
+/// Counts of how processes recovered.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Recoveries {
-    /// Those that were handed a state to its end.
+    /// Processes that completed a hand-off.
     pub handoffs: u64,
-    /// Those that installed another replica's checkpoint.
+    /// Processes that installed another replica's checkpoint.
     pub transfers: u64,
     /// Reads that were answered before old commands.
     pub early_reads: u64,
     /// Commands that were executed before older ones.
     pub early_commands: u64,
-    /// Batches that were executed from the end of what was missed.
+    /// Batches replayed newest first.
     pub backward_batches: u64,
 }
 
@@ -76,12 +76,12 @@ impl Recoveries {
     }
 }
 
-/// A seed's run.
+/// Runs the simulation for one seed.
 pub fn one_run(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Result<Done, String> {
     run_plan(Plan::of_seed(seed, rules, mistake))
 }
 
-/// A run; a panic is what it says.
+/// Runs a plan. A panic is returned as an error with its message.
 fn run_plan(plan: Plan) -> Result<Done, String> {
     let path = std::env::var_os("SKINK_SIM_TRACE");
     let run = || {
@@ -105,7 +105,7 @@ fn run_plan(plan: Plan) -> Result<Done, String> {
             recoveries: world.machines.iter().fold(Recoveries::default(), |sum, it| sum.plus(it.recoveries)),
         };
         let is_something = done.instances >= done.batches && done.batches > 0;
-        if is_something { Ok(done) } else { Err(format!("NOTHING is executed: {done:?}")) }
+        if is_something { Ok(done) } else { Err(format!("NOTHING was executed: {done:?}")) }
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -114,7 +114,7 @@ fn run_plan(plan: Plan) -> Result<Done, String> {
     })
 }
 
-/// What goes wrong in these runs, each kind with its first seed.
+/// Runs a range of seeds and returns, for each kind of failure, its count, first seed and message.
 pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u64, String)> {
     let mut kinds: BTreeMap<String, (u64, u64, String)> = BTreeMap::new();
     for seed in first..first + count {
@@ -126,12 +126,13 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// The first seed with which the lack of rules, or a mistake, shows, and as what. Seeds before `first` are tried last.
+/// Returns the first seed that detects the disabled rules or the injected bug, and the failure. Seeds below `first` are
+/// tried last.
 ///
 /// # Panics
-/// That run fails with all rules and without the mistake, too: then it has shown nothing.
+/// The run also fails with all rules enabled and no bug injected, so it proves nothing.
 pub fn catch(rules: Rules, mistake: Option<Mistake>, first: u64, most: u64) -> Option<(u64, String)> {
-    // Most show with the first seed.
+    // Cache the passing control runs: most bugs are detected by the first seed.
     static SOUND: Mutex<Vec<Plan>> = Mutex::new(Vec::new());
     let mut plans = (first..=most).chain(1..first).map(|seed| Plan::of_seed(seed, rules, mistake));
     let (plan, what) = plans.find_map(|plan| Some((plan, run_plan(plan).err()?)))?;

@@ -1,4 +1,4 @@
-//! Those who look on: a file for each invariant. What they say begins with its name.
+//! Invariant checkers, one per file. Each failure message starts with the checker's name.
 
 pub mod acknowledged;
 pub mod agreement;
@@ -15,7 +15,7 @@ pub mod refused;
 pub mod s2;
 pub mod s3;
 
-/// What checkers remember.
+/// The state that the checkers keep during a run.
 #[derive(Debug, Default)]
 pub struct Checkers {
     pub states: s3::States,

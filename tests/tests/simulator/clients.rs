@@ -1,5 +1,5 @@
-//! Clients: each asks for one thing at a time, at the replica that it is connected to, gives up after a while, and goes to
-//! another one then.
+//! Simulated clients. Each sends one request at a time to its current replica, and picks a replica at random after a
+//! timeout or a refusal.
 
 use crate::batches::Fate;
 use crate::checkers;
@@ -13,7 +13,7 @@ use skink_engine::command::Reply;
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
 use std::collections::BTreeMap;
 
-/// Batches of a proxy that are under way at the same time.
+/// Maximum number of in-flight batches per proxy.
 const MAX_IN_FLIGHT: usize = 4;
 
 #[derive(Debug)]
@@ -21,11 +21,11 @@ struct Client {
     /// The replica that it is connected to.
     home: usize,
     proxy: u16,
-    /// What it waits for.
+    /// The operation that it is waiting for.
     waits_for: Option<u64>,
 }
 
-/// Something that a client has asked for.
+/// A pending client operation.
 #[derive(Debug)]
 pub struct Operation {
     pub client: usize,
@@ -35,29 +35,29 @@ pub struct Operation {
     batch: Option<u64>,
 }
 
-/// Something that a client has asked for and waits for no more.
+/// An operation that its client has given up on.
 #[derive(Debug)]
 pub struct Abandoned {
     pub call: Call,
     pub object: String,
-    /// The batch it went into. A proxy hands in what it was given, also when nobody waits for it any more.
+    /// The batch that carries it. A proxy still submits an operation after its client has given up.
     pub batch: Option<u64>,
 }
 
-/// All clients, and what they wait for.
+/// All clients and their operations.
 pub struct Clients {
     clients: Vec<Client>,
     last: u64,
     pub operations: BTreeMap<u64, Operation>,
-    /// Those that nobody waits for any more, and that may have happened.
+    /// Abandoned operations, which may have been executed.
     abandoned: BTreeMap<u64, Abandoned>,
     pub last_question: u64,
-    /// Which reads wait for the same answer, and in which life of which machine.
+    /// The pending read batches: the machine, its `life`, and the operations not yet released.
     pub questions: BTreeMap<u64, (usize, u64, Vec<Option<u64>>)>,
     pub answered: u64,
-    /// Reads that passed while others of their question had to wait, or after those.
+    /// Reads that were released separately from the rest of their read batch.
     pub passed_early: u64,
-    /// Reads that went through the order, as a key had expired by the clock alone.
+    /// Reads that went through the replicated log because a key had expired only by the local clock.
     pub doubts: u64,
     pub have_stopped: bool,
 }
@@ -91,14 +91,14 @@ impl Clients {
         self.operations.is_empty()
     }
 
-    /// What nobody waited for in the end.
+    /// Removes and returns the abandoned operations.
     pub fn take_abandoned(&mut self) -> impl Iterator<Item = Abandoned> + use<> {
         std::mem::take(&mut self.abandoned).into_values()
     }
 }
 
 impl World {
-    /// A client that waits for nothing asks for something.
+    /// Issues a new request if the client is idle.
     pub fn client_acts(&mut self, number: usize) -> Result<(), String> {
         let client = &self.clients.clients[number];
         if self.clients.have_stopped || client.waits_for.is_some() {
@@ -138,14 +138,14 @@ impl World {
         let Some(process) = &mut self.machines[at].process else { return };
         let proxy = process.proxy(proxy);
         match request.read() {
-            // With the proxy's mistake it is executed at once.
+            // With this injected bug, the caller executes the read immediately.
             Some(_) if self.plan.mistake == Some(Mistake::ReadsDoNotWait) => {}
             Some(command) => proxy.reads.push((operation, command.clone())),
             None => proxy.writes.push_back((operation, request.commands.clone())),
         }
     }
 
-    /// Proxies hand in what has gathered.
+    /// Submits the queued requests of all proxies on a machine.
     pub fn hand_in(&mut self, at: usize) {
         for proxy in 1..=PROXIES {
             self.hand_in_reads(at, proxy);
@@ -190,9 +190,9 @@ impl World {
                 }
                 drop(teller.send(Told::Batch { number, outcome }));
             });
-            // What is known of the room is some milliseconds old.
+            // The real free-space check is a few milliseconds stale, so let some batches through.
             if !has_room && !self.random.percent(10) {
-                reply(Err(Refusal::DiskFull("there is no room".into()).into()));
+                reply(Err(Refusal::DiskFull("the disk is full".into()).into()));
                 continue;
             }
             let commands = self.batches.commands(number).unwrap_or_default().to_vec();
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    /// The proxy hears what became of a batch.
+    /// Handles a batch's outcome at its proxy.
     pub fn batch_told(&mut self, number: u64, outcome: BatchOutcome) -> Result<(), String> {
         self.note(|| format!("batch {number} is {outcome:?}"));
         let Some(batch) = self.batches.get_mut(number) else { return Err(format!("batch {number} is unknown")) };
@@ -249,7 +249,7 @@ impl World {
                     let last = process.executed.max(process.node.last_early());
                     checkers::e3::check_executed(known.instance, process.came_with, last)?;
                 }
-                // The first is the batch's own.
+                // The first reply belongs to the tag command.
                 let mut rest = replies.get(1..).unwrap_or_default();
                 for (operation, count) in operations {
                     let (own, after) = rest.split_at_checked(count).unwrap_or_default();
@@ -288,14 +288,14 @@ impl World {
         Ok(())
     }
 
-    /// Nothing of it has happened: the client tries somewhere else.
+    /// Handles a refusal: the operation was not executed, and the client picks a replica again.
     pub fn refused(&mut self, operation: u64) {
         if let Some(Operation { client, .. }) = self.clients.operations.remove(&operation) {
             self.goes_elsewhere(client);
         }
     }
 
-    /// The client waits no more. It may have happened, or may still happen.
+    /// Abandons an operation. It may have been executed, or may still be.
     pub fn gives_up(&mut self, operation: u64) {
         if self.plan.mistake == Some(Mistake::RetriesAreNewBatches) && self.tries_again(operation) {
             return;
@@ -337,7 +337,7 @@ impl World {
         self.plan_in(pause, Next::Client(client));
     }
 
-    /// The process is gone: its clients see their connections close.
+    /// Closes the client connections of a process that has ended.
     pub fn connections_closed(&mut self, at: usize) {
         let at_home = |it: &(&u64, &Operation)| it.1.at == at;
         let lost: Vec<u64> = self.clients.operations.iter().filter(at_home).map(|(operation, _)| *operation).collect();

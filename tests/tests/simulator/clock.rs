@@ -1,41 +1,41 @@
-//! A machine's clock: the virtual time and how wrong the machine is about it, which jumps.
+//! A machine's wall clock: the virtual time plus a skew that can jump.
 
 use skink_engine::env::Clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// When the virtual time begins, in milliseconds since 1970.
+/// The start of virtual time, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_700_000_000_000;
 
-/// A clock that its machine reads, and the world sets.
+/// A clock that its machine reads and the simulator sets.
 #[derive(Debug, Clone, Default)]
 pub struct WallClock {
     /// Virtual milliseconds, which all machines share.
     now_ms: Arc<AtomicU64>,
-    /// How far ahead of it this machine is.
+    /// This machine's skew from the virtual time.
     ahead_ms: Arc<AtomicI64>,
-    /// What its process adds, as that is far from the clocks of the others.
+    /// The correction that the process applies when its clock is far from those of its peers.
     shift_ms: Arc<AtomicI64>,
 }
 
 impl WallClock {
-    /// Another machine's.
+    /// Returns a clock for another machine, sharing the same virtual time.
     pub fn beside(&self) -> WallClock {
         WallClock { now_ms: Arc::clone(&self.now_ms), ..WallClock::default() }
     }
 
-    /// Moves the virtual time.
+    /// Sets the virtual time.
     pub fn set_ms(&self, now_ms: u64) {
         self.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Puts this machine ahead of it, or behind.
+    /// Sets this machine's skew; negative values put it behind.
     pub fn jump(&self, ahead_ms: i64) {
         self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
-    /// So much is added from now on.
+    /// Sets the process's correction.
     pub fn shift(&self, shift_ms: i64) {
         self.shift_ms.store(shift_ms, Ordering::Relaxed);
     }

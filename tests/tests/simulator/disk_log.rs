@@ -1,4 +1,4 @@
-//! What the durable log of a machine says, as the checkers see it: read from the disk, not asked from the node.
+//! The checkers' view of a machine's durable WAL. It is read from the disk, independently of the node.
 
 use crate::checkers::o1;
 use skink_engine::error::Fault;
@@ -8,16 +8,16 @@ use skink_replication::header::BatchId;
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame, StopSign};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What is at an instance.
+/// The contents of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Slot {
     Entry(Entry),
-    /// The last one of a configuration.
+    /// The last instance of a configuration.
     StopSign(StopSign),
 }
 
 impl Slot {
-    /// The id of the payload that it needs.
+    /// Returns the ID of the payload that this slot needs.
     pub fn payload(&self) -> Option<BatchId> {
         match self {
             Slot::Entry(entry) => entry.payload(),
@@ -26,46 +26,46 @@ impl Slot {
     }
 }
 
-/// A ballot, and the id of the configuration that it is of: each begins anew.
+/// A configuration ID and a ballot. Ballots restart in each configuration.
 pub type Round = (u32, Ballot);
 pub const NO_PROMISE: Round = (0, Ballot::NONE);
 
-/// Where frames were read.
+/// The origin of scanned frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Log,
-    /// It has none of payloads.
+    /// The WAL's sidecar index, which has no payload frames.
     Outline,
 }
 
-/// The ordering state that is durable.
+/// The durable Paxos state.
 #[derive(Debug, Default)]
 pub struct DiskLog {
     pub promise: Round,
     pub accepted_round: Round,
     pub decided: Instance,
-    /// The log has no entries up to here: there was a checkpoint, or the configuration begins there.
+    /// The log has no entries up to here, because of a checkpoint or because the configuration starts here.
     pub base: Instance,
     pub entries: BTreeMap<Instance, Slot>,
-    /// Where each payload is.
+    /// The WAL position of each payload.
     payloads: BTreeMap<BatchId, LogPosition>,
-    /// What is before is gone.
+    /// The WAL before this position has been deleted.
     start: LogPosition,
-    /// Where the next write goes.
+    /// The position of the next write.
     end: LogPosition,
-    /// Another write has come behind all that is before.
+    /// All data before this position has been followed by another write.
     followed: LogPosition,
     /// The newest checkpoint, and the promise in its manifest.
     pub checkpoint: Instance,
     pub checkpoint_promise: Round,
-    /// Up to here the log does not count: what was missed is being handed over, or was. And the promise that came with that.
+    /// The snapshot index of a hand-off, up to which the log is ignored, and the promise that came with it.
     pub jumped: Instance,
     pub jump_promise: Round,
 }
 
 impl DiskLog {
-    /// What a start finds, from the newest checkpoint's position on; the checkpoint is at this instance, of this
-    /// configuration.
+    /// Loads the state that a restart finds, scanning from the newest checkpoint. The tuple holds that checkpoint's
+    /// instance and configuration ID.
     pub fn read(
         &mut self,
         scan: &LogScan,
@@ -79,7 +79,7 @@ impl DiskLog {
         self.apply(&scan.frames, seen, source)
     }
 
-    /// Reads what was written since.
+    /// Applies the frames written since the last call.
     pub fn go_on(&mut self, files: &LogFiles) -> Result<Result<(), String>, Fault> {
         let found = scan(files, self.end, false)?;
         if found.end > self.end {
@@ -88,14 +88,15 @@ impl DiskLog {
         Ok(self.apply(&found.frames, LogPosition::ZERO, Source::Log))
     }
 
-    /// Old files may be gone.
+    /// Forgets the payloads before `start`, whose files may have been deleted.
     pub fn dropped(&mut self, start: LogPosition) {
         self.start = self.start.max(start);
         let start = self.start;
         self.payloads.retain(|_, position| *position >= start);
     }
 
-    /// Frames before `seen` were checked when they were written. Of those a checkpoint keeps no payloads for entries that others have replaced since.
+    /// Applies and checks frames. Those before `seen` were checked when written; a checkpoint does not keep the
+    /// payloads of their entries that have since been replaced.
     fn apply(&mut self, frames: &[Frame], seen: LogPosition, source: Source) -> Result<(), String> {
         let decode = |frame: &Frame| OrderingFrame::decode(&frame.body).map(|decoded| (frame.position, decoded));
         let ordering = frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).map(decode);
@@ -112,13 +113,13 @@ impl DiskLog {
             o1::check_frame(&frame, self.checkpoint.next()..=stays, |id| self.payload(id).is_some())?;
             let configuration = frame.configuration;
             if configuration < self.promise.0 {
-                // All of it is in the checkpoint.
+                // The checkpoint covers the whole frame.
                 continue;
             }
             self.promise = (configuration, frame.promise);
             self.accepted_round = (configuration, frame.accepted_round);
             (self.base, self.decided) = (frame.base, frame.decided);
-            // What was left out takes along what was there of it; what a configuration before had, the log has still.
+            // Skipping ahead discards the entries up to the base; those of a previous configuration stay in the WAL.
             let has_begun = matches!(self.entries.get(&frame.base), Some(Slot::StopSign(_)));
             let is_kept = has_begun || frame.base <= self.checkpoint;
             if !is_kept {
@@ -137,7 +138,7 @@ impl DiskLog {
         Ok(())
     }
 
-    /// A configuration ends with this stop sign, or has none.
+    /// Sets or clears the stop sign that ends a configuration.
     fn end_with(&mut self, configuration: u32, base: Instance, stop_sign: Option<StopSign>) {
         let is_its_end = |slot: &Slot| matches!(slot, Slot::StopSign(it) if it.configuration == configuration + 1);
         match stop_sign.map(Slot::StopSign) {
@@ -154,23 +155,23 @@ impl DiskLog {
         self.payloads.get(id).copied()
     }
 
-    /// Where payloads are that are not in the last write, whose damage can't be told from a write that never ended.
+    /// Returns the positions of payloads before the last write. Corruption in the last write looks like a torn write.
     pub fn followed_payloads(&self) -> Vec<LogPosition> {
         self.payloads.values().copied().filter(|position| *position < self.followed).collect()
     }
 
-    /// Whether what was decided at an instance is on this disk: in the log with its payload, or in the checkpoint.
+    /// Returns whether a decided instance is on this disk, in the WAL with its payload or in the checkpoint.
     pub fn holds(&self, instance: Instance, slot: &Slot) -> bool {
         let is_complete = slot.payload().is_none_or(|id| self.payload(&id).is_some());
         self.checkpoint >= instance || is_complete && self.entries.get(&instance) == Some(slot)
     }
 
-    /// What is up to here is not expected in the log.
+    /// Returns the instance up to which no entries are expected in the log.
     pub fn floor(&self) -> Instance {
         self.checkpoint.max(self.jumped)
     }
 
-    /// The last entry that is there.
+    /// Returns the instance of the last entry.
     pub fn last(&self) -> Instance {
         self.entries.last_key_value().map_or(Instance::ZERO, |(instance, _)| *instance)
     }
@@ -179,7 +180,7 @@ impl DiskLog {
         self.end
     }
 
-    /// What was promised, or learned to be promised with a checkpoint.
+    /// Returns the highest promise, including those learned from a checkpoint or a hand-off.
     pub fn raised(&self) -> Round {
         self.promise.max(self.checkpoint_promise).max(self.jump_promise)
     }

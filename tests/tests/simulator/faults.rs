@@ -1,4 +1,4 @@
-//! What goes wrong with machines and the network.
+//! Fault injection for machines, disks and the network.
 
 use crate::plan::MS;
 use crate::process::Phase;
@@ -13,16 +13,16 @@ use std::path::PathBuf;
 /// How a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// With the power: what was not durable survives in part.
+    /// A power cut: writes that were not synced survive only in part.
     PowerCut,
-    /// Alone, as with `kill -9`: all that it wrote is there.
+    /// Only the process dies, as with `kill -9`; all its writes survive.
     Killed,
-    /// With the power, and what its disk had said to be durable since a while is not.
+    /// A power cut that also loses recently synced writes.
     Forgotten,
 }
 
 impl World {
-    /// The disk may fail while the replica starts.
+    /// Sometimes arranges a power cut during startup.
     pub fn before_start(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if self.has_faults && self.random.percent(10) {
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// Something that the replica's thread or another one of its process can't go on after.
+    /// Handles a fatal fault in any thread of a process. Fails the run unless the fault was injected.
     pub fn failed(&mut self, at: usize, fault: &Fault) -> Result<(), String> {
         self.note(|| format!("{at} fails: {fault}"));
         if let Fault::StartAgain(_) = fault {
@@ -43,11 +43,11 @@ impl World {
         let machine = &self.machines[at];
         let is_injected = match fault {
             Fault::Io { .. } => machine.is_faulty,
-            // A start on a full disk ends, and is tried again.
+            // Startup fails on a full disk and is retried.
             Fault::Full { .. } => machine.process.is_none() && machine.full_until > self.now,
             _ => false,
         };
-        // Damage is found, and the disk replaced.
+        // Corruption was detected, so the disk is replaced.
         let is_damage = machine.is_damaged && matches!(fault, Fault::Corrupt { .. } | Fault::Refused(_));
         if !is_injected && !is_damage {
             return Err(format!("FAULT of {at}: {fault}"));
@@ -59,7 +59,7 @@ impl World {
         Ok(())
     }
 
-    /// Ends a process, if there is one; its machine starts again after a while.
+    /// Crashes the machine's process, if any, and schedules a restart.
     pub fn crash_for_a_while(&mut self, at: usize) -> Result<(), String> {
         let end = if self.random.percent(60) { End::PowerCut } else { End::Killed };
         self.crash(at, end)?;
@@ -68,7 +68,7 @@ impl World {
         Ok(())
     }
 
-    /// Ends a process, if there is one.
+    /// Kills the machine's process, if any.
     pub fn end(&mut self, at: usize) -> Result<(), String> {
         self.crash(at, End::Killed)
     }
@@ -83,7 +83,7 @@ impl World {
         if let Some(process) = &mut machine.process
             && process.phase == Phase::Writing
         {
-            // The log write that was under way is torn, or done, and nobody has heard of it.
+            // The in-flight WAL write is torn or completes, but is never acknowledged.
             if !is_written {
                 machine.disk.set_faults(Faults { changes_until_power_cut: Some(torn_after), ..Faults::default() });
             }
@@ -105,7 +105,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the disk may be lost: all others have everything then, and are sound.
+    /// Returns whether this disk can be lost safely: all members are healthy and caught up.
     pub fn may_lose_disk(&self, at: usize) -> bool {
         if self.machines.iter().any(|machine| machine.is_damaged) || self.needs_all_three() {
             return false;
@@ -122,13 +122,13 @@ impl World {
             !is_silent && machine.process.as_ref().is_some_and(|it| it.node.executed().get() + 5 >= last)
         };
         let members = self.members();
-        // The others must be able to go on, or nobody tells it what it may have voted for.
+        // The others must form a quorum, or the replica can never learn what it may have voted for.
         let can_go_on = members.len() > self.reference.configuration().majority();
         let are_whole = members.iter().all(|member| is_whole(&self.machines[*member]));
         can_go_on && members.contains(&at) && are_whole && members.iter().all(|member| self.can_go_over(*member, at))
     }
 
-    /// Whether a member that still takes part among earlier members has a majority of those without a machine's disk.
+    /// Returns whether a member that is still in an older configuration has a quorum there without machine `without`.
     fn can_go_over(&self, member: usize, without: usize) -> bool {
         let node = |at: usize| self.machines[at].process.as_ref().map(|process| &process.node);
         let Some(own) = node(member).map(|node| node.configuration()) else { return false };
@@ -140,7 +140,7 @@ impl World {
         own.id() == self.reference.configuration().id() || machines.filter(has_vote).count() >= own.majority()
     }
 
-    /// Whether `skink status` would say of all that they serve: only then an operator relies on each of the disks.
+    /// Returns whether `skink status` would show all members as serving. Only then may an operator rely on every disk.
     pub fn have_saved_all(&self) -> bool {
         let serves = |process: &crate::process::Process| {
             process.node.status().own().is_some_and(|own| own.condition == Condition::Serving && !own.is_saving())
@@ -148,7 +148,7 @@ impl World {
         self.members().iter().all(|member| self.machines[*member].process.as_ref().is_some_and(serves))
     }
 
-    /// An empty disk in the place of the one that was there.
+    /// Replaces a machine's disk with an empty one.
     pub fn replace_disk(&mut self, at: usize) {
         let plan = self.plan;
         let configuration = self.known_configuration(at).filter(|_| plan.spares > 0);
@@ -157,7 +157,7 @@ impl World {
         self.note(|| format!("{at} has lost its disk"));
     }
 
-    /// One bit of a segment, an image, a manifest, the catalog or the log is not what was written.
+    /// Flips one bit in a segment, an index image, a manifest, the catalog or the WAL.
     fn flip_bit(&mut self, at: usize) {
         let place = if self.random.percent(40) { self.byte_of_log(at) } else { self.byte_of_state(at) };
         let (Some((path, offset)), bit) = (place, self.random.below(8) as u8) else { return };
@@ -178,7 +178,7 @@ impl World {
         Some((path.clone(), self.random.below(len)))
     }
 
-    /// In the head of a payload's frame, or in its body.
+    /// Picks a byte in the header or body of a payload frame.
     fn byte_of_log(&mut self, at: usize) -> Option<(PathBuf, u64)> {
         let machine = &self.machines[at];
         let positions = machine.log.followed_payloads();
@@ -218,7 +218,7 @@ impl World {
             44..50 => self.machines[a].paused_until = self.now + long / 2,
             50..66 if self.machines[a].process.is_some() => self.crash_for_a_while(a)?,
             66..70 => {
-                // All at once, as when the power fails everywhere; a disk may not survive it.
+                // A cluster-wide power failure, which may also destroy one disk.
                 let lost = (long > 60 * MS && self.may_lose_disk(a) && self.have_saved_all()).then_some(a);
                 for at in 0..self.machines.len() {
                     self.crash(at, End::PowerCut)?;
@@ -241,7 +241,7 @@ impl World {
                 let ahead = self.random.between(0, 20_000) as i64 - 10_000;
                 self.machines[a].clock.jump(ahead);
             }
-            // Damage would keep a lie from ever coming out.
+            // Corruption would prevent lost synced writes from ever being injected.
             92..96 if !self.plan.has_lies && self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
             96.. => self.stop(a)?,
             _ => {}
@@ -249,7 +249,7 @@ impl World {
         Ok(())
     }
 
-    /// Some change later the power goes, or a sync fails.
+    /// Arranges a power cut or a sync failure after a few more disk operations.
     fn disk_fails_soon(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if machine.process.is_none() || machine.full_until > self.now {
@@ -264,14 +264,14 @@ impl World {
         machine.disk.set_faults(faults);
     }
 
-    /// Only a little room is left on the disk for a while.
+    /// Makes the disk nearly full for `long` microseconds.
     fn fill_disk(&mut self, at: usize, long: u64) {
         let room = self.random.below(600 << 10);
         let machine = &mut self.machines[at];
         if machine.process.is_none() || machine.is_faulty || machine.full_until > self.now {
             return;
         }
-        // Without a limit, what is free says what is used.
+        // With unlimited capacity, the free space reveals the space used.
         let free = machine.disk.free_bytes(crate::machine::root()).unwrap_or_default();
         let capacity = u64::MAX - free + room;
         machine.disk.set_faults(Faults { capacity, ..Faults::default() });
@@ -280,7 +280,7 @@ impl World {
         self.plan_in(long, Next::Room(at));
     }
 
-    /// There is room again.
+    /// Removes the disk's capacity limit.
     pub fn make_room(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if machine.full_until != 0 && !machine.is_faulty {

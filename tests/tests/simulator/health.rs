@@ -1,26 +1,27 @@
-//! The end of all faults: everybody runs and reaches everybody, and everything must come to an end.
+//! The final phase of a run: all faults are healed, and the cluster must make progress and converge.
 
 use crate::plan::MS;
 use crate::world::{Next, World};
 use skink_engine::env::sim::Faults;
 
-/// Operations that are answered in a second, at least, when all is well.
+/// Minimum operations per second in a healthy cluster.
 const MIN_PACE: u64 = 20;
-/// Times that a member is asked for one more.
+/// Number of attempts to add a member.
 const TRIES: u32 = 5;
-/// Ticks in which everything must come to an end. With parts of one version a hand-off takes some seconds.
+/// Ticks allowed for convergence. With one version per chunk, a hand-off takes several seconds.
 const LAST_TICKS: u64 = 1500;
-/// Ticks for one old payload where givers have a byte in a tick: they owe four for it, have room in the fifth, and one is for the way.
+/// Ticks per old payload when donors are throttled to one byte per tick: four to repay the debt, one to send, one in
+/// transit.
 const STINGY_TICKS: u64 = 6;
 
 impl World {
     fn heal(&mut self) -> Result<(), String> {
         self.has_faults = false;
-        self.note(|| "all is well".to_owned());
+        self.note(|| "all faults are healed".to_owned());
         for a in 0..self.machines.len() {
             let machine = &mut self.machines[a];
             (machine.slow_until, machine.paused_until, machine.full_until) = (0, 0, 0);
-            // The power that is off comes back with a start.
+            // A disk that is powered off is reset by the restart instead.
             if machine.disk.is_powered() {
                 machine.is_faulty = false;
                 machine.disk.set_faults(Faults::default());
@@ -41,9 +42,9 @@ impl World {
         Ok(())
     }
 
-    /// Two can't let one in that has lost its disk: a third one comes before that.
+    /// Grows a two-member cluster to three, because two members cannot readmit one that has lost its disk.
     fn add_to_two(&mut self) -> Result<(), String> {
-        // One that is being handed the state refuses.
+        // A replica that is receiving a hand-off refuses the change, so retry.
         for _ in 0..3 * TRIES {
             let members = self.members();
             if members.len() > self.reference.configuration().majority() {
@@ -53,10 +54,11 @@ impl World {
             self.add_member(members[0], next);
             self.run_for(1000)?;
         }
-        Err("STUCK: two members take no third one".into())
+        Err("STUCK: two members failed to add a third".into())
     }
 
-    /// Whoever has forgotten what it had said to be durable catches up, with the right state, or has found damage and got another disk.
+    /// Waits until a replica that lost synced writes has caught up with the correct state, or has detected corruption
+    /// and had its disk replaced.
     fn await_forgetful(&mut self) -> Result<(), String> {
         let Some(at) = self.machines.iter().position(|machine| machine.has_forgotten) else { return Ok(()) };
         let last = self.reference.last();
@@ -70,10 +72,10 @@ impl World {
             }
             self.run_for(10)?;
         }
-        Err(format!("STUCK: {at} has forgotten something, and {}", self.what_is_left(at).unwrap_or_default()))
+        Err(format!("STUCK: {at} lost synced writes and {}", self.what_is_left(at).unwrap_or_default()))
     }
 
-    /// Disks with damage are replaced, when all others have what is on them.
+    /// Replaces corrupted disks. The other replicas have all their data by now.
     fn replace_damaged(&mut self) -> Result<(), String> {
         if self.machines.iter().any(|machine| machine.is_damaged) {
             self.add_to_two()?;
@@ -87,7 +89,7 @@ impl World {
         Ok(())
     }
 
-    /// A whole run: faults, then health.
+    /// Runs a whole simulation: the fault phase, then the healthy phase.
     pub fn run(&mut self) -> Result<(), String> {
         self.run_for(self.plan.faulty_ms)?;
         self.heal()?;
@@ -95,7 +97,7 @@ impl World {
         self.await_forgetful()?;
         self.replace_damaged()?;
         self.run_for(2000)?;
-        // Replicas that were handed the state by one whose disk is gone begin again after some seconds.
+        // A replica whose donor lost its disk restarts its hand-off after a few seconds.
         let mut pace = 0;
         for _ in 0..6 {
             let answered = self.clients.answered;
@@ -106,7 +108,7 @@ impl World {
             }
         }
         if pace < MIN_PACE {
-            return Err(format!("STUCK: {pace} operations are answered in a second in which all is well"));
+            return Err(format!("STUCK: only {pace} operations per second without faults"));
         }
         self.clients.have_stopped = true;
         for _ in 0..LAST_TICKS + self.ticks_of_a_stingy_replay() {
@@ -119,7 +121,8 @@ impl World {
         self.check_end()
     }
 
-    /// How long the plan itself holds back whoever is furthest behind; not at all, unless givers have a byte in a tick.
+    /// Returns the extra ticks that the most lagging replica needs if donors are throttled to one byte per tick,
+    /// otherwise 0.
     fn ticks_of_a_stingy_replay(&self) -> u64 {
         let is_stingy = self.plan.node_options(0).handoff.per_tick == 1;
         let running = self.members().into_iter().filter_map(|at| self.machines[at].process.as_ref());
@@ -131,25 +134,25 @@ impl World {
         self.clients.are_idle() && self.members().into_iter().all(|at| self.what_is_left(at).is_none())
     }
 
-    /// Why a machine is not done.
+    /// Returns why a machine has not converged, or `None` if it has.
     fn what_is_left(&self, at: usize) -> Option<String> {
         let Some(process) = &self.machines[at].process else { return Some("is down".into()) };
         let (executed, last) = (process.node.executed(), self.reference.last());
         if executed != last {
             return Some(format!("has executed {executed} of {last}"));
         }
-        // Else its state could not be compared with the model's.
+        // The state must be at an exact instance to be compared with the model.
         if process.node.settled() != executed || !process.node.is_in_order() || process.node.is_full() {
-            return Some(format!("is at no instance: {:?}, {:?}", process.node.status().own(), process.node.handoff()));
+            return Some(format!("has not settled: {:?}, {:?}", process.node.status().own(), process.node.handoff()));
         }
         let outstanding = process.node.outstanding();
         (outstanding > 0 && !process.node.is_taking_checkpoint())
-            .then(|| format!("has {outstanding} batches under way"))
+            .then(|| format!("has {outstanding} batches in flight"))
     }
 
     fn check_rest(&self) -> Result<(), String> {
         if !self.clients.are_idle() {
-            return Err("STUCK: clients wait, and all is well".into());
+            return Err("STUCK: clients are still waiting after all faults were healed".into());
         }
         match self.members().into_iter().find_map(|at| Some((at, self.what_is_left(at)?))) {
             Some((at, what)) => Err(format!("STUCK: {at} {what}")),

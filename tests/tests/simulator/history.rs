@@ -1,14 +1,14 @@
-//! What clients did and heard, and what it would mean if one client at a time did it.
+//! The history of client calls, and the sequential specification that it is checked against.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// What a client asks of an object. An object is a key, or the accounts, which transactions touch together.
+/// An operation on an object. An object is a single key, or the set of accounts that transactions access together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     Get,
     Set(Bytes),
-    /// Sets it, and reads it in the same batch.
+    /// Sets the key and reads it in the same batch.
     SetAndGet(Bytes),
     Append(Bytes),
     Add(i64),
@@ -19,15 +19,15 @@ pub enum Action {
         to: usize,
         amount: i64,
     },
-    /// The same, in a transaction that fails in the end.
+    /// A transfer whose transaction fails and is rolled back.
     FailToTransfer,
     /// Overwrites two accounts with a balance, in one command.
     SetBalances([usize; 2], i64),
-    /// Reads all accounts at one point.
+    /// Reads all accounts atomically.
     GetAll,
 }
 
-/// What it hears.
+/// The result that a client observes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Done,
@@ -46,7 +46,7 @@ pub enum State {
 }
 
 impl State {
-    /// What an action does to it, and what it answers.
+    /// Applies an action, and returns the new state and the result.
     pub fn after(&self, action: &Action) -> (State, Outcome) {
         match self {
             State::Value(value) => {
@@ -99,23 +99,23 @@ fn act_on_value(value: Option<&Bytes>, action: &Action) -> (Option<Bytes>, Outco
     }
 }
 
-/// What is known of how a call ended.
+/// How a call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
-    /// It was answered.
+    /// The client received a reply.
     Answered(Outcome),
-    /// It may have taken effect, or may do so at any time after.
+    /// The call may have taken effect, or may do so at any later time.
     Unknown,
-    /// It has taken effect some time, but nobody heard the answer.
+    /// The call took effect at some point, but the client received no reply.
     Happened,
 }
 
-/// A call of a client.
+/// A client call.
 #[derive(Debug, Clone)]
 pub struct Call {
     pub action: Action,
     pub invoked: u64,
-    /// When the client heard of it; what it heard.
+    /// The time at which the client got a reply or gave up.
     pub returned: u64,
     pub ending: Ending,
 }
@@ -123,19 +123,19 @@ pub struct Call {
 /// All calls, by object.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Counts what clients did and heard: it says what was before what.
+    /// A logical clock that orders invocations and responses.
     stamp: u64,
     objects: BTreeMap<String, Vec<Call>>,
 }
 
 impl History {
-    /// The next moment.
+    /// Returns the next logical timestamp.
     pub fn stamp(&mut self) -> u64 {
         self.stamp += 1;
         self.stamp
     }
 
-    /// Takes note of a call that is over for its client.
+    /// Records a call that has ended for its client.
     pub fn add(&mut self, object: &str, call: Call) {
         self.objects.entry(object.to_owned()).or_default().push(call);
     }

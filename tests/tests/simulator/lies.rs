@@ -1,12 +1,13 @@
-//! Disks that say that something is durable which is not. What a majority counted on can be lost so; as long as all others have it, too, nothing
-//! may be, and whoever has forgotten it goes on or says that it can't.
+//! Disks that lose synced writes. This can lose data that a quorum relied on, so it is injected only when all other
+//! members have the same data. Then no data may be lost, and the affected replica must either recover or report that it
+//! cannot.
 
 use crate::faults::End;
 use crate::plan::MS;
 use crate::world::{Next, World};
 
 impl World {
-    /// A disk begins to lie, or its power goes and shows it.
+    /// Makes a disk start ignoring syncs, or cuts the power of one that does.
     pub fn lie(&mut self) -> Result<(), String> {
         if !self.has_faults {
             return Ok(());
@@ -16,7 +17,7 @@ impl World {
             let machine = &mut self.machines[at];
             if machine.process.is_some() && !machine.is_damaged {
                 machine.lies_since = Some(machine.disk.remember());
-                self.note(|| format!("the disk of {at} lies from now on"));
+                self.note(|| format!("the disk of {at} ignores syncs from now on"));
             }
             let pause = self.random.between(5 * MS, 900 * MS);
             self.plan_in(pause, Next::Lie);
@@ -34,7 +35,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether all others have on their disks what this one has voted for.
+    /// Returns whether all other members have everything on disk that this replica has voted for.
     fn have_all_of(&self, at: usize) -> bool {
         let own = &self.machines[at].log;
         let has_all = |other: usize| {

@@ -1,4 +1,4 @@
-//! A machine: what outlives a process, its disk and its clock, and the process on it.
+//! A simulated machine: its disk and clock, which survive restarts, and its process.
 
 use crate::campaign::Recoveries;
 use crate::clock::WallClock;
@@ -24,7 +24,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// No disk sees so many starts in a run. A real new disk's number is a time, and so above all starts that were counted on the old one.
+/// Upper bound on restarts per disk in a run. A real new disk's incarnation is a timestamp, and so exceeds every
+/// incarnation of the old disk.
 const MAX_STARTS: u64 = 1000;
 
 pub fn root() -> &'static Path {
@@ -47,37 +48,37 @@ pub struct Machine {
     pub index: usize,
     pub disk: SimDisk,
     pub clock: WallClock,
-    /// Seed of the numbers that the machine draws: of its own, so that runs are equal however often it starts.
+    /// The machine's own random number state, which keeps runs deterministic however often it restarts.
     random: Arc<AtomicU64>,
     pub process: Option<Process>,
-    /// Counts starts and ends: what was planned for an earlier life does not happen.
+    /// Incremented on every process start and end. Events scheduled for an earlier value are dropped.
     pub life: u64,
-    /// What the disk is known by in the order.
+    /// The disk's incarnation, which identifies it in the replicated log.
     pub incarnation: u64,
     pub is_founder: bool,
-    /// The configuration in which its disk became that of a member; `None` where it is none.
+    /// The configuration in which this disk became a member; `None` if the machine is not a member.
     pub seat: Option<u32>,
-    /// The members that its disk began with, if not those of the beginning.
+    /// The configuration that this disk started with, if not the initial one.
     pub configuration: Option<Configuration>,
-    /// The durable log, as the checkers read it.
+    /// The durable WAL, as the checkers read it.
     pub log: DiskLog,
-    /// Up to here, what its log says is decided was compared with what all others say.
+    /// The instance up to which this machine's decided entries have been compared with the reference log.
     pub verified: Instance,
-    /// Log writes end no earlier.
+    /// WAL writes do not complete before this time.
     pub slow_until: u64,
-    /// The process does nothing until then, and does not know it.
+    /// The process is paused until this time, without being notified.
     pub paused_until: u64,
-    /// The disk has only little room until then.
+    /// The disk is nearly full until this time.
     pub full_until: u64,
-    /// The disk was told to fail: what it does is no fault of the replica.
+    /// Whether a disk fault was injected, so that IO errors are expected.
     pub is_faulty: bool,
-    /// Something on it is not what was written.
+    /// Whether the disk's contents were corrupted.
     pub is_damaged: bool,
-    /// What was durable when the disk began to lie, if it does: that shows when its power goes.
+    /// The durable state from when the disk started ignoring syncs, if it does. A power cut reverts to it.
     pub lies_since: Option<Remembered>,
-    /// What its processes have done to come back, until they ended.
+    /// Recovery statistics of the processes that have ended.
     pub recoveries: Recoveries,
-    /// It has forgotten what it said to be durable.
+    /// Whether the disk has lost synced writes.
     pub has_forgotten: bool,
 }
 
@@ -127,7 +128,7 @@ impl Machine {
         }
     }
 
-    /// Starts a process from what is on the disk.
+    /// Starts a process from the contents of the disk.
     pub fn start(&mut self, plan: &Plan) -> Result<(), StartError> {
         let tail = [None, Some(2), Some(4), Some(8)][((plan.seed + self.life) % 4) as usize];
         let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
@@ -136,13 +137,14 @@ impl Machine {
         let facts = OrderingFacts::decode(&opened.manifest.ordering).ok().flatten();
         let checkpoint = (engine.last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
         let start = engine.log_files().start()?;
-        // The log itself, also where the start took it from what is noted of it.
+        // Scan the WAL itself, even if the engine started from its sidecar index.
         let scan = log::scan(engine.log_files(), opened.manifest.log_position, false)?;
         if !self.has_forgotten {
             check_outline(&scan, &opened.log).map_err(StartError::Wrong)?;
         }
         if opened.log.end > scan.end {
-            // A disk that lied has kept the notes of writes that it lost. The order is taken from those, and the log goes on behind them.
+            // The disk lost synced writes but kept their sidecar index. The Paxos state comes from that index, and the
+            // WAL continues after it.
             let mut noted = opened.log.clone();
             noted.extend_back(engine.log_files(), opened.manifest.log_position)?;
             self.log.read(&noted, start, checkpoint, Source::Outline).map_err(StartError::Wrong)?;
@@ -173,7 +175,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The process ends; what it had under way is lost with it.
+    /// Ends the process, dropping all its in-flight work.
     pub fn end_process(&mut self) {
         self.life += 1;
         self.clock.shift(0);
@@ -182,10 +184,10 @@ impl Machine {
         }
     }
 
-    /// An empty disk in the place of the one that was there, of a replica among these members.
+    /// Replaces the disk with an empty one that starts in `configuration`.
     pub fn lose_disk(&mut self, plan: &Plan, configuration: Option<Configuration>) {
-        assert!(self.process.is_none(), "disks are changed while nothing runs");
-        // Each time that a replica goes, its disk counts for one less.
+        assert!(self.process.is_none(), "a disk can only be replaced while its process is down");
+        // Each removal of a replica lowers its effective incarnation by one, so compensate for that.
         self.incarnation += MAX_STARTS + 1 + configuration.as_ref().map_or(0, |it| u64::from(it.id()) - 1);
         self.configuration = configuration;
         (self.is_founder, self.is_damaged, self.has_forgotten, self.lies_since) = (false, false, false, None);
@@ -195,7 +197,7 @@ impl Machine {
         self.verified = Instance::ZERO;
     }
 
-    /// A checkpoint became durable, of its own or of a donor.
+    /// Updates the checkers' view after a checkpoint, local or from a donor, has become durable.
     pub fn checkpoint_changed(&mut self, engine: &Engine) -> Result<(), Fault> {
         let newest = engine.newest_checkpoint()?;
         let facts = OrderingFacts::decode(&newest.manifest().ordering).unwrap_or_default();
@@ -205,7 +207,7 @@ impl Machine {
         self.jumped(engine)
     }
 
-    /// It may have left out what it had missed.
+    /// Updates the checkers' view after a possible fast-forward to a snapshot index.
     pub fn jumped(&mut self, engine: &Engine) -> Result<(), Fault> {
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
         if let Ok(Some(jump)) = Jump::load(&catalog, self.log.checkpoint) {
@@ -216,7 +218,7 @@ impl Machine {
     }
 }
 
-/// What is noted of a log is what is in it.
+/// Checks that the WAL's sidecar index matches the WAL.
 fn check_outline(log: &LogScan, noted: &LogScan) -> Result<(), String> {
     let ordering = |scan: &LogScan| -> Vec<_> {
         scan.frames
@@ -228,5 +230,5 @@ fn check_outline(log: &LogScan, noted: &LogScan) -> Result<(), String> {
     if ordering(log) == ordering(noted) && log.end == noted.end {
         return Ok(());
     }
-    Err(format!("OUTLINE: the log ends at {}, what is noted of it at {}, or differs before", log.end, noted.end))
+    Err(format!("OUTLINE: the WAL (end {}) differs from its sidecar index (end {})", log.end, noted.end))
 }

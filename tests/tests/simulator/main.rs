@@ -1,10 +1,14 @@
-//! The simulator of whole replicas: nodes on simulated disks, with the runtime around them, in one thread under a virtual
-//! clock, with everything going wrong that they must live with. See `docs/simulator.md`.
+//! Deterministic simulation of whole replicas: nodes and their runtime on simulated disks and a simulated network, in
+//! one thread under a virtual clock, with every fault that they must tolerate. See `docs/simulator.md`.
 //!
-//! `SKINK_SIM_SEED=N` runs one seed, `SKINK_SIM_WITHOUT=Name,Name` without these rules of the order or with this mistake,
-//! `SKINK_SIM_SECONDS=N` fresh seeds for so long, with `SKINK_SIM_STORMS=1` wilder ones; `SKINK_SIM_RULES=N` makes the tables of `docs/simulator.md`, with at most N
-//! seeds a line, and with `SKINK_SIM_RULE=Name` one line. `SKINK_SIM_TRACE=PATH` writes what happened in the last run to a file.
-//! `SKINK_SIM_HASHES=PATH` records the [trace hashes](trace_hash) of the fixed seeds, or compares with them if the file exists.
+//! - `SKINK_SIM_SEED=N` runs one seed.
+//! - `SKINK_SIM_WITHOUT=Name,Name` disables these protocol rules or injects this bug.
+//! - `SKINK_SIM_SECONDS=N` runs fresh seeds for N seconds; `SKINK_SIM_STORMS=1` makes them more aggressive.
+//! - `SKINK_SIM_RULES=N` prints the tables of `docs/simulator.md`, trying at most N seeds per row;
+//!   `SKINK_SIM_RULE=Name` limits this to one row.
+//! - `SKINK_SIM_TRACE=PATH` writes the event trace of the last run to a file.
+//! - `SKINK_SIM_HASHES=PATH` records the [trace hashes](trace_hash) of the fixed seeds, or compares with them if the
+//!   file exists.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod assorted;
@@ -45,20 +49,27 @@ use skink_replication::recovery::RecoveryMode;
 use std::time::{Duration, Instant};
 use world::World;
 
-/// Seeds that every test run takes.
+/// Number of consecutive seeds that every test run uses.
 const FIXED_SEEDS: u64 = 20;
 
-/// With these, all replicas come back in the speedy way, or in the classic one; the last two are calm enough for the lie of a disk to come out.
+/// Seeds for rare cases: all replicas use speedy recovery, or classic recovery. The last two have few enough faults for
+/// lost synced writes to be injected.
 const SELDOM: [u64; 7] = [34, 35, 36, 66, 70, 91, 123];
 
-/// Others that have found a fault: one stopped a replica as soon as it said that it was removed, and the rest had no majority; in
-/// one nobody handed over the rest of a state across a change of members; in one a checkpoint said that the log goes on where a file
-/// ended, and the start looked for a frame in the next one's header; in one a write that waited for room was taken for refused; in one a learner answered before the checkers knew the entry;
-/// in one a removal was answered by the only replica that knew of it, which then lost its disk; in one a start took the wrong place for a stop sign that was
-/// right behind its checkpoint; in one a removed replica's error did not say that the command may have been executed;
-/// in one a replica that was removed installed a checkpoint that was on its way, and took its log for damaged at the next start; in one a replay
-/// had less time than its plan made it take; in one a new disk had a lower number than a start on the old one, as no real one has;
-/// in one a disk that lied kept the outline of writes that it lost, which the checkers did not read.
+/// Regression seeds, each of which once exposed a bug in the product or the simulator:
+///
+/// - A replica was stopped as soon as it reported its removal, leaving the rest without a quorum.
+/// - No donor completed a hand-off across a membership change.
+/// - A checkpoint's WAL position was at the end of a file, and startup looked for a frame in the next file's header.
+/// - A write waiting for disk space was treated as refused.
+/// - A learner answered before the checkers knew the entry.
+/// - A removal was acknowledged by the only replica that knew of it, which then lost its disk.
+/// - Startup assigned the wrong instance to a stop sign directly after its checkpoint.
+/// - A removed replica's error did not say that the command may have been executed.
+/// - A removed replica installed an in-flight checkpoint, and reported its WAL as corrupt at the next start.
+/// - A replay was given less time than the plan's throttle required.
+/// - A new disk had a lower incarnation than a start on the old one, which cannot happen in reality.
+/// - A disk that lost synced writes kept their sidecar index, which the checkers did not read.
 const FOUND: [u64; 12] = [
     210,
     816,
@@ -74,7 +85,7 @@ const FOUND: [u64; 12] = [
     1_798_600_000_195,
 ];
 
-/// Rules that are switched off, and the mistake that is made.
+/// Returns the disabled rules and the injected bug selected by the environment.
 fn switches() -> (Rules, Option<Mistake>) {
     let without = std::env::var("SKINK_SIM_WITHOUT").unwrap_or_default();
     let is_named = |switch: &dyn std::fmt::Debug| without.split(',').any(|name| name == format!("{switch:?}"));
@@ -83,7 +94,7 @@ fn switches() -> (Rules, Option<Mistake>) {
 }
 
 #[test]
-fn whole_replicas_keep_their_promises() {
+fn whole_replicas_uphold_invariants() {
     let (rules, mistake) = switches();
     if let Some(seed) = number("SKINK_SIM_SEED") {
         let done = one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}"));
@@ -103,7 +114,7 @@ fn whole_replicas_keep_their_promises() {
     };
     let all: Vec<(u64, Done)> = match seconds {
         Some(seconds) => (first..).take_while(|_| started.elapsed() < seconds).map(run).collect(),
-        // They take longer than all other tests here: two at a time.
+        // These runs take longer than all other tests here, so use two threads.
         None => std::thread::scope(|scope| {
             let fixed = (1..=number("SKINK_SIM_COUNT").unwrap_or(FIXED_SEEDS))
                 .chain(SELDOM)
@@ -133,12 +144,12 @@ fn whole_replicas_keep_their_promises() {
     }
     let seconds = started.elapsed().as_secs_f64();
     println!(
-        "{runs} runs from seed {first}, {operations} operations, {changes} changes of members, {lies} lies of disks, {stops} stops, {doubts} reads in doubt, in {seconds:.1} s"
+        "{runs} runs from seed {first}, {operations} operations, {changes} membership changes, {lies} losses of synced writes, {stops} stops, {doubts} reads in doubt, in {seconds:.1} s"
     );
     RecoveryMode::ALL.iter().zip(&by_mode).for_each(|(mode, recoveries)| println!("{mode:?}: {recoveries:?}"));
-    // One seed in six has spare machines, and not each of these uses them: of a few fresh seeds it may be none.
+    // Check coverage only for the fixed seeds: one seed in six has spare machines, and not all of those use them.
     if is_fixed {
-        assert!(changes > 0 && lies > 0 && stops > 0 && doubts > 0, "all kinds of things happen");
+        assert!(changes > 0 && lies > 0 && stops > 0 && doubts > 0, "every kind of event must occur");
         let [classic, speedy, on_demand, handoff] = by_mode;
         assert!(classic.transfers > 0 && classic.early_commands == 0 && classic.handoffs == 0);
         assert!(speedy.early_reads > 0 && speedy.early_commands > 0 && speedy.handoffs == 0);
@@ -148,7 +159,7 @@ fn whole_replicas_keep_their_promises() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace() {
+fn same_seed_gives_same_trace() {
     let trace = || {
         let mut world = World::new(Plan::of_seed(3, Rules::default(), None));
         world.trace = Some(String::new());
@@ -156,13 +167,14 @@ fn the_same_seed_gives_the_same_trace() {
         (world.trace_hash(), world.trace.unwrap())
     };
     let ((first_hash, first), (second_hash, second)) = (trace(), trace());
-    assert!(first.len() > 100_000, "a run is long");
+    assert!(first.len() > 100_000, "the trace is suspiciously short");
     let differ = first.lines().zip(second.lines()).find(|(one, other)| one != other);
-    assert!(first == second, "byte for byte: {differ:?}");
+    assert!(first == second, "the traces differ: {differ:?}");
     assert_eq!(first_hash, second_hash);
 }
 
-/// Mistakes and rules whose lack shows within so many seeds. `docs/simulator.md` has all of them, and after how many each.
+/// Number of seeds within which the injected bugs and the rules in `SHOWN` must be detected. `docs/simulator.md` has
+/// the full tables.
 const SOON: u64 = 60;
 const SHOWN: [Rule; 16] = [
     Rule::MarkGap,
@@ -183,11 +195,11 @@ const SHOWN: [Rule; 16] = [
     Rule::IndexFromStart,
 ];
 
-/// Those that showed late when they were counted, and with which seed: a test begins there.
+/// Rules whose absence is detected only by a late seed, and that seed. The test starts there.
 const LATE: [(Rule, u64); 4] =
     [(Rule::KeepPayloads, 45), (Rule::DurableFalls, 15), (Rule::ConfirmLeadership, 22), (Rule::IndexFromStart, 26)];
 
-/// Asserts that it shows soon; or, for the table, prints when it does.
+/// Asserts that the disabled rules or the bug are detected within `SOON` seeds, and prints the table row.
 fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], mistake: Option<Mistake>) {
     let most = number("SKINK_SIM_RULES");
     let late = LATE.iter().find(|(rule, _)| most.is_none() && rules.contains(rule));
@@ -198,24 +210,25 @@ fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], mistake: Option<Mistake>) 
             assert!(mistake.and_then(Mistake::checker).is_none_or(|it| what.starts_with(it)), "{name:?}: {what}");
         }
         None if most.is_some() => println!("| `{name:?}` | none of {last} | |"),
-        None => panic!("{name:?} is not noticed with {last} seeds"),
+        None => panic!("{name:?} was not detected within {last} seeds"),
     }
 }
 
 #[test]
-fn mistakes_are_noticed() {
+fn injected_bugs_are_detected() {
     Mistake::ALL.into_iter().for_each(|mistake| notice(&mistake, &[], Some(mistake)));
 }
 
 #[test]
-fn rules_that_are_switched_off_are_noticed() {
+fn disabled_rules_are_detected() {
     let rules: &[Rule] = if number("SKINK_SIM_RULES").is_some() { Rule::ALL } else { &SHOWN };
     let only = std::env::var("SKINK_SIM_RULE").ok();
     let is_meant = |rule: &&Rule| only.as_ref().is_none_or(|only| *only == format!("{rule:?}"));
     rules.iter().filter(is_meant).for_each(|rule| notice(rule, &[*rule], None));
 }
 
-/// `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`: all that goes wrong in these runs, where one is not enough to see what it is.
+/// With `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`, summarizes all failures in that range of seeds. Useful when one failure
+/// is not enough for a diagnosis.
 #[test]
 fn survey() {
     let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) else { return };

@@ -1,5 +1,5 @@
-//! Members that come and go while all else goes wrong: somebody asks a replica for a change, and an operator does what that
-//! takes, an empty disk for who comes in, an end for who went.
+//! Membership changes during faults. A client requests a change at a replica, and a simulated operator follows up: it
+//! gives an added member an empty disk and stops a removed one.
 
 use crate::disk_log::Slot;
 use crate::machine::Machine;
@@ -8,16 +8,16 @@ use crate::process::Input;
 use crate::world::{Next, World};
 use skink_replication::paxos::{Configuration, MembershipChange};
 
-/// How long those who are no members any more are talked to, so that they hear of it.
+/// How long a removed member stays connected, so that it learns of its removal.
 const FAREWELL: u64 = 1000 * MS;
 
 impl World {
-    /// Those who are members after all that is known to be decided.
+    /// Returns the members of the latest decided configuration.
     pub fn members(&self) -> Vec<usize> {
         self.reference.configuration().members().iter().map(|member| index(*member)).collect()
     }
 
-    /// Somebody asks a replica for one member more, or one less.
+    /// Asks a random replica to add or remove a member.
     pub fn ask_for_change(&mut self) {
         if !self.has_faults {
             return;
@@ -27,7 +27,7 @@ impl World {
         let machines = self.machines.len() as u64;
         let (at, whose) = (self.random.below(machines) as usize, self.random.below(machines) as usize);
         if self.machines.iter().any(|machine| machine.is_damaged) {
-            // Its disk will be replaced, as will that of who comes in: both at once may be too many.
+            // The corrupted disk will be replaced and a new member starts empty; both at once could lose the quorum.
             return;
         }
         let Some(process) = &self.machines[at].process else { return };
@@ -40,8 +40,9 @@ impl World {
         self.input(at, Input::Change(change));
     }
 
-    /// Whether another loss would come before a leader can know of the last, or of a change: of three, one without its disk and one that is
-    /// removed, or is added and has no vote yet, leave no majority for good.
+    /// Returns whether a three-member cluster cannot tolerate another loss yet, because a leader may not know of the
+    /// last loss or change. One lost disk plus one member that is removed, or added but not voting yet, would lose the
+    /// quorum permanently.
     pub fn needs_all_three(&self) -> bool {
         let last = self.reference.last();
         let is_changing = |machine: &Machine| matches!(machine.log.entries.last_key_value(), Some((at, Slot::StopSign(_))) if *at > last);
@@ -50,19 +51,20 @@ impl World {
         self.members().len() == 3 && (is_recent || self.machines.iter().any(|it| is_changing(it) || is_asked(it)))
     }
 
-    /// Whether a removal that was asked for may still leave two. Nobody knows of damage before it is met, and two can't make up for it.
+    /// Returns whether a requested removal may still leave two members. Corruption stays hidden until it is read, and
+    /// two members cannot repair it.
     pub fn may_soon_be_two(&self) -> bool {
         self.plan.spares > 0 && self.members().len() <= 4 && self.last_loss.is_some_and(|at| self.now < at + 1500 * MS)
     }
 
-    /// Asks a replica for another member.
+    /// Asks replica `at` to add member `whose`.
     pub fn add_member(&mut self, at: usize, whose: usize) {
         let change = MembershipChange::Add { replica: replica(whose), address: "machine:1".into() };
         self.last_loss = Some(self.now);
         self.input(at, Input::Change(change));
     }
 
-    /// The operator looks which machines have to run, and with which disks.
+    /// Acts as the operator: starts, stops and re-provisions machines to match the membership.
     pub fn operate(&mut self) -> Result<(), String> {
         let pause = self.random.between(20 * MS, 300 * MS);
         self.plan_in(pause, Next::Operate);
@@ -71,7 +73,7 @@ impl World {
             let is_member = newest.has_member(replica(machine.index));
             is_member && machine.process.as_ref().is_some_and(|it| it.node.configuration().id() == newest.id())
         };
-        // Whoever is told of a change sooner is told by one who knows that the others can go on.
+        // Wait for a quorum of the new configuration; a replica reports a change only once the others can continue.
         if self.machines.iter().filter(|machine| has_gone_over(machine)).count() < newest.majority() {
             return Ok(());
         }
@@ -80,7 +82,7 @@ impl World {
             let was_out = |since| self.reference.has_been_out(replica(at), since);
             match (newest.has_member(replica(at)), seat) {
                 (true, Some(since)) if !was_out(since) => {}
-                // Who was a member before, and comes again, comes with another disk.
+                // A former member rejoins with a new disk.
                 (true, _) => {
                     self.end(at)?;
                     self.machines[at].seat = Some(newest.id());
@@ -88,7 +90,7 @@ impl World {
                     let delay = self.random.between(MS, 300 * MS);
                     self.plan_in(delay, Next::Start(at));
                 }
-                // For a while it may hear by itself that it is none any more.
+                // Leave a removed member running for a while, so that it can learn of its removal.
                 (false, Some(_)) if !self.has_faults || self.random.percent(20) => {
                     self.end(at)?;
                     self.machines[at].seat = None;
@@ -99,7 +101,7 @@ impl World {
         Ok(())
     }
 
-    /// Whoever asked for a removal hears that it is done: the replica can be stopped at once, and its disk is not needed.
+    /// Handles an acknowledged removal: the replica can be stopped immediately, and its disk is no longer needed.
     pub fn removal_told(&mut self, at: usize) -> Result<(), String> {
         if self.reference.configuration().has_member(replica(at)) || self.machines[at].seat.is_none() {
             return Ok(());
@@ -108,7 +110,7 @@ impl World {
         self.end(at)
     }
 
-    /// Whether both run, and each is a member to the other, or one that it waits for.
+    /// Returns whether both replicas are running and each considers the other a member or is waiting for it.
     pub fn know_each_other(&self, a: usize, b: usize) -> bool {
         let knows = |one: usize, other: usize| {
             let process = self.machines[one].process.as_ref();
@@ -120,7 +122,7 @@ impl World {
         knows(a, b) && knows(b, a)
     }
 
-    /// A replica has gone over: it talks to those who came in, and soon no more to those who went.
+    /// Handles a replica's switch of configuration: it connects to new members and later disconnects from removed ones.
     pub fn members_changed(&mut self, at: usize) {
         let life = self.machines[at].life;
         for peer in (0..self.machines.len()).filter(|peer| *peer != at) {
@@ -130,7 +132,7 @@ impl World {
         self.plan_in(FAREWELL, Next::Part { at, life });
     }
 
-    /// It talks to members alone from now on.
+    /// Disconnects a replica from all non-members.
     pub fn part(&mut self, at: usize) {
         for peer in (0..self.machines.len()).filter(|peer| *peer != at) {
             if !self.know_each_other(at, peer) {
@@ -139,7 +141,7 @@ impl World {
         }
     }
 
-    /// Who knows of nobody that leads asks all that it can reach which members there are.
+    /// Lets a replica that knows no leader ask all reachable peers for their configuration.
     pub fn look_around(&mut self, at: usize) {
         let is_looking = self.machines[at].process.as_ref().is_some_and(|process| process.node.is_looking());
         for peer in (0..self.machines.len()).filter(|peer| is_looking && *peer != at) {
@@ -152,7 +154,7 @@ impl World {
         }
     }
 
-    /// What a new disk of a replica begins with: others tell it which members there are.
+    /// Returns the configuration that a replica's new disk starts with, as its peers would report it.
     pub fn known_configuration(&self, at: usize) -> Option<Configuration> {
         let newest = self.reference.configuration();
         newest.has_member(replica(at)).then(|| newest.clone())

@@ -1,4 +1,4 @@
-//! Mistakes that a runtime can make: the simulator shows that it would notice them.
+//! Injected runtime bugs, which show that the checkers can detect them.
 
 use skink_engine::env::sim::SimDisk;
 use skink_engine::env::{Disk, DiskFile, Metadata, Open};
@@ -6,32 +6,32 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Something that the runtime around the nodes does wrong.
+/// A bug injected into the runtime around the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mistake {
-    /// A log write counts as durable when it is only written.
+    /// WAL writes are treated as durable without being synced.
     LogIsNotDurable,
-    /// Reads are executed at once, however old the state is.
+    /// Reads execute immediately, however stale the state is.
     ReadsDoNotWait,
-    /// The node hears that a checkpoint is durable when it is only begun.
+    /// A checkpoint is reported as durable when it has only started.
     CheckpointIsDoneEarly,
-    /// Who got no answer hands the same commands in again, as a batch of its own.
+    /// A client without a reply resubmits its commands as a new batch.
     RetriesAreNewBatches,
-    /// A replica that lost its disk starts as if it had always had the new one.
+    /// A replica that lost its disk starts as a founding member.
     LostDiskIsNotTold,
-    /// What arrives through a connection may overtake what was sent before.
+    /// Messages on a connection may be reordered.
     MessagesOvertake,
-    /// To the scheduler no two commands are on the same key: none waits for another.
+    /// The scheduler sees no conflicts, so no command waits for another.
     NothingConflicts,
-    /// Reads take the clock's word that a key has expired.
+    /// Reads decide expiry by the local clock.
     ReadsGoByTheClock,
-    /// A batch's replies reach its proxy from the last to the first.
+    /// A batch's replies reach its proxy in reverse order.
     RepliesAreTurned,
-    /// A proxy hears twice of a batch.
+    /// A proxy receives a batch's outcome twice.
     AnswersComeTwice,
-    /// Every batch is handed in a second time, and so gets two ids.
+    /// Every batch is submitted twice, and so gets two IDs.
     BatchesGetTwoIds,
-    /// All replicas begin with a key that nobody wrote.
+    /// All replicas start with a key that no client wrote.
     StateIsNotEmpty,
     /// A write with an uncertain outcome is reported as not executed.
     UncertainIsRefused,
@@ -54,7 +54,7 @@ impl Mistake {
         Mistake::UncertainIsRefused,
     ];
 
-    /// The checker that must be the one to notice it, where it is made for the sake of one.
+    /// Returns the checker that must detect this bug, if it targets a specific one.
     pub fn checker(self) -> Option<&'static str> {
         match self {
             Mistake::RepliesAreTurned => Some("E1"),
@@ -67,7 +67,7 @@ impl Mistake {
     }
 }
 
-/// A disk whose durable writes are like any others: a power cut may lose them.
+/// A disk that treats durable writes as ordinary ones, so that a power cut may lose them.
 pub struct HastyDisk(pub SimDisk);
 
 impl Disk for HastyDisk {

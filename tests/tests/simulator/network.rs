@@ -1,5 +1,6 @@
-//! The network: sessions of three connections each, as the transport gives them. What is said in a connection arrives in its
-//! order or not at all; connections overtake each other; links stall in one direction; sessions end at any time.
+//! The simulated network. As in the real transport, a session has three connections. Each connection delivers in order
+//! or not at all, connections may overtake each other, links may stall in one direction, and sessions may end at any
+//! time.
 
 use crate::plan::MS;
 use crate::random::Random;
@@ -36,7 +37,7 @@ pub struct Link {
     connections: [Connection; 3],
     /// Nothing gets through before this time.
     pub blocked_until: u64,
-    /// Until when the receiving end has no session with the other one, whatever it is asked.
+    /// The receiving end refuses sessions with the sender until this time.
     pub refused_until: u64,
 }
 
@@ -48,7 +49,7 @@ pub struct Network {
     next_session: u64,
 }
 
-/// What a session leaves behind: from whom, to whom, through which connection, and what.
+/// A message in flight when its session ended: sender, receiver, connection and bytes.
 pub type Stray = (usize, usize, Channel, Bytes);
 
 impl Network {
@@ -69,7 +70,7 @@ impl Network {
         self.sessions[a][b]
     }
 
-    /// Whether both can reach each other, and want to.
+    /// Returns whether both directions are neither blocked nor refused.
     pub fn is_passable(&self, a: usize, b: usize, now: u64) -> bool {
         [(a, b), (b, a)].iter().all(|&(from, to)| {
             let link = &self.links[from][to];
@@ -77,7 +78,7 @@ impl Network {
         })
     }
 
-    /// Opens a session; answers with its number, and when each end learns of it. Nothing of it arrives before.
+    /// Opens a session. Returns its number and the time at which each end learns of it; no message arrives earlier.
     pub fn connect(&mut self, a: usize, b: usize, now: u64, random: &mut Random) -> (u64, [u64; 2]) {
         self.next_session += 1;
         let learn = [(b, a), (a, b)].map(|(from, to)| {
@@ -91,7 +92,7 @@ impl Network {
         (self.next_session, learn)
     }
 
-    /// Ends the session, whatever is in flight with it.
+    /// Ends the session and returns the messages that were in flight.
     pub fn cut(&mut self, a: usize, b: usize) -> Vec<Stray> {
         let mut strays = Vec::new();
         for (from, to) in [(a, b), (b, a)] {
@@ -104,7 +105,7 @@ impl Network {
         strays
     }
 
-    /// Puts a message on its way; answers when it will arrive, if the session is open.
+    /// Sends a message. Returns its arrival time, or `None` if the session is closed.
     pub fn send(
         &mut self,
         (from, to): (usize, usize),
@@ -118,7 +119,7 @@ impl Network {
             return None;
         }
         let is_slow = random.percent(3);
-        // Some 100 MB a second.
+        // About 100 MB/s.
         let transmission = bytes.len() as u64 / 100;
         let delay = if is_slow { random.between(MS, 20 * MS) } else { random.between(MS / 10, 2 * MS) };
         let link = &mut self.links[from][to];
@@ -130,7 +131,7 @@ impl Network {
         Some(at)
     }
 
-    /// What arrives now, or when to look again.
+    /// Returns the message that arrives now, if any, or `Err` with the time to check again.
     pub fn arrive(&mut self, from: usize, to: usize, channel: Channel, now: u64) -> Result<Option<Bytes>, u64> {
         let link = &mut self.links[from][to];
         let queue = &mut link.connections[channel as usize].queue;
@@ -142,7 +143,7 @@ impl Network {
         }
     }
 
-    /// Bytes that are on their way through a connection.
+    /// Returns the bytes in flight on a connection.
     pub fn backlog(&self, from: usize, to: usize, channel: Channel) -> usize {
         self.links[from][to].connections[channel as usize].queue.iter().map(|queued| queued.bytes.len()).sum()
     }

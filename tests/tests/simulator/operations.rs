@@ -1,4 +1,4 @@
-//! What clients ask for: as commands, as actions for the history, and what the replies mean.
+//! The client workload: generates commands and their history actions, and interprets the replies.
 
 use crate::assorted::Assorted;
 use crate::history::{Action, Outcome};
@@ -11,21 +11,21 @@ use skink_engine::position::Revision;
 use skink_engine::testing::model::Model;
 use skink_replication::batch::LocalCommand;
 
-/// Accounts that transfers go between.
+/// Number of accounts used by transfers.
 pub const ACCOUNTS: usize = 4;
-/// Of values that are longer, the history has their beginning and their length.
+/// The history records longer values by their prefix and length only.
 const LONG: usize = 256;
 
-/// Something that a client wants.
+/// A client request.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// The object, and what is done to it, if that is checked.
+    /// The object and action, if the request is recorded in the history.
     pub tracked: Option<(String, Action)>,
     pub commands: Vec<LocalCommand>,
 }
 
 impl Request {
-    /// The one command of a request that only reads, and not at a place in the order.
+    /// Returns the command if the request is a single read that can bypass the replicated log.
     pub fn read(&self) -> Option<&Command> {
         match &self.commands[..] {
             [one] if one.is_ordered && one.command.is_read_only() => Some(&one.command),
@@ -59,7 +59,7 @@ fn shown(value: &Bytes) -> Bytes {
     shown.into()
 }
 
-/// Something at random. `number` makes what is written unique; conditions are of what is `known`.
+/// Generates a random request. `number` makes written values unique; conditions are taken from `known`.
 pub fn random_request(random: &mut Random, known: &Model, number: u64) -> Request {
     match random.below(100) {
         0..40 => on_value(random, number),
@@ -70,7 +70,8 @@ pub fn random_request(random: &mut Random, known: &Model, number: u64) -> Reques
     }
 }
 
-/// The same, and now and then all is deleted, which no history of one object could explain.
+/// Like `random_request`, with an occasional flush. Nothing is recorded, because per-object histories cannot explain a
+/// flush.
 pub fn with_flushes(random: &mut Random, known: &Model, number: u64) -> Request {
     match random.below(150) {
         0 => Request { tracked: None, commands: vec![ordered(Command::Flush)] },
@@ -78,7 +79,7 @@ pub fn with_flushes(random: &mut Random, known: &Model, number: u64) -> Request 
     }
 }
 
-/// The same of clients that do little else than overwrite and read.
+/// Generates a request for a workload of mostly overwrites and reads.
 pub fn mostly_overwriting(random: &mut Random, known: &Model, number: u64) -> Request {
     let (object, action, command) = match random.below(100) {
         0..5 => return random_request(random, known, number),
@@ -129,7 +130,7 @@ fn on_long_value(random: &mut Random, number: u64) -> Request {
     }
     let len = random.between(300, 24 << 10) as usize;
     let mut value = format!("{number:032}").into_bytes();
-    // Noise, which does not get shorter on the way.
+    // Fill with incompressible bytes.
     let mut noise = Random::new(number);
     while value.len() < len {
         value.extend_from_slice(&noise.below(1 << 48).to_le_bytes()[..6]);
@@ -156,7 +157,7 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
         Command::Increment { key: account(to), by: amount },
     ];
     let action = if random.percent(10) {
-        // There is no such key: the transaction fails in the end.
+        // This key does not exist, so the transaction fails at its last command.
         commands.push(Command::Put(Put::new(PutMode::Update, "account/none", "")));
         Action::FailToTransfer
     } else {
@@ -166,7 +167,8 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
     Request { tracked: Some((object, action)), commands: vec![ordered(Command::Transaction(transaction))] }
 }
 
-/// Conflicts with all that is under way, and then does nothing: there is no such key.
+/// Generates a transaction that conflicts with every command in flight but has no effect, because its precondition
+/// fails.
 fn on_everything() -> Request {
     let key = Bytes::from_static(b"account/none");
     let preconditions = vec![Precondition { key, revision: Some(Revision::ZERO) }];
@@ -174,7 +176,7 @@ fn on_everything() -> Request {
     Request { tracked: None, commands: vec![ordered(Command::Transaction(transaction))] }
 }
 
-/// What a client makes of the replies to its commands.
+/// Converts the replies to a request into its outcome in the history.
 pub fn outcome_of(action: &Action, replies: &[Reply]) -> Result<Outcome, String> {
     let outcome = match (action, replies) {
         (Action::Set(_), [Reply::Written(_)]) | (Action::SetBalances(..), [Reply::Integer(1)]) => Some(Outcome::Done),

@@ -1,4 +1,4 @@
-//! What a run is made of: everything in it follows from its seed, and from the rules and mistakes it is given.
+//! The parameters of a run, all derived from its seed, its enabled rules and its injected bug.
 
 use crate::mistakes::Mistake;
 use skink_engine::engine::{EngineOptions, Identity};
@@ -13,46 +13,47 @@ use std::time::Duration;
 pub const MS: u64 = 1000;
 /// Time between two ticks of a node.
 pub const TICK: u64 = 10 * MS;
-/// Longest value that a replica takes.
+/// Maximum value length in bytes.
 pub const MAX_VALUE_LEN: u32 = 32 << 10;
-/// No file of a simulated disk can be longer.
+/// Maximum file length on a simulated disk, in bytes.
 pub const MAX_FILE_LEN: usize = 4 << 20;
 
-/// From this seed on every run is a storm: in two of three, members change five times as often as in others; the third has more faults than any.
+/// Seeds from here on are storms: two in three change membership five times as often as usual, and the third has the
+/// highest fault rate.
 pub const FIRST_STORM: u64 = 1_000_000_000_000_000;
 
-/// From a crash of the leader to a new one it is two to three election timeouts.
+/// With these timeouts, failover takes two to three election timeouts.
 const TICKS: Ticks = Ticks { election: 10, resend: 15, retry: 5, probe: 8, stall: 15 };
 
-/// How a run is.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
     pub seed: u64,
     pub members: usize,
-    /// Machines that are there for replicas to come in; with none, the members stay as they are.
+    /// Number of spare machines for new members. With none, the membership never changes.
     pub spares: usize,
-    /// Some disks say that something is durable which is not.
+    /// Whether disks may lose synced writes.
     pub has_lies: bool,
     pub clients: usize,
-    /// They do little else than overwrite and read.
+    /// Whether the workload is mostly overwrites and reads.
     pub overwrites: bool,
-    /// Now and then one of them deletes everything.
+    /// Whether clients occasionally delete all keys.
     pub flushes: bool,
     pub gate: Gate,
     pub rules: Rules,
     pub mistake: Option<Mistake>,
-    /// Milliseconds with faults.
+    /// Duration of the fault phase, in milliseconds.
     pub faulty_ms: u64,
-    /// Mean pause between two faults, in milliseconds: some runs are calm, some are wild.
+    /// Mean interval between faults, in milliseconds.
     pub calm_ms: u64,
-    /// Shortest pause between two changes of members that are asked for, in milliseconds; the longest is six times that.
+    /// Minimum interval between requested membership changes, in milliseconds; the maximum is six times as long.
     pub change_ms: u64,
 }
 
 impl Plan {
-    /// Seeds differ in the size of the cluster, in the gate, in how much is going on and how wild it is.
+    /// Derives a plan from a seed, varying the cluster size, the gate, the load and the fault rate.
     pub fn of_seed(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Plan {
-        // The tables of what is noticed are of runs with several members, which stay but for the rule that is about changes.
+        // The detection tables use multi-member clusters with fixed membership, except for the rule about changes.
         let is_usual = mistake.is_none() && rules == Rules::default();
         let members = match seed % 10 {
             7 if is_usual => 1,
@@ -86,23 +87,23 @@ impl Plan {
         }
     }
 
-    /// Whether all rules are on, and no mistake is made.
+    /// Returns whether all rules are enabled and no bug is injected.
     pub fn is_usual(&self) -> bool {
         self.mistake.is_none() && self.rules == Rules::default()
     }
 
-    /// The same run with all rules, and without a mistake.
+    /// Returns the same plan with all rules enabled and no bug injected.
     pub fn control(self) -> Plan {
         Plan { rules: Rules::default(), mistake: None, ..self }
     }
 
-    /// The members that a cluster begins with.
+    /// Returns the cluster's initial configuration.
     pub fn configuration(&self) -> Configuration {
         let members = (0..self.members).map(replica).collect();
         Configuration::new(1, members, Instance::ZERO).unwrap()
     }
 
-    /// Small files, so that there are many.
+    /// Returns engine options with small files, so that a run creates many of them.
     pub fn engine_options(&self) -> EngineOptions {
         EngineOptions {
             segments: 4,
@@ -112,8 +113,8 @@ impl Plan {
         }
     }
 
-    /// How many workers a replica has, and by what they execute; none: it executes in order, by itself. Within a few seeds all
-    /// schedulers and numbers come up.
+    /// Returns the scheduler and worker count of a replica's parallel executor, or `None` for sequential execution. A
+    /// few seeds cover all schedulers and counts.
     pub fn crew(&self, index: usize) -> Option<(Kind, usize)> {
         if self.mistake == Some(Mistake::NothingConflicts) {
             return Some((Kind::Table, 3));
@@ -123,13 +124,14 @@ impl Plan {
         (!number.is_multiple_of(7)).then(|| (kinds[number % 4], 1 + number / 4 % 5))
     }
 
-    /// How a replica comes back: in some runs, each of them in another way.
+    /// Returns a replica's recovery mode. In some runs, the replicas use different modes.
     pub fn recovery(&self, index: usize) -> RecoveryMode {
         let own = if self.seed % 5 == 3 { 3 * index } else { 0 };
         RecoveryMode::ALL[[3, 2, 3, 1, 3, 2, 0][((self.seed / 11) as usize + own) % 7]]
     }
 
-    /// Checkpoints are frequent, so that logs are dropped and whoever was away needs a checkpoint.
+    /// Returns node options with frequent checkpoints, so that logs are truncated and a returning replica needs a
+    /// checkpoint.
     pub fn node_options(&self, index: usize) -> NodeOptions {
         let order = paxos::Options {
             ticks: Ticks { resend: [15, 4, 8][(self.seed / 2 % 3) as usize], ..TICKS },
@@ -147,7 +149,7 @@ impl Plan {
             checkpoint_interval: Duration::from_secs(2),
             request_timeout: Duration::from_millis([250, 600, 1500][(self.seed / 7 % 3) as usize]),
             recovery: self.recovery(index),
-            // Few, so that there often is something to execute ahead of.
+            // Small values, so that there often is a backlog to execute ahead of.
             burst: [1, 4, 64][(self.seed / 3 % 3) as usize],
             early_lag: [1, 4, 64][(self.seed / 9 % 3) as usize],
             early_bytes: [1, 64 << 10][(self.seed / 2 % 2) as usize],
@@ -166,12 +168,12 @@ impl Plan {
     }
 }
 
-/// A replica by its index from 0.
+/// Converts a zero-based index to a replica ID.
 pub fn replica(index: usize) -> ReplicaId {
     ReplicaId::new(index as u8 + 1).unwrap()
 }
 
-/// And back.
+/// Converts a replica ID to a zero-based index.
 pub fn index(replica: ReplicaId) -> usize {
     usize::from(replica.get()) - 1
 }

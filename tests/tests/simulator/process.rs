@@ -1,4 +1,4 @@
-//! A process on a machine: its node and engine, and what the threads around them hold.
+//! A simulated process: its node, its engine, and the state of the threads around them.
 
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -12,10 +12,10 @@ use skink_replication::replica::CheckpointReply;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Proxies of a process, each with a number from 1.
+/// Number of proxies per process, numbered from 1.
 pub const PROXIES: u16 = 3;
 
-/// What gathers for the node while it is busy.
+/// An input queued for the node's next cycle.
 pub enum Input {
     Connected {
         peer: ReplicaId,
@@ -39,34 +39,34 @@ pub enum Input {
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
     Sweep(Vec<Bytes>),
     Change(MembershipChange),
-    /// Another replica tells which members there are.
+    /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,
         configuration: Configuration,
     },
 }
 
-/// What the thread in the background is to do.
+/// A job for the background thread.
 pub enum Job {
     Checkpoint { cut: Cut, replies: Vec<CheckpointReply> },
     CheckIncoming(Box<Incoming>),
 }
 
-/// Where the node's thread is.
+/// The state of the node's thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// It waits for something to happen.
+    /// Waiting for work.
     Ready,
-    /// It writes the log, between the beginning and the end of a cycle.
+    /// Writing the WAL, between the start and the end of a cycle.
     Writing,
 }
 
-/// What clients of a proxy have asked for, and is not handed in yet.
+/// A proxy's queue of client requests that have not been submitted yet.
 #[derive(Default)]
 pub struct Proxy {
     pub writes: VecDeque<(u64, Vec<LocalCommand>)>,
     pub reads: Vec<(u64, Command)>,
-    /// Batches that were handed in and not answered.
+    /// Number of submitted batches without an outcome.
     pub in_flight: usize,
 }
 
@@ -81,19 +81,19 @@ pub struct Process {
     pub proxies: Vec<Proxy>,
     pub encoder: BatchEncoder,
     pub jobs: VecDeque<Job>,
-    /// Where the next look for expired keys begins.
+    /// The cursor for the next scan for expired keys.
     pub sweep_cursor: u64,
-    /// The last instance of the state that came as a whole, with the checkpoint at the start or a donor's.
+    /// The snapshot index: the last instance received as part of a whole state, at startup or from a donor.
     pub came_with: Instance,
     /// The last instance that was seen to be executed.
     pub executed: Instance,
-    /// Reads are answered without a question.
+    /// Whether reads can skip the read barrier.
     pub is_current: bool,
-    /// The last time of which the node has said that no command that is still to be executed is earlier.
+    /// The node's latest lower bound on the time of all commands still to be executed.
     pub settled_ms: u64,
-    /// The thread in the background says that a checkpoint would let go of files.
+    /// Whether the background thread has requested a checkpoint to free disk space.
     pub wants_space: bool,
-    /// When its thread last looked at what had gathered.
+    /// When the node's thread last drained its inputs.
     pub gathered_at: Option<u64>,
 }
 
@@ -120,12 +120,12 @@ impl Process {
         }
     }
 
-    /// The proxy with this number.
+    /// Returns the proxy with this number.
     pub fn proxy(&mut self, number: u16) -> &mut Proxy {
         &mut self.proxies[usize::from(number) - 1]
     }
 
-    /// Whether something waits for the node.
+    /// Returns whether the node has pending work.
     pub fn has_work(&self) -> bool {
         let has_clients = |proxy: &Proxy| !proxy.writes.is_empty() || !proxy.reads.is_empty();
         self.node.has_work() || !self.inputs.is_empty() || self.is_tick_due || self.proxies.iter().any(has_clients)

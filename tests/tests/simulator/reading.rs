@@ -1,4 +1,5 @@
-//! Reads, as a server does them: asked for together, executed beside the order when the node lets them pass, or in it where a key's expiry is in doubt.
+//! Reads, handled as in the server: batched, executed locally once the node releases them, or sent through the
+//! replicated log if a key's expiry is in doubt.
 
 use crate::checkers::reads::Read;
 use crate::mistakes::Mistake;
@@ -25,7 +26,7 @@ impl World {
         let tell = Arc::new(move |passes, result| drop(teller.send(Told::Reads { question, passes, result })));
         process.is_current |= process.node.is_current_alone();
         if process.is_current {
-            // A server that is alone doesn't even ask.
+            // A standalone server skips the read barrier.
             tell(Passes::Rest, Ok(View::Later));
         } else {
             process.node.when_current(Question { touches, is_present: false, tell });
@@ -34,7 +35,7 @@ impl World {
         self.clients.questions.insert(question, (at, self.machines[at].life, operations));
     }
 
-    /// Reads may be executed, or not.
+    /// Handles reads that the node has released or refused.
     pub fn reads_told(&mut self, question: u64, passes: Passes, result: Result<View, Refusal>) -> Result<(), String> {
         self.hash.add((question, result.is_ok()));
         self.note(|| format!("{passes:?} of reads {question} are {result:?}"));
@@ -46,7 +47,7 @@ impl World {
                 let mut told = Vec::new();
                 for number in numbers {
                     let operation = operations.get_mut(number).and_then(Option::take);
-                    told.push(operation.ok_or_else(|| format!("READS {number} of {question} is told of twice"))?);
+                    told.push(operation.ok_or_else(|| format!("READS {number} of {question} was released twice"))?);
                 }
                 self.clients.passed_early += told.len() as u64;
                 told
@@ -71,7 +72,7 @@ impl World {
         Ok(())
     }
 
-    /// Executes a read on the state as it is.
+    /// Executes a read on the local state.
     pub fn read(&mut self, at: usize, operation: u64) -> Result<(), String> {
         let is_damaged = self.machines[at].is_damaged;
         let asked =
@@ -89,7 +90,7 @@ impl World {
                 return self.answered(operation, &[reply]);
             }
             Ok(None) => self.read_in_order(at, operation),
-            // The replica goes on, until the others can do without it.
+            // The replica keeps running until the others can do without it.
             Err(fault @ Fault::Corrupt { .. }) if is_damaged => {
                 process.node.met_damage(fault);
                 self.refused(operation);

@@ -1,4 +1,5 @@
-//! The order, as the first that executed it had it on its disk, and what executing it one by one on the model gives.
+//! The reference log, taken from the disk of the first replica to execute each instance, and the result of executing it
+//! sequentially on the model.
 
 use crate::batches::{Batches, batch_of};
 use crate::checkers::agreement::check_same;
@@ -16,42 +17,42 @@ use skink_replication::paxos::{Barrier, Configuration, Entry, ReplicaId};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// What came of a batch.
+/// The model's result for a batch.
 #[derive(Debug)]
 pub struct Executed {
     pub instance: Instance,
-    /// Of its commands, local reads among them, in their order.
+    /// The replies to its commands, including local reads, in order.
     pub replies: Vec<Reply>,
 }
 
-/// What an instance does to the state.
+/// An instance's effect on the state.
 #[derive(Debug)]
 pub struct Step {
-    /// The number of the batch that is executed there, if it is a client's.
+    /// The number of the client batch executed at this instance, if any.
     pub batch: Option<u64>,
-    /// The order's time.
+    /// The ordered time.
     pub time_ms: u64,
     pub writes: Vec<(Command, Revision)>,
 }
 
-/// The order and its outcome.
+/// The reference log and its results.
 #[derive(Debug)]
 pub struct Reference {
     chosen: Vec<Slot>,
-    /// The members, from the beginning on.
+    /// All configurations, starting with the initial one.
     configurations: Vec<Configuration>,
     model: Model,
     time_ms: u64,
     once: Once,
-    /// What the state adds up to after each instance; the first is before all.
+    /// The state digest after each instance, starting with instance 1.
     digests: Vec<u64>,
-    /// By the batch's number.
+    /// Results by batch number.
     executed: BTreeMap<u64, Executed>,
     barriers: Vec<Barrier>,
     steps: Vec<Step>,
 }
 
-/// What a key and its version add to the state's digest.
+/// Returns a key's and version's contribution to the state digest.
 pub fn version_digest(key: &[u8], version: &Versioned) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, &version.value[..], version.revision.get(), version.expires_at_ms).hash(&mut hasher);
@@ -59,7 +60,7 @@ pub fn version_digest(key: &[u8], version: &Versioned) -> u64 {
 }
 
 impl Reference {
-    /// Before all instances, with these members.
+    /// Creates an empty log with this initial configuration.
     pub fn new(configuration: Configuration) -> Reference {
         Reference {
             chosen: Vec::new(),
@@ -74,28 +75,28 @@ impl Reference {
         }
     }
 
-    /// The newest members.
+    /// Returns the latest configuration.
     pub fn configuration(&self) -> &Configuration {
         self.configurations.last().unwrap()
     }
 
-    /// Those who decide an instance.
+    /// Returns the configuration that decides an instance.
     pub fn configuration_at(&self, instance: Instance) -> &Configuration {
         let begun = self.configurations.iter().rev().find(|configuration| configuration.start() < instance);
         begun.unwrap_or(&self.configurations[0])
     }
 
-    /// Whether a replica was no member at any time since a configuration.
+    /// Returns whether a replica was absent from any configuration after `since`.
     pub fn has_been_out(&self, replica: ReplicaId, since: u32) -> bool {
         self.configurations.iter().any(|configuration| configuration.id() > since && !configuration.has_member(replica))
     }
 
-    /// How often the members have changed.
+    /// Returns the number of membership changes.
     pub fn changes(&self) -> usize {
         self.configurations.len() - 1
     }
 
-    /// The last instance.
+    /// Returns the last instance.
     pub fn last(&self) -> Instance {
         Instance::new(self.chosen.len() as u64).unwrap_or_default()
     }
@@ -104,7 +105,7 @@ impl Reference {
         self.chosen.get((instance.get() as usize).checked_sub(1)?)
     }
 
-    /// What the state adds up to after an instance.
+    /// Returns the state digest after an instance.
     pub fn digest(&self, instance: Instance) -> Option<u64> {
         match instance.get() {
             0 => Some(0),
@@ -120,27 +121,27 @@ impl Reference {
         self.executed.len()
     }
 
-    /// Disks that took the place of lost ones, and count.
+    /// Returns the decided barriers, each of which admits a replacement disk.
     pub fn barriers(&self) -> &[Barrier] {
         &self.barriers
     }
 
-    /// All keys with their versions, in the end.
+    /// Returns the model's latest state.
     pub fn model(&self) -> &Model {
         &self.model
     }
 
-    /// One for each header.
+    /// Returns one step per header.
     pub fn steps(&self) -> &[Step] {
         &self.steps
     }
 
-    /// Somebody says what an instance is: all must say the same.
+    /// Checks that a replica's entry for an instance agrees with the reference.
     pub fn check(&self, instance: Instance, slot: &Slot) -> Result<(), String> {
         self.slot(instance).map_or(Ok(()), |chosen| check_same(instance, chosen, slot))
     }
 
-    /// The next instance.
+    /// Appends the next instance and executes it on the model.
     pub fn extend(&mut self, slot: Slot, payload: Option<&[u8]>, batches: &Batches) -> Result<(), String> {
         self.chosen.push(slot.clone());
         let instance = self.last();
@@ -148,7 +149,7 @@ impl Reference {
         match &slot {
             Slot::StopSign(stop_sign) => {
                 let next = Configuration::after(stop_sign, instance);
-                self.configurations.push(next.ok_or(format!("MEMBERS {stop_sign:?} at {instance} can't be"))?);
+                self.configurations.push(next.ok_or(format!("MEMBERS {stop_sign:?} at {instance} is invalid"))?);
             }
             Slot::Entry(Entry::Barrier(barrier)) => self.barriers.push(*barrier),
             Slot::Entry(Entry::Header(header)) => {
@@ -177,7 +178,7 @@ impl Reference {
         let number = batch_of(&commands);
         let local = match number.and_then(|number| batches.commands(number)) {
             Some(local) => local.to_vec(),
-            // Sweeps come from nodes themselves.
+            // Sweeps are proposed by the nodes and have no tag.
             None => commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect(),
         };
         let mut replies = Vec::with_capacity(local.len());

@@ -1,8 +1,9 @@
-//! The runtime around a node, as the thread of a replica among others is one: it feeds the node, and does what comes out.
+//! The runtime around a node. Like the thread of a clustered replica, it feeds inputs to the node and performs its
+//! outputs.
 //!
 //! ```text
-//! what gathered, tick -> node -> begin_cycle -> send -> answer_decided -> answer
-//!     -> (the time that a log write takes) -> write -> end_cycle -> send, answer
+//! queued inputs, tick -> node -> begin_cycle -> send -> answer_decided -> answer
+//!     -> (WAL write latency) -> write -> end_cycle -> send, answer
 //! ```
 
 use crate::machine::{Machine, StartError};
@@ -21,10 +22,10 @@ use skink_replication::wire::WireVersion;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Bytes of a checkpoint that may be on their way to a peer.
+/// Maximum checkpoint bytes in flight to a peer.
 const DONATION_BACKLOG: usize = 128 << 10;
 
-/// Time without a cycle after which the node hears that it stood still.
+/// Time without a cycle after which the node is notified of a stall.
 const STANDSTILL: u64 = 25 * TICK;
 
 impl World {
@@ -39,7 +40,7 @@ impl World {
             Err(StartError::Fault(fault)) => return self.failed(at, &fault),
         }
         let life = self.machines[at].life;
-        self.note(|| format!("{at} starts its life {life}"));
+        self.note(|| format!("{at} starts, life {life}"));
         let phase = self.random.below(TICK);
         self.plan_in(phase, Next::Tick { at, life });
         self.plan_in(20 * MS, Next::Maintain { at, life });
@@ -63,7 +64,7 @@ impl World {
         Ok(())
     }
 
-    /// The node's thread looks for work soon, if it isn't busy.
+    /// Schedules a cycle soon, unless the node's thread is busy.
     pub fn wake(&mut self, at: usize) {
         let (life, paused_until) = (self.machines[at].life, self.machines[at].paused_until);
         let Some(process) = &mut self.machines[at].process else { return };
@@ -74,7 +75,7 @@ impl World {
         }
     }
 
-    /// Tells the node what gathered, and begins a cycle.
+    /// Passes the queued inputs to the node and starts a cycle.
     pub fn begin_cycle(&mut self, at: usize) -> Result<(), String> {
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         process.is_wake_planned = false;
@@ -179,7 +180,7 @@ impl World {
         Ok(())
     }
 
-    /// The log is written, and the cycle ends.
+    /// Writes the WAL and ends the cycle.
     pub fn end_cycle(&mut self, at: usize) -> Result<(), String> {
         let (life, now) = (self.machines[at].life, self.now);
         if self.machines[at].slow_until > now || self.machines[at].paused_until > now {
@@ -235,14 +236,14 @@ impl World {
         if is_donor { self.perform(at) } else { Ok(()) }
     }
 
-    /// Does what the node wants done, in its order. A crash may come between any two things.
+    /// Performs the node's outputs in order. The process may crash between any two of them.
     pub fn perform(&mut self, at: usize) -> Result<(), String> {
         let life = self.machines[at].life;
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let mut outputs = VecDeque::from(process.node.take_outputs());
         while let Some(output) = outputs.pop_front() {
             if self.has_faults && self.random.below(40 * self.plan.calm_ms) == 0 {
-                // What stands before is done, what comes after is not.
+                // Earlier outputs have been performed; the remaining ones are lost.
                 drop((output, outputs));
                 return self.crash_for_a_while(at);
             }
@@ -285,14 +286,14 @@ impl World {
             Output::Forgot { peer }
                 if self.plan.rules == Rules::default() && !self.machines[index(peer)].has_forgotten =>
             {
-                return Err(format!("O2: {at} says that {peer} has forgotten something"));
+                return Err(format!("O2: {at} reports that {peer} has lost durable state"));
             }
             Output::Forgot { .. } => {}
             Output::Diverged { peer, instance } => {
                 return Err(format!("AGREEMENT: {at} finds that the log of {peer} differs at {instance}"));
             }
             Output::RefusePeer { peer, known } => {
-                self.note(|| format!("{at} refuses {peer}, known is {known}"));
+                self.note(|| format!("{at} refuses {peer}, known incarnation is {known}"));
                 self.refuse(at, index(peer));
             }
             Output::Answer(reply, outcome) => reply(outcome),
@@ -315,10 +316,10 @@ impl World {
             Output::CheckIncoming(incoming) => self.push_job(at, Job::CheckIncoming(incoming)),
             Output::LeadershipChanged(leadership) => self.note(|| format!("{at}: {leadership:?}")),
             Output::MembersChanged(_) | Output::AnswerChange(..) if self.plan.spares == 0 => {
-                return Err("members change, and nobody asked for it".into());
+                return Err("the membership changed without a request".into());
             }
             Output::MembersChanged(configuration) => {
-                self.note(|| format!("{at} goes over to {configuration:?}"));
+                self.note(|| format!("{at} switches to {configuration:?}"));
                 self.members_changed(at);
             }
             Output::AnswerChange(reply, result) => {
@@ -329,7 +330,7 @@ impl World {
         Ok(())
     }
 
-    /// Something for the node.
+    /// Queues an input for the node.
     pub fn input(&mut self, at: usize, input: Input) {
         if let Some(process) = &mut self.machines[at].process {
             process.inputs.push(input);

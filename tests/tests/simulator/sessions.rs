@@ -1,5 +1,5 @@
-//! Sessions between processes, as the transport makes them: they open when both ends run and reach each other, each end
-//! learns of their beginning and end by itself, and what is in flight is lost with them.
+//! Sessions between processes, modelled on the transport. A session opens when both ends are running and reachable.
+//! Each end learns of its start and end independently, and messages in flight are lost when it ends.
 
 use crate::mistakes::Mistake;
 use crate::network::Channel;
@@ -9,13 +9,13 @@ use crate::world::{Next, World};
 use bytes::Bytes;
 use skink_replication::paxos::{ReplicaId, SessionNumber};
 
-/// A session ends when nothing came for so long.
+/// A session times out after this long without traffic.
 const SILENCE: u64 = 400 * MS;
 
 impl World {
     pub fn connect(&mut self, a: usize, b: usize) {
         if !self.know_each_other(a, b) || self.network.session(a, b).is_some() {
-            // A start connects, and so do the end of a session and a change of members.
+            // No retry is needed: a start, the end of a session and a membership change each trigger a new attempt.
             return;
         }
         if !self.network.is_passable(a, b, self.now) {
@@ -53,8 +53,8 @@ impl World {
         }
     }
 
-    /// Ends a session; each end learns of it by itself, and another one begins when it can. A little of it stays somewhere
-    /// and comes late.
+    /// Ends a session and schedules a reconnect. Each end is notified independently, and some in-flight messages are
+    /// delivered late.
     pub fn cut(&mut self, a: usize, b: usize, pause: u64) {
         let Some(session) = self.network.session(a, b) else { return };
         for (from, to, channel, bytes) in self.network.cut(a, b) {
@@ -70,7 +70,7 @@ impl World {
         self.plan_in(pause, Next::Connect(a.min(b), a.max(b)));
     }
 
-    /// Lets nothing through in one direction for a while.
+    /// Blocks one direction of a link for `long` microseconds.
     pub fn block(&mut self, from: usize, to: usize, long: u64) {
         if from == to {
             return;
@@ -91,16 +91,16 @@ impl World {
         }
     }
 
-    /// Ends the session with a peer, and lets none begin for a while.
+    /// Ends the session with a peer and refuses new ones for a while.
     pub fn refuse(&mut self, at: usize, peer: usize) {
         self.network.link(peer, at).refused_until = self.now + 300 * MS;
         self.cut(at, peer, 300 * MS);
     }
 
-    /// A node says something to a peer.
+    /// Sends a node's message to a peer.
     pub fn send(&mut self, at: usize, peer: ReplicaId, session: SessionNumber, channel: Channel, bytes: Bytes) {
         let to = index(peer);
-        // Late heartbeats are worth nothing, and payloads that are missing are asked for: of these, some may get lost.
+        // Some heartbeats and payloads may be dropped: late heartbeats are useless, and missing payloads are fetched.
         let loss = match channel {
             Channel::Heartbeat if self.has_faults => 3,
             Channel::Payload if self.has_faults => 1,
@@ -126,8 +126,8 @@ impl World {
         }
     }
 
-    /// What an ended session left behind. The transport gives nothing of it to anybody; if it did, the node would see by the
-    /// number that it is late.
+    /// Delivers a message from an ended session. The real transport never does, but the node must still recognize it as
+    /// stale by its session number.
     pub fn stray(&mut self, from: usize, to: usize, session: u64, bytes: Bytes) {
         self.receive(from, to, session, Channel::Control, bytes);
     }

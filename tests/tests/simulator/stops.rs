@@ -1,4 +1,4 @@
-//! A replica is asked to stop: it leaves a last checkpoint, wherever it is in a recovery, and tells its clients.
+//! Graceful shutdown: at any stage of recovery, the replica takes a final checkpoint and answers its clients.
 
 use crate::faults::End;
 use crate::plan::MS;
@@ -6,7 +6,7 @@ use crate::process::{Job, Phase};
 use crate::world::{Next, World};
 
 impl World {
-    /// Between two cycles; a fault of the disk may still come in its way.
+    /// Stops a replica between two cycles. A disk fault may still interrupt the shutdown.
     pub fn stop(&mut self, at: usize) -> Result<(), String> {
         let life = self.machines[at].life;
         let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else {

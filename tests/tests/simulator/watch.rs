@@ -1,4 +1,4 @@
-//! Where the checkers look: at what is on the disk, at what leaves, at the state, and at all of it in the end.
+//! The checkers' hooks: they inspect the disk, outgoing messages and the state during a run, and everything at its end.
 
 use crate::checkers::linearizability::{self, Verdict};
 use crate::checkers::{acknowledged, e3, o2, o4, reads, refused, s2};
@@ -19,11 +19,11 @@ use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::wire::WireVersion;
 use std::sync::Arc;
 
-/// Before all instances.
+/// The execution context before the first instance.
 const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: MAX_VALUE_LEN as usize };
 
 impl World {
-    /// A process has started: its state is that of its checkpoint.
+    /// Checks a process after startup, when its state is that of its checkpoint.
     pub fn after_start(&mut self, at: usize) -> Result<(), String> {
         if let Some(process) = &mut self.machines[at].process {
             let executed = process.node.executed();
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    /// A donor's checkpoint may have taken the place of the state: then there is one that this machine did not make.
+    /// Updates the checkers' view if a donor's checkpoint or a hand-off has replaced the state.
     fn state_came(&mut self, at: usize) -> Result<(), Fault> {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(()) };
@@ -64,7 +64,7 @@ impl World {
         machine.checkpoint_changed(&engine)
     }
 
-    /// The log was written.
+    /// Checks the WAL after a write.
     pub fn look_at_log(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(Ok(())) };
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// A message leaves.
+    /// Checks an outgoing message.
     pub fn look_at_message(&mut self, at: usize, to: ReplicaId, bytes: &Bytes) -> Result<(), String> {
         let message = PeerMessage::decode(bytes, WireVersion::NEWEST).map_err(|error| format!("MESSAGE {error}"))?;
         self.note(|| {
@@ -93,14 +93,15 @@ impl World {
         self.unrest += u64::from(matches!(envelope.message, Message::Prepare { .. }));
         o2::check_sent(&envelope, &self.machines[at].log)?;
         if matches!(envelope.message, Message::Seed { .. }) {
-            // Who sends it may be the only one to know that the barrier is decided, and not live to the end of its cycle.
+            // The sender may be the only replica to know that the barrier is decided, and may crash before its cycle
+            // ends.
             let own = self.machines[at].process.as_ref().and_then(|process| process.node.status().own().copied());
             let _ = self.look_at_order(at, own.map_or(Instance::ZERO, |own| own.decided.min(own.durable)))?;
         }
         o4::check_sent(&envelope.message, &self.machines[at], self.reference.barriers())
     }
 
-    /// A cycle has ended: more may be decided, and executed.
+    /// Checks newly decided and executed instances after a cycle.
     pub fn look_at_state(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         if let Err(fault) = self.state_came(at) {
             return Ok(Err(fault));
@@ -115,7 +116,7 @@ impl World {
         e3::check_forward(at, process.executed, executed)?;
         let has_moved = executed > process.executed;
         process.executed = executed;
-        // In the middle of a batch, or with something executed ahead, a state is at no instance.
+        // In the middle of a batch, or after out-of-order execution, the state matches no single instance.
         if process.node.is_full() || !has_moved || !process.node.is_in_order() {
             return Ok(Ok(()));
         }
@@ -127,7 +128,7 @@ impl World {
 
     pub fn look_at_every_key(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         let Some(process) = &self.machines[at].process else { return Ok(Ok(())) };
-        // What was executed ahead of order is that of no instance.
+        // After out-of-order execution, the state matches no single instance.
         if process.node.is_full() || !process.node.is_in_order() {
             return Ok(Ok(()));
         }
@@ -137,8 +138,9 @@ impl World {
         }
     }
 
-    /// A learner may answer what the leader has decided, and nobody has executed or written down as decided yet. That is looked up in the
-    /// log with the newest entries; it must be on the disks of a majority as all else.
+    /// Extends the reference log for a learner, which may answer an instance that no replica has executed or recorded
+    /// as decided yet. The entry is taken from the most up-to-date log, and must be on a quorum of disks like any
+    /// other.
     pub fn look_ahead_for(&mut self, learner: usize) -> Result<(), String> {
         let Some(learned) = self.machines[learner].process.as_ref().map(|it| it.node.last_early()) else {
             return Ok(());
@@ -148,16 +150,18 @@ impl World {
             let log = &self.machines[*at].log;
             (log.accepted_round, log.entries.keys().next_back().copied())
         });
-        // Its disk's faults are met in its own cycle.
+        // Ignore that machine's disk faults; it handles them in its own cycle.
         newest.map_or(Ok(()), |at| self.look_at_order(at, learned).map(drop))
     }
 
-    /// Compares what is decided here, or was `learned` to be elsewhere, with what is known to be, and takes note of what is new.
+    /// Compares this machine's decided entries, and those up to `learned`, with the reference log, and appends new
+    /// ones.
     fn look_at_order(&mut self, at: usize, learned: Instance) -> Result<Result<(), Fault>, String> {
         let Some(process) = &self.machines[at].process else { return Ok(Ok(())) };
         let executed = process.node.executed();
         let log = &self.machines[at].log;
-        // A learner executes ahead of its disk, which may still have what an earlier leader proposed there: it is looked at when it is written.
+        // A learner executes ahead of its disk, which may still hold an earlier leader's proposal, so check those
+        // entries once they are written.
         let written = log.entries.keys().next_back().copied().unwrap_or_default();
         let early = if log.accepted_round >= log.promise { process.node.last_early().min(written) } else { executed };
         let decided = log.decided.max(executed).max(early).max(learned.min(written));
@@ -181,7 +185,7 @@ impl World {
                         Ok(payload) => Some(payload),
                         Err(fault) => return Ok(Err(fault)),
                     },
-                    // Decided, and its payload has not come yet, or is that of an own batch.
+                    // The entry is decided, but its payload has not arrived yet or belongs to a local batch.
                     Some(None) => match slot.payload().and_then(|id| self.payloads.get(&id)) {
                         Some(payload) => Some(payload.to_vec()),
                         None => break,
@@ -197,16 +201,16 @@ impl World {
         }
         self.machines[at].verified = instance;
         if executed > self.reference.last() {
-            return Err(format!("ORDER: {at} has executed {executed}, known is {}", self.reference.last()));
+            return Err(format!("ORDER: {at} has executed {executed}, but the log ends at {}", self.reference.last()));
         }
         Ok(Ok(()))
     }
 
-    /// All is done, and everybody has executed everything.
+    /// Runs the final checks, once all replicas have executed everything.
     pub fn check_end(&mut self) -> Result<(), String> {
         for at in self.members() {
             if let Err(fault) = self.look_at_every_key(at)? {
-                return Err(format!("FAULT of {at} in the end: {fault}"));
+                return Err(format!("FAULT of {at} in the final check: {fault}"));
             }
         }
         refused::check(&self.batches, &self.reference)?;
@@ -221,14 +225,14 @@ impl World {
             let initial = if object == "accounts" { State::Accounts(vec![0; ACCOUNTS]) } else { State::Value(None) };
             match linearizability::check(calls, initial.clone()) {
                 Verdict::Linearizable => {}
-                // With a mistake or without a rule it would count as noticed.
+                // With an injected bug or a disabled rule, an error here would wrongly count as a detection.
                 Verdict::Undecided if !self.plan.is_usual() => {}
                 Verdict::Undecided => return Err(format!("UNDECIDED: the history of {object} has too many orders")),
                 Verdict::Wrong { explained } => {
                     let count = calls.len();
                     let first = linearizability::first_unexplained(calls, &initial);
                     return Err(format!(
-                        "LINEARIZABILITY of {object}: {explained} of {count} calls have a place; the first without: {first:?}"
+                        "LINEARIZABILITY of {object}: {explained} of {count} calls linearize; first failure: {first:?}"
                     ));
                 }
             }
@@ -236,7 +240,7 @@ impl World {
         reads::check(&self.checkers.heard, self.reference.steps(), FIRST)
     }
 
-    /// What is moved between accounts is neither made nor lost, where nobody overwrites them.
+    /// Checks that transfers conserve the total balance, unless the workload overwrites accounts.
     fn check_accounts(&self) -> Result<(), String> {
         let balances = (0..ACCOUNTS).map(|account| {
             let key = format!("account/{account}");
@@ -250,7 +254,7 @@ impl World {
         }
     }
 
-    /// The last instance, for those who count.
+    /// Returns the last instance of the reference log.
     pub fn last(&self) -> Instance {
         self.reference.last()
     }

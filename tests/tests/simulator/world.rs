@@ -1,4 +1,4 @@
-//! A cluster in one thread, under a virtual clock: what happens when.
+//! The event loop: runs a whole cluster in one thread under a virtual clock.
 
 use crate::batches::Batches;
 use crate::checkers::Checkers;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Write as _;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// What is to happen. What belongs to one life of a machine does not happen in another one.
+/// A scheduled event. An event with a `life` is dropped if the machine's process has ended since.
 #[derive(Debug, Clone)]
 pub enum Next {
     Tick { at: usize, life: u64 },
@@ -47,7 +47,7 @@ pub enum Next {
     Lie,
 }
 
-/// What a node has told through a reply.
+/// A result that a node delivered through a reply callback.
 pub enum Told {
     Batch {
         number: u64,
@@ -58,14 +58,14 @@ pub enum Told {
         passes: Passes,
         result: Result<View, Refusal>,
     },
-    /// A replica is no member any more.
+    /// A replica's removal was acknowledged.
     Removed(usize),
 }
 
 pub struct World {
     pub plan: Plan,
     pub random: Random,
-    /// Microseconds.
+    /// The virtual time in microseconds.
     pub now: u64,
     clock: WallClock,
     count: u64,
@@ -78,18 +78,18 @@ pub struct World {
     pub clients: Clients,
     pub history: History,
     pub checkers: Checkers,
-    /// Payloads that were ever sent.
+    /// Every payload that has been sent.
     pub payloads: BTreeMap<BatchId, Bytes>,
     pub teller: Sender<Told>,
     told: Receiver<Told>,
     pub has_faults: bool,
-    /// Log frames that asked for a promise.
+    /// Number of Prepare messages sent.
     pub unrest: u64,
-    /// When a disk was last replaced, or a removal asked for.
+    /// The time of the last disk replacement or requested membership change.
     pub last_loss: Option<u64>,
-    /// Disks that forgot what they had said to be durable.
+    /// Number of times a disk lost synced writes.
     pub lies: u64,
-    /// Replicas that were asked to stop, and did.
+    /// Number of graceful shutdowns.
     pub stops: u64,
     pub trace: Option<String>,
     pub hash: TraceHash,
@@ -160,12 +160,12 @@ impl World {
         self.hash.finish()
     }
 
-    /// What nodes have told since this was asked last.
+    /// Returns the results delivered since the last call.
     pub fn take_told(&mut self) -> Vec<Told> {
         self.told.try_iter().collect()
     }
 
-    /// Runs for so many milliseconds.
+    /// Runs for `ms` milliseconds of virtual time.
     pub fn run_for(&mut self, ms: u64) -> Result<(), String> {
         let end = self.now + ms * MS;
         while let Some(Reverse((at, count))) = self.agenda.peek().copied() {
@@ -185,7 +185,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a machine is in the life for which something was planned.
+    /// Returns whether the process for which an event was scheduled is still running.
     fn is_alive(&self, at: usize, life: u64) -> bool {
         self.machines[at].life == life && self.machines[at].process.is_some()
     }

@@ -1,17 +1,17 @@
-//! A pattern that is matched with many keys, in a time that no pattern makes long.
+//! A compiled pattern with a bounded worst-case matching time.
 //!
 //! ```text
-//! key --> the last run of any bytes is made longer until the rest fits  --too many steps--> all ways at once: a bit for each
+//! key --> backtracking: extend the last wildcard until the rest matches  --too many steps--> bit-parallel NFA
 //! ```
 //!
-//! The first way takes a few steps a byte with patterns that people write, and as many as the pattern is long with those made to
-//! last. The second takes a sixty-fourth of that, whatever the pattern, and needs a table.
+//! Backtracking takes a few steps per key byte on ordinary patterns, but one step per pattern element on adversarial
+//! ones. The bit-parallel NFA takes 1/64 of that worst case for any pattern, but has to build a table first.
 
 use crate::command::MAX_KEY_LEN;
 use std::cell::OnceCell;
 use std::ops::RangeInclusive;
 
-/// Steps for each byte of a key and each element of a pattern, after which the second way is taken.
+/// The backtracking budget, in steps per key byte and per pattern element, before falling back to the NFA.
 const STEPS: usize = 4;
 
 /// A set of bytes.
@@ -19,7 +19,7 @@ const STEPS: usize = 4;
 pub(super) struct Set([u64; 4]);
 
 impl Set {
-    /// By words: a pattern may have millions of ranges.
+    /// Adds a range a word at a time, because a pattern may contain millions of ranges.
     pub(super) fn add(&mut self, bytes: RangeInclusive<u8>) {
         let (low, high) = bytes.into_inner();
         for word in low >> 6..=high >> 6 {
@@ -37,7 +37,7 @@ impl Set {
     }
 }
 
-/// What stands for one byte.
+/// A pattern element that matches exactly one byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Element {
     Any,
@@ -55,18 +55,18 @@ impl Element {
     }
 }
 
-/// A pattern made ready.
+/// A compiled pattern.
 #[derive(Debug)]
 pub struct Matcher {
-    /// `None` are more than any key has bytes: it matches none.
+    /// `None` if there are more elements than the longest key has bytes, so that no key can match.
     elements: Option<Vec<Element>>,
-    /// Whether a run of any bytes stands before the element with this number, or after the last one.
+    /// Whether a wildcard (`*` or `%`) precedes each element. The extra last entry is for a trailing wildcard.
     runs: Vec<bool>,
     ways: OnceCell<Ways>,
 }
 
 impl Matcher {
-    /// Of these elements; `None` is a run of any bytes.
+    /// Compiles a sequence of elements, in which `None` is a wildcard for any sequence of bytes.
     pub(super) fn new(parts: impl Iterator<Item = Option<Element>>) -> Matcher {
         let (mut elements, mut runs) = (Vec::new(), vec![false]);
         for part in parts {
@@ -84,7 +84,7 @@ impl Matcher {
         Matcher { elements: Some(elements), runs, ways: OnceCell::new() }
     }
 
-    /// Whether the key matches.
+    /// Returns whether the key matches.
     pub fn matches(&self, key: &[u8]) -> bool {
         let Some(elements) = self.elements.as_ref().filter(|elements| elements.len() <= key.len()) else {
             return false;
@@ -94,10 +94,10 @@ impl Matcher {
             .unwrap_or_else(|| self.ways.get_or_init(|| Ways::new(elements, &self.runs)).lead_through(key))
     }
 
-    /// `None` if it takes more steps.
+    /// Matches by backtracking. Returns `None` if that takes more than `steps` steps.
     fn try_one_way(&self, elements: &[Element], key: &[u8], steps: usize) -> Option<bool> {
         let (mut at, mut position) = (0, 0);
-        // The last run: what follows it, and how far it reaches.
+        // The last wildcard: the element that follows it, and the key position up to which it extends.
         let mut run: Option<(usize, usize)> = None;
         for _ in 0..steps {
             if self.runs[at] {
@@ -117,7 +117,8 @@ impl Matcher {
     }
 }
 
-/// For each byte, which elements take it: bit *i* of a state says that the first *i* elements can stand for what was read.
+/// A bit-parallel NFA. `takes` holds, for each byte, the elements that accept it. Bit *i* of the state is set if the
+/// first *i* elements can match the input so far.
 #[derive(Debug)]
 struct Ways {
     words: usize,
@@ -166,7 +167,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_ways_agree(pattern in strategies::pattern(), key in proptest::collection::vec(0_u8..8, 0..200)) {
+        fn matchers_agree(pattern in strategies::pattern(), key in proptest::collection::vec(0_u8..8, 0..200)) {
             let key: Vec<u8> = key.into_iter().map(|byte| b"ab[-*\\%_"[usize::from(byte)]).collect();
             let matcher = pattern.matcher();
             let elements = matcher.elements.as_ref().unwrap();
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_pattern_takes_the_way_that_is_bounded() {
+    fn hostile_pattern_falls_back_to_nfa() {
         let key = "a".repeat(MAX_KEY_LEN);
         for (pattern, is_match) in [
             (format!("*{}b", "[a-z]".repeat(800)), false),
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_longer_than_any_key_matches_none_and_is_not_kept() {
+    fn overlong_pattern_is_discarded_and_matches_nothing() {
         let long = Pattern::Like("_".repeat(MAX_KEY_LEN + 1).into());
         assert!(long.matcher().elements.is_none() && !long.matches(&[0; MAX_KEY_LEN]));
         assert!(Pattern::Like("%".repeat(1 << 20).into()).matches(b"k"));

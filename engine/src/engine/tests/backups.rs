@@ -1,4 +1,4 @@
-//! Backups beside others who use their folder.
+//! Backups whose target directory is used concurrently by others.
 
 use super::put;
 use crate::engine::{Engine, EngineOptions, RestoreOptions};
@@ -15,7 +15,7 @@ fn folder() -> &'static Path {
     Path::new("/backup")
 }
 
-/// An engine with so many keys in its checkpoint.
+/// Creates an engine with `count` keys in its checkpoint.
 fn with_keys(on: Environment, root: &str, count: u64) -> Engine {
     let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
     let (engine, _) = Engine::open(on, Path::new(root), options).unwrap();
@@ -31,7 +31,7 @@ fn keys_in_backup(environment: &Environment) -> u64 {
 }
 
 #[test]
-fn of_two_backups_to_one_folder_one_is_made_and_stays_whole() {
+fn one_of_two_racing_backups_succeeds_intact() {
     for at in 0.. {
         let (plain, disk, _) = environment(1, 4 << 20);
         let (other, names) = (with_keys(plain.clone(), "/other", 5), Arc::clone(&plain.disk));
@@ -39,7 +39,7 @@ fn of_two_backups_to_one_folder_one_is_made_and_stays_whole() {
         let told = Arc::clone(&outcome);
         let looking = watched(disk, move |path: &Path, _| {
             if path.starts_with(folder()) && touches.fetch_add(1, Ordering::Relaxed) == at {
-                // Only an empty one goes: as if the other had looked before it was made.
+                // Succeeds only while it is empty, as if the other backup had checked before it was created.
                 let _ = names.remove_folder(folder());
                 told.set(other.backup(folder()).is_ok()).unwrap();
             }
@@ -55,9 +55,9 @@ fn of_two_backups_to_one_folder_one_is_made_and_stays_whole() {
     }
 }
 
-/// Whoever has waited long for it takes it for dead.
+/// An operator may presume a slow backup dead, remove its directory and start another.
 #[test]
-fn a_backup_whose_folder_was_removed_leaves_the_next_one_there_alone() {
+fn superseded_backup_leaves_its_replacement_intact() {
     let (plain, disk, _) = environment(1, 4 << 20);
     let (other, names) = (with_keys(plain.clone(), "/other", 5), Arc::clone(&plain.disk));
     let opened = AtomicU64::new(0);
@@ -76,7 +76,7 @@ fn a_backup_whose_folder_was_removed_leaves_the_next_one_there_alone() {
 }
 
 #[test]
-fn a_backup_that_fails_removes_its_own_files_alone() {
+fn failed_backup_removes_only_its_own_files() {
     let (plain, disk, _) = environment(1, 4 << 20);
     let names = Arc::clone(&plain.disk);
     let looking = watched(disk.clone(), move |path: &Path, touch| {
@@ -90,9 +90,9 @@ fn a_backup_that_fails_removes_its_own_files_alone() {
     assert_eq!(disk.list(folder()).unwrap(), ["skink.toml"]);
 }
 
-/// That of an automounter does not.
+/// An automounter's directory, for example, cannot be synced.
 #[test]
-fn a_folder_above_a_backup_need_not_know_what_a_sync_is() {
+fn backup_tolerates_unsyncable_ancestor_directory() {
     let (plain, disk, _) = environment(1, 4 << 20);
     let looking = watched(disk, |path: &Path, touch| match touch {
         Touch::SyncFolder if path == Path::new("/net") => Err(ErrorKind::InvalidInput.into()),
@@ -102,7 +102,7 @@ fn a_folder_above_a_backup_need_not_know_what_a_sync_is() {
 }
 
 #[test]
-fn nothing_is_restored_where_a_replica_has_left_its_label() {
+fn restore_rejects_directory_with_replica_label() {
     let (environment, disk, _) = environment(1, 4 << 20);
     with_keys(environment.clone(), "/data", 9).backup(folder()).unwrap();
     let target = Path::new("/used");

@@ -1,4 +1,4 @@
-//! Checkpoints on a simulated disk, interrupted everywhere.
+//! Checkpoints on a simulated disk, interrupted at every step.
 
 use super::{context, get, put};
 use crate::command::Command;
@@ -28,7 +28,7 @@ fn checkpoint(environment: &Environment, instance: u64) -> bool {
     engine.checkpoint(&cut, true).is_ok()
 }
 
-/// Cuts the power in every change that `work` makes; `work` says whether it came to an end.
+/// Cuts the power at each disk change that `work` makes. `work` returns whether it completed.
 fn cut_everywhere(before: impl Fn(&Environment), work: impl Fn(&Environment) -> bool, after: impl Fn(&Environment)) {
     for seed in 0..8 {
         let mut changes = 0;
@@ -49,7 +49,7 @@ fn cut_everywhere(before: impl Fn(&Environment), work: impl Fn(&Environment) -> 
 
 #[test]
 fn replacing_the_only_checkpoint_never_leaves_none() {
-    // Nothing was ordered before the stop: the checkpoint has the instance of the one that is there.
+    // Nothing was ordered before the shutdown, so the new checkpoint has the same instance as the existing one.
     cut_everywhere(
         |environment| drop(Engine::open(environment.clone(), root(), options()).unwrap()),
         |environment| checkpoint(environment, 0),
@@ -61,8 +61,8 @@ fn replacing_the_only_checkpoint_never_leaves_none() {
 }
 
 #[test]
-fn no_checkpoint_is_forgotten_where_a_full_disk_fails_a_rename() {
-    // One that takes the place of the only one, and one beside which the oldest goes.
+fn failed_rename_loses_no_checkpoint() {
+    // Two cases: replacing the only checkpoint, and adding one that evicts the oldest.
     for (instance, is_final) in [(0, true), (4, false)] {
         let (environment, disk, _) = environment(1, 4 << 20);
         let renames = AtomicU64::new(0);
@@ -91,7 +91,7 @@ fn no_checkpoint_is_forgotten_where_a_full_disk_fails_a_rename() {
 }
 
 #[test]
-fn a_checkpoint_that_is_dropped_is_dropped_as_a_whole() {
+fn checkpoint_removal_is_atomic() {
     cut_everywhere(
         |environment| {
             let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
@@ -116,7 +116,7 @@ fn a_checkpoint_that_is_dropped_is_dropped_as_a_whole() {
 }
 
 #[test]
-fn a_cut_that_waits_for_its_checkpoint_keeps_its_files() {
+fn pending_cut_keeps_its_files() {
     let (environment, _, _) = environment(1, 4 << 20);
     let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
     let cut =
@@ -126,20 +126,20 @@ fn a_cut_that_waits_for_its_checkpoint_keeps_its_files() {
     let first = cut(1);
     flush(2);
     put(&engine, 3, "b", "2");
-    // The second one is taken, and its files are replaced, while the first is still being made durable.
+    // The second cut is taken, and its files are replaced, while the first is still being made durable.
     let second = cut(3);
     flush(4);
     engine.checkpoint(&first, false).unwrap();
     engine.checkpoint(&second, false).unwrap();
     assert!(verify(&environment, root()).unwrap().is_clean());
-    // Nothing needs what both flushes replaced any more.
+    // The files that the two flushes replaced are no longer needed.
     engine.checkpoint(&cut(5), false).unwrap();
     assert_eq!(environment.disk.list(&root().join("segments")).unwrap(), Vec::<String>::new());
 }
 
-/// What comes after a cut is written to the same file, and can be as much again.
+/// Writes after a cut go to the same file and can double its size.
 #[test]
-fn a_file_that_was_replaced_holds_only_what_a_checkpoint_names() {
+fn replaced_file_keeps_only_checkpointed_data() {
     let (environment, disk, _) = environment(1, 16 << 20);
     let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
     let write = |first: u64, keys: u64| {
@@ -172,9 +172,9 @@ fn a_file_that_was_replaced_holds_only_what_a_checkpoint_names() {
     assert_eq!((engine.key_count(), get(&engine, "k7")), (1200, Some(vec![1; 900])));
 }
 
-/// A copy of much takes minutes; without checkpoints meanwhile, the log grows until nothing more is taken in.
+/// A large backup takes minutes. If checkpoints paused meanwhile, the WAL would grow until writes were rejected.
 #[test]
-fn checkpoints_go_on_while_one_is_copied() {
+fn checkpoints_continue_during_backup() {
     let (environment, disk, _) = environment(1, 4 << 20);
     let engine: Arc<OnceLock<Engine>> = Arc::default();
     let taken = Arc::new(AtomicU64::new(0));
@@ -209,7 +209,7 @@ fn checkpoints_go_on_while_one_is_copied() {
 }
 
 #[test]
-fn a_backup_that_was_answered_survives_a_power_cut() {
+fn acknowledged_backup_survives_power_cut() {
     for seed in 0..20 {
         let (environment, disk, _) = environment(seed, 4 << 20);
         let (engine, _) = Engine::open(environment.clone(), root(), options()).unwrap();
@@ -226,7 +226,7 @@ fn a_backup_that_was_answered_survives_a_power_cut() {
 }
 
 #[test]
-fn a_held_folder_is_not_replaced_by_a_checkpoint_of_the_same_instance() {
+fn held_checkpoint_is_not_replaced() {
     let (environment, disk, _) = environment(1, 4 << 20);
     let (engine, opened) = Engine::open(environment, root(), options()).unwrap();
     put(&engine, 1, "k", vec![1; 300]);

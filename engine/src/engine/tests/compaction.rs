@@ -1,4 +1,4 @@
-//! When segments are compacted.
+//! Compaction scheduling.
 
 use super::{context, get, options, put};
 use crate::command::{Command, Range as KeyRange, RangeQuery};
@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-/// An engine whose keys are written in turn, again and again.
+/// An engine whose keys are rewritten round-robin.
 struct Rewritten {
     engine: Arc<Engine>,
     keys: u64,
@@ -25,7 +25,7 @@ impl Rewritten {
         rewritten
     }
 
-    /// Each round has another length, so that nothing is overwritten in its place.
+    /// Uses a different value length in each round, so that nothing is updated in place.
     fn write(&self, numbers: Range<u64>) {
         for number in numbers {
             let (round, key) = (number / self.keys, number % self.keys);
@@ -33,7 +33,7 @@ impl Rewritten {
         }
     }
 
-    /// How many segments are compacted by all the maintenance that there is to do.
+    /// Runs maintenance to completion and returns the number of segments compacted.
     fn compacted(&self, maintain: impl Fn(&Engine) -> bool) -> usize {
         let before = self.engine.segment_cuts();
         while maintain(&self.engine) {}
@@ -43,7 +43,7 @@ impl Rewritten {
 }
 
 #[test]
-fn segments_that_are_rewritten_evenly_are_compacted_one_after_the_other() {
+fn evenly_rewritten_segments_compact_staggered() {
     let (segments, keys, step) = (16, 6400, 100);
     let rewritten = Rewritten::new(segments, keys);
     let (mut all, mut at_once) = (0, 0);
@@ -55,11 +55,11 @@ fn segments_that_are_rewritten_evenly_are_compacted_one_after_the_other() {
         assert!(files < rewritten.engine.live_bytes() / 10 * 16, "{files} bytes");
     }
     assert!(at_once <= 4, "{at_once} at once, where all are half dead at the end of each round");
-    assert!(all <= 5 * usize::from(segments), "{all} in all: no more is copied than was written, about");
+    assert!(all <= 5 * usize::from(segments), "{all} in total: should copy no more than about what was written");
 }
 
 #[test]
-fn the_less_time_the_disk_has_the_more_is_dead_and_the_less_is_copied() {
+fn busier_disk_tolerates_more_dead_data() {
     let (keys, step) = (3200, 100);
     let courses = [(DiskIs::Free, 157), (DiskIs::Shared, 179), (DiskIs::Busy, 201)].map(|(disk_is, percent)| {
         let (rewritten, mut all) = (Rewritten::new(8, keys), 0);
@@ -79,7 +79,7 @@ fn the_less_time_the_disk_has_the_more_is_dead_and_the_less_is_copied() {
 }
 
 #[test]
-fn while_the_disk_is_behind_only_what_is_nearly_all_dead_is_compacted() {
+fn lagging_disk_compacts_only_mostly_dead_segments() {
     let maintain = |engine: &Engine| engine.maintain_with(DiskIs::Behind, &|_| ()).unwrap();
     let rewritten = Rewritten::new(4, 2000);
     rewritten.write(2000..7000);
@@ -89,13 +89,13 @@ fn while_the_disk_is_behind_only_what_is_nearly_all_dead_is_compacted() {
 }
 
 #[test]
-fn a_long_value_that_is_written_all_the_time_does_not_keep_a_compaction_from_its_end() {
+fn compaction_finishes_despite_hot_large_value() {
     let rewritten = Rewritten::new(1, 100);
     rewritten.write(100..400);
     let writes = Cell::new(0);
     let meanwhile = |_| {
         writes.set(writes.get() + 1);
-        assert!(writes.get() < 30, "it never ends");
+        assert!(writes.get() < 30, "compaction does not finish");
         put(&rewritten.engine, 1000 + writes.get(), "hot", vec![1; 70_000 + 8 * writes.get() as usize]);
     };
     let before = rewritten.engine.segment_cuts()[0].generation;
@@ -105,7 +105,7 @@ fn a_long_value_that_is_written_all_the_time_does_not_keep_a_compaction_from_its
 }
 
 #[test]
-fn tombstones_that_range_reads_pass_again_and_again_are_compacted_away() {
+fn tombstones_slowing_range_reads_are_compacted() {
     let rewritten = Rewritten::new(1, 1000);
     for number in 0..1000 {
         let key = format!("job{number}");
@@ -122,11 +122,11 @@ fn tombstones_that_range_reads_pass_again_and_again_are_compacted_away() {
     assert_eq!([poll(100), poll(200), poll(1000)], [0, 1, 0]);
     rewritten.engine.execute(&Command::Flush, context(5001)).unwrap();
     (0..100).for_each(|_| drop(pinned.read(&first).unwrap()));
-    assert!(!rewritten.engine.maintain(&|_| ()).unwrap(), "they were of another generation");
+    assert!(!rewritten.engine.maintain(&|_| ()).unwrap(), "tombstones of an old generation do not count");
 }
 
 #[test]
-fn writes_are_refused_while_a_segment_has_room_for_deletes() {
+fn nearly_full_segment_rejects_writes_allows_deletes() {
     let folder = tempfile::tempdir().unwrap();
     let options = crate::engine::EngineOptions { segments: 1, ..super::options() };
     let (mut engine, _) = Engine::open(crate::env::Environment::real(), &folder.path().join("data"), options).unwrap();

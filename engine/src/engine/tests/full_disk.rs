@@ -1,4 +1,4 @@
-//! A full disk: refusals that change nothing and leave nothing behind, and background work that comes to an end.
+//! Full disks: rejected operations have no effect and leave no files, and background work terminates.
 
 use super::{context, get, put};
 use crate::command::{Command, Put, PutMode, Transaction};
@@ -15,14 +15,14 @@ fn open(segments: u16) -> (Engine, SimDisk) {
     (engine, disk)
 }
 
-/// Leaves so many bytes free.
+/// Limits the disk so that `free` bytes remain.
 fn fill(disk: &SimDisk, free: u64) {
     let used: u64 = disk.paths().iter().map(|path| disk.metadata(path).unwrap().len).sum();
     disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
 }
 
 #[test]
-fn a_refused_flush_changes_nothing_and_leaves_no_files() {
+fn rejected_flush_has_no_effect() {
     let (engine, disk) = open(4);
     for number in 0..100 {
         put(&engine, number + 1, &format!("k{number}"), "v");
@@ -47,7 +47,7 @@ fn a_refused_flush_changes_nothing_and_leaves_no_files() {
 }
 
 #[test]
-fn what_follows_a_flush_needs_room_in_its_own_segment_alone() {
+fn write_after_flush_allocates_only_its_segment() {
     let (engine, disk) = open(64);
     let commands = vec![Command::Flush, Command::Put(Put::new(PutMode::Upsert, "new", vec![1; 100_000]))];
     let flush = Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
@@ -57,35 +57,35 @@ fn what_follows_a_flush_needs_room_in_its_own_segment_alone() {
 }
 
 #[test]
-fn maintenance_comes_to_an_end_without_room_for_an_image() {
+fn maintenance_terminates_without_space_for_image() {
     let (engine, disk) = open(1);
     for number in 0..120 {
         put(&engine, number + 1, &format!("k{number}"), vec![1; 90_000]);
     }
     fill(&disk, 0);
     let steps = (0..20).take_while(|_| engine.maintain(&|_| ()).unwrap_or(false)).count();
-    assert!(steps <= 1, "{steps} pieces of the same work");
+    assert!(steps <= 1, "the same work was repeated {steps} times");
     assert_eq!(get(&engine, "k7"), Some(vec![1; 90_000]));
-    // What could not be written is written when there is room, before the process stops.
+    // Once there is space, the image is written before shutdown.
     disk.set_faults(Faults::default());
     engine.refresh_images(1000).unwrap();
     assert_eq!(disk.list(Path::new("/data/images")).unwrap(), ["0000.0.idx"]);
 }
 
 #[test]
-fn a_refused_compaction_leaves_the_segment_as_it_was() {
+fn failed_compaction_leaves_segment_unchanged() {
     let (engine, disk) = open(1);
     for number in 0..280 {
-        // Ever longer: a version of the same length would be overwritten, and nothing be there to compact.
+        // Grow the value each time: one of the same length would be updated in place, leaving nothing to compact.
         put(&engine, number + 1, &format!("k{}", number % 70), vec![number as u8; 99_000 + number as usize]);
     }
-    // Where writes are refused, it does not even begin.
+    // Compaction does not start while writes are rejected.
     for free in [0, 10_000, 400_000, 5_500_000] {
         fill(&disk, free);
         assert!(!engine.maintain(&|_| ()).unwrap());
     }
     fill(&disk, 20 << 20);
-    // A key comes meanwhile, and somebody else fills the disk.
+    // During the compaction, a key is written and another process fills the disk.
     let before = std::cell::OnceCell::new();
     let meanwhile = |_| {
         before.get_or_init(|| {
@@ -98,7 +98,7 @@ fn a_refused_compaction_leaves_the_segment_as_it_was() {
     let before = before.into_inner().unwrap();
     assert_eq!(engine.segment_cuts(), before);
     let refused = disk.paths().iter().filter(|path| path.starts_with("/data/segments")).count();
-    assert_eq!(refused, 1, "what was begun takes room from what is tried next");
+    assert_eq!(refused, 1, "the partial file would take space from the next attempt");
     disk.set_faults(Faults::default());
     while engine.maintain(&|_| ()).unwrap() {}
     assert_eq!(engine.segment_cuts()[0].totals, before[0].totals);
@@ -106,7 +106,7 @@ fn a_refused_compaction_leaves_the_segment_as_it_was() {
 }
 
 #[test]
-fn what_is_kept_to_be_used_again_goes_where_room_is_short() {
+fn spare_files_are_removed_when_space_is_low() {
     let (engine, disk) = open(1);
     let log = Path::new("/data/log");
     for number in 0..3 {
@@ -118,18 +118,18 @@ fn what_is_kept_to_be_used_again_goes_where_room_is_short() {
     for (free, kept) in [(4 << 20, 2), (0, 1)] {
         fill(&disk, free);
         while engine.maintain(&|_| ()).unwrap() {}
-        assert_eq!(spares(), kept, "no more go than is needed, and the log can go on");
+        assert_eq!(spares(), kept, "only as many as needed are removed, and the WAL keeps one");
     }
 }
 
 #[test]
-fn no_write_is_refused_for_the_sake_of_spare_files() {
+fn spare_files_do_not_cause_rejected_writes() {
     let (engine, disk) = open(1);
     for number in 0..4 {
         let path = format!("/data/log/spare-{number}.log");
         disk.open(Path::new(&path), Open::CreateNew).unwrap().allocate(1 << 20).unwrap();
     }
-    // The room that is kept for the largest segment is more than that for a log file.
+    // The reserve for the largest segment exceeds the reserve for a WAL file.
     for number in 0..30 {
         put(&engine, number + 1, &format!("k{number}"), vec![1; 100_000]);
     }
@@ -140,7 +140,7 @@ fn no_write_is_refused_for_the_sake_of_spare_files() {
 }
 
 #[test]
-fn deletes_make_room_on_a_disk_that_is_full() {
+fn deletes_free_space_on_full_disk() {
     const LEN: usize = 5_000;
     let (engine, disk) = open(16);
     disk.set_faults(Faults { capacity: 48 << 20, ..Faults::default() });
@@ -170,7 +170,7 @@ fn deletes_make_room_on_a_disk_that_is_full() {
     while engine.is_disk_full() {
         let has_worked = engine.maintain(&|_| ()).unwrap();
         if !has_worked {
-            assert!(engine.wants_space() && checkpoints < 50, "a checkpoint lets go of what was replaced");
+            assert!(engine.wants_space() && checkpoints < 50, "a checkpoint frees the replaced files");
             checkpoint(next());
             checkpoints += 1;
         }
@@ -179,7 +179,7 @@ fn deletes_make_room_on_a_disk_that_is_full() {
 }
 
 #[test]
-fn a_start_without_much_room_removes_first_what_it_puts_aside() {
+fn low_space_startup_removes_obsolete_files_first() {
     let (engine, disk) = open(4);
     for number in 0..100 {
         put(&engine, number + 1, &format!("k{number}"), vec![1; 10_000]);
@@ -201,7 +201,7 @@ fn a_start_without_much_room_removes_first_what_it_puts_aside() {
 }
 
 #[test]
-fn a_backup_that_does_not_fit_takes_no_room_from_the_server() {
+fn oversized_backup_is_rejected_up_front() {
     let (engine, disk) = open(4);
     (1..=20).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100_000]));
     let cut = engine.cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! What a pinned cut hands over.
+//! Reading versions and changes from a pinned cut for a hand-off.
 
 use super::{context, options, put};
 use crate::command::Command;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[test]
-fn a_walk_over_a_cut_reads_no_more_values_than_it_may() {
+fn cut_walk_respects_value_budget() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -47,7 +47,7 @@ fn a_walk_over_a_cut_reads_no_more_values_than_it_may() {
 }
 
 #[test]
-fn a_cut_knows_how_far_back_removals_left_a_trace() {
+fn cut_tracks_tombstone_gc_horizon() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("data");
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
@@ -64,7 +64,7 @@ fn a_cut_knows_how_far_back_removals_left_a_trace() {
         engine.execute(&command, context(number)).unwrap();
     };
     (2001..=3500).for_each(remove);
-    assert_eq!(untraced(3500), 0, "there still are tombstones");
+    assert_eq!(untraced(3500), 0, "the tombstones still exist");
     while engine.maintain(&|_| ()).unwrap() {}
     assert!((3400..=3500).contains(&untraced(3500)), "compaction dropped them: {}", untraced(3500));
     (3501..=3600).for_each(remove);
@@ -76,7 +76,7 @@ fn a_cut_knows_how_far_back_removals_left_a_trace() {
     drop((engine, opened));
     let engine = Arc::new(Engine::open(Environment::real(), &root, options()).unwrap().0);
     let cut = engine.pin(Instance::new(3700).unwrap(), 0);
-    assert_eq!(cut.untraced(SegmentId(1)).unwrap().get(), 3700, "what was before a start is not known");
+    assert_eq!(cut.untraced(SegmentId(1)).unwrap().get(), 3700, "deletions before a restart are unknown");
 }
 
 fn at(number: u64) -> Instance {
@@ -86,11 +86,11 @@ fn at(number: u64) -> Instance {
 /// Keys, and the instances that wrote them.
 type State = BTreeMap<Vec<u8>, u64>;
 
-/// An engine of one segment, and what it has done.
+/// A single-segment engine and its write history.
 struct Donor {
     environment: Environment,
     open: Option<(Arc<Engine>, Opened)>,
-    /// For each instance from 1 on: its key, and whether that is there afterwards.
+    /// For each instance from 1: its key, and whether the key exists afterwards.
     history: Vec<(Vec<u8>, bool)>,
 }
 
@@ -116,7 +116,7 @@ impl Donor {
         self.history.len() as u64
     }
 
-    /// Writes values of a length, or removes the keys.
+    /// Writes values of length `len`, or deletes the keys if it is `None`.
     fn write(&mut self, numbers: impl IntoIterator<Item = usize>, len: Option<usize>) {
         for key in numbers.into_iter().map(|number| format!("k{number}")) {
             self.history.push((key.clone().into_bytes(), len.is_some()));
@@ -152,7 +152,8 @@ impl Donor {
         state
     }
 
-    /// Brings the state at `base` to that of a cut by its changes; answers with the records that each step has looked at.
+    /// Checks that applying the cut's changes to the state at `base` yields the cut's state. Returns the number of
+    /// records examined in each step.
     fn check_changes(&self, cut: &PinnedCut, base: u64, limit: usize) -> Vec<usize> {
         let (mut state, mut seen, mut steps) = (self.state_at(base), BTreeSet::new(), Vec::new());
         let (among, is_old) = (Among::ChangedSince(at(base)), |revision: Revision| revision.instance() <= at(base));
@@ -160,7 +161,7 @@ impl Donor {
         while let Some(from) = next {
             let mut digests = Vec::new();
             let to = cut.versions(SegmentId(0), from, among, (limit, 50_000), &is_old, &mut |hash, revision, found| {
-                assert!(seen.insert(hash), "a key comes once");
+                assert!(seen.insert(hash), "each key is visited once");
                 digests.push(u64::from(hash.digest()));
                 match found {
                     Found::Version(version) => state.insert(version.key.to_vec(), revision.instance().get()),
@@ -179,7 +180,7 @@ impl Donor {
 }
 
 #[test]
-fn changes_are_found_without_a_look_at_the_rest() {
+fn changes_are_found_without_full_scan() {
     let mut donor = Donor::new();
     donor.write(0..10_000, Some(1000));
     donor.checkpoint();
@@ -199,7 +200,7 @@ fn changes_are_found_without_a_look_at_the_rest() {
 }
 
 #[test]
-fn a_step_has_few_changes_also_where_no_image_has_their_keys() {
+fn step_limit_applies_to_delta_keys() {
     let mut donor = Donor::new();
     donor.write(0..1000, Some(10));
     let steps = donor.check_changes(&donor.pin(), 0, 50);
@@ -207,7 +208,7 @@ fn a_step_has_few_changes_also_where_no_image_has_their_keys() {
 }
 
 #[test]
-fn what_is_written_during_a_compaction_is_no_removal() {
+fn write_during_compaction_is_not_deletion() {
     let mut donor = Donor::new();
     (0..3).for_each(|round| donor.write(0..300, Some(1000 + 8 * round)));
     let (engine, written) = (Arc::clone(donor.engine()), std::cell::Cell::new(900));
@@ -221,7 +222,7 @@ fn what_is_written_during_a_compaction_is_no_removal() {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// So many keys from a number on get values of a length, or are removed.
+    /// First key number, key count, and value length (`None` deletes the keys).
     Write(usize, usize, Option<usize>),
     Maintain,
     Image,
@@ -256,7 +257,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_changes_since_any_traced_instance_lead_to_the_cut(
+    fn changes_since_gc_horizon_reproduce_cut(
         before in proptest::collection::vec(prop_oneof![20 => step(), 1 => Just(Step::Restart)], 1..30),
         behind in proptest::collection::vec(step(), 0..8),
         limit in 1..60_usize,

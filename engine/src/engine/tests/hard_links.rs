@@ -19,7 +19,7 @@ fn link_copy(disk: &SimDisk) {
 }
 
 #[test]
-fn a_power_cut_while_unsharing_leaves_both_directories_independent() {
+fn interrupted_unsharing_leaves_directories_independent() {
     for changes in 0.. {
         let (environment, disk, _) = environment(changes, 4 << 20);
         let open = |root: &str| Engine::open(environment.clone(), Path::new(root), options());

@@ -1,4 +1,4 @@
-//! What a start has to index: the images of checkpoints, whatever happens between a cut and its checkpoint.
+//! Index images in checkpoints: how much startup must index, whatever happens between a cut and its checkpoint.
 
 use super::{get, put};
 use crate::engine::{Cut, Engine, EngineOptions};
@@ -43,7 +43,8 @@ impl One {
     }
 }
 
-/// Bytes that a start indexes of a checkpoint of a megabyte, after whose cut this happened.
+/// Returns the bytes that startup must index in a 1 MB checkpoint, if `meanwhile` runs between the cut and the
+/// checkpoint.
 fn tail_after(meanwhile: impl Fn(&mut One)) -> u64 {
     let (environment, disk, _) = environment(1, 64 << 20);
     let mut one = One::open(&environment);
@@ -62,13 +63,13 @@ fn tail_after(meanwhile: impl Fn(&mut One)) -> u64 {
 }
 
 #[test]
-fn a_long_tail_gets_an_image_as_of_the_cut() {
+fn long_tail_gets_image_as_of_cut() {
     assert_eq!(tail_after(|_| ()), 0);
     assert_eq!(tail_after(|one| one.write(900..1100, 2)), 0);
 }
 
 #[test]
-fn a_new_image_that_cannot_be_opened_is_no_damage() {
+fn unopenable_new_image_is_not_corruption() {
     let (environment, disk, _) = environment(1, 64 << 20);
     let look = |path: &Path, touch| match touch == Touch::Open(Open::Read) && path.starts_with("/data/images") {
         true => Err(std::io::Error::other("too many open files")),
@@ -77,7 +78,7 @@ fn a_new_image_that_cannot_be_opened_is_no_damage() {
     let mut one = One::open(&Environment { disk: watched(disk, look), ..environment.clone() });
     one.write(0..4000, 1);
     assert!(one.engine.maintain(&|_| ()).unwrap());
-    assert!(!one.engine.maintain(&|_| ()).unwrap(), "it is not tried again and again");
+    assert!(!one.engine.maintain(&|_| ()).unwrap(), "the refresh is not retried");
     assert_eq!(one.engine.lock_segment(0).unwrap().installed().index_len(), (4000, 0));
     one.engine.checkpoint(&one.cut(), false).unwrap();
     drop(one);
@@ -85,7 +86,7 @@ fn a_new_image_that_cannot_be_opened_is_no_damage() {
 }
 
 #[test]
-fn an_image_that_is_due_meanwhile_is_one_for_the_cut() {
+fn refresh_with_pending_cut_builds_its_image() {
     let tail = tail_after(|one| {
         one.write(900..4000, 2);
         assert!(one.engine.maintain(&|_| ()).unwrap());
@@ -95,7 +96,7 @@ fn an_image_that_is_due_meanwhile_is_one_for_the_cut() {
 }
 
 #[test]
-fn a_segment_that_is_compacted_meanwhile_leaves_its_image() {
+fn compacted_segment_leaves_image_for_pending_cut() {
     let tail = tail_after(|one| {
         (2..5).for_each(|byte| one.write(0..1000, byte));
         let generation = one.engine.segment_cuts()[0].generation;
@@ -105,14 +106,14 @@ fn a_segment_that_is_compacted_meanwhile_leaves_its_image() {
     assert_eq!(tail, 0);
 }
 
-/// Damages the first record, the one of `k0`.
+/// Corrupts the first record, which belongs to `k0`.
 fn damage_first(one: &One, disk: &SimDisk) {
     let path = one.engine.place.segment_path(SegmentId(0), one.engine.segment_cuts()[0].generation);
     disk.flip_bit(&path, PAGE_LEN as u64 + 1, 0).unwrap();
 }
 
 #[test]
-fn of_a_long_file_an_installation_reads_nothing_that_the_image_covers() {
+fn large_file_install_skips_covered_records() {
     let (environment, disk, _) = environment(1, 64 << 20);
     let mut one = One::open(&environment);
     for (keys, byte) in [(0..2000, 1), (0..100, 2), (50..60, 3), (2000..2010, 3)] {
@@ -134,7 +135,7 @@ fn of_a_long_file_an_installation_reads_nothing_that_the_image_covers() {
 }
 
 #[test]
-fn damage_that_a_new_image_meets_does_not_fail_the_checkpoint() {
+fn corruption_during_refresh_does_not_fail_checkpoint() {
     let (environment, disk, _) = environment(1, 64 << 20);
     let mut one = One::open(&environment);
     one.write(0..1000, 1);
@@ -144,7 +145,7 @@ fn damage_that_a_new_image_meets_does_not_fail_the_checkpoint() {
 }
 
 #[test]
-fn an_image_waits_for_no_checkpoint_once_very_many_keys_are_new() {
+fn large_delta_refreshes_without_awaiting_checkpoint() {
     let mut one = One::open(&environment(1, 64 << 20).0);
     one.write(0..10, 120);
     one.engine.refresh_images(0).unwrap();
@@ -155,11 +156,11 @@ fn an_image_waits_for_no_checkpoint_once_very_many_keys_are_new() {
 }
 
 #[test]
-fn a_short_tail_gets_none_and_an_image_is_synced_once() {
+fn short_tail_reuses_image_without_resyncing() {
     let syncs = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&syncs);
     let (environment, disk, _) = environment(1, 64 << 20);
-    // Images are opened in a checkpoint that is being made for nothing else.
+    // An image in an unfinished checkpoint is opened only to sync it.
     let disk = watched(disk, move |path, touch| {
         let is_new = path.parent().and_then(Path::extension).is_some_and(|extension| extension == "new");
         let is_image = path.extension().is_some_and(|extension| extension == "idx");
@@ -179,7 +180,7 @@ fn a_short_tail_gets_none_and_an_image_is_synced_once() {
 }
 
 #[test]
-fn commands_need_not_wait_while_an_image_gets_its_totals_anew() {
+fn rewriting_image_totals_does_not_block_commands() {
     let (environment, disk, _) = environment(1, 64 << 20);
     let (engine, written) = (Arc::new(OnceLock::<Weak<Engine>>::new()), Arc::new(AtomicU64::new(0)));
     let (there, counted) = (Arc::clone(&engine), Arc::clone(&written));
@@ -202,10 +203,10 @@ fn commands_need_not_wait_while_an_image_gets_its_totals_anew() {
 }
 
 #[test]
-fn few_and_many_new_keys_get_their_places_among_those_of_the_image() {
+fn refresh_merges_new_keys_in_order() {
     let mut one = One::open(&environment(1, 64 << 20).0);
     let mut expected = Vec::new();
-    // As texts they come before, between and behind those that there are.
+    // Lexicographically, these sort before, between and after the existing keys.
     for keys in [200..500, 0..10, 10..200, 4990..5010, 500..3000, 200..210] {
         one.write(keys.clone(), 100);
         one.engine.refresh_images(0).unwrap();

@@ -1,4 +1,5 @@
-//! A donor's checkpoint, received and installed on simulated disks: the donor's state, or the state that was there.
+//! Receiving and installing a donor's checkpoint on simulated disks. The result is either the donor's state or the old
+//! one.
 
 mod donor;
 mod interrupted;
@@ -34,7 +35,7 @@ fn root() -> &'static Path {
     Path::new("/data")
 }
 
-/// One replica, with what its state is to be.
+/// A replica and the model of its expected state.
 struct Replica {
     environment: Environment,
     disk: SimDisk,
@@ -69,12 +70,12 @@ impl Replica {
         }
     }
 
-    /// Writes so much over that every file is compacted, so that generations go up.
+    /// Overwrites enough data to trigger compaction, so that generations increase.
     fn compact(&mut self) {
         let before = self.engine.segment_cuts();
         for round in 0..6 {
             for number in 0..60 {
-                // Of another length each time, so that none takes the place of the one before.
+                // Vary the length to prevent in-place updates.
                 let value = vec![round; 4000 - 16 * usize::from(round)];
                 self.execute(&Command::Put(Put::new(PutMode::Upsert, format!("long {number}"), value)));
             }
@@ -93,7 +94,7 @@ impl Replica {
         self.engine.checkpoint(&self.cut(), false).unwrap()
     }
 
-    /// Ends the process; the next one is at the newest checkpoint.
+    /// Kills the process and reopens at the newest checkpoint.
     fn reopen(&mut self) {
         self.disk.kill();
         let (engine, opened) = Engine::open(self.environment.clone(), root(), options()).unwrap();
@@ -104,7 +105,7 @@ impl Replica {
         self.engine.install(incoming, self.opened.writer.durable(), ORDERING.to_vec())
     }
 
-    /// Receives and installs what a donor has.
+    /// Receives and installs the donor's newest checkpoint.
     fn follow(&mut self, donor: &Replica) -> CheckpointInfo {
         let incoming = receive(&self.engine, &donor.engine.newest_checkpoint().unwrap()).unwrap();
         let info = self.install(incoming).unwrap();
@@ -112,7 +113,7 @@ impl Replica {
         info
     }
 
-    /// What can be read is what the model has, and all that is on the disk is right.
+    /// Checks that the files verify and that reads match the model.
     fn check(&self, label: &str) {
         let report = verify(&self.environment, root()).unwrap();
         assert!(report.is_clean(), "{label}: {:?}", report.damage);
@@ -129,7 +130,7 @@ impl Replica {
     }
 }
 
-/// A replica with a checkpoint that others want: records in every segment, dead ones too, and generations that went up.
+/// Creates a donor whose checkpoint has live and dead records in every segment, and advanced generations.
 fn donor() -> Replica {
     let mut donor = Replica::new(1);
     donor.write(0..40, "first");
@@ -139,7 +140,7 @@ fn donor() -> Replica {
     donor
 }
 
-/// One with a checkpoint of another state, at an earlier instance.
+/// Creates a replica with a checkpoint of a different state at an earlier instance.
 fn receiver(seed: u64) -> Replica {
     let mut receiver = Replica::new(seed);
     receiver.write(50..70, "old");
@@ -147,13 +148,13 @@ fn receiver(seed: u64) -> Replica {
     receiver
 }
 
-/// What travels is bytes.
+/// Round-trips a manifest through its wire encoding.
 fn sent(manifest: &Manifest) -> Manifest {
     Manifest::decode(&manifest.encode()).unwrap()
 }
 
 fn pull(incoming: &mut Incoming, from: &PinnedCheckpoint) -> Result<(), Fault> {
-    // No multiple of anything, so that pieces begin and end within headers and records.
+    // An odd size, so that chunks start and end inside headers and records.
     const PIECE: usize = 3001;
     while let Some((segment, missing)) = incoming.missing() {
         incoming.write(segment, missing.start, &from.read(segment, missing.start, PIECE)?)?;
@@ -168,7 +169,7 @@ fn receive(engine: &Engine, from: &PinnedCheckpoint) -> Result<CheckedIncoming, 
 }
 
 #[test]
-fn a_donors_checkpoint_takes_the_place_of_the_state() {
+fn donor_checkpoint_replaces_state() {
     let (mut donor, mut receiver) = (donor(), receiver(2));
     let pinned = donor.engine.newest_checkpoint().unwrap();
     let incoming = receive(&receiver.engine, &pinned).unwrap();
@@ -189,7 +190,7 @@ fn a_donors_checkpoint_takes_the_place_of_the_state() {
     assert_eq!(ours.log_position, receiver.opened.writer.durable());
     receiver.check("installed");
 
-    // Both execute the same from there on.
+    // Both execute the same commands from here on.
     for replica in [&mut donor, &mut receiver] {
         replica.write(60..120, "third");
         replica.compact();
@@ -207,7 +208,7 @@ fn a_donors_checkpoint_takes_the_place_of_the_state() {
 }
 
 #[test]
-fn a_checkpoint_is_installed_though_what_was_before_cannot_be_let_go_of() {
+fn install_succeeds_despite_failed_cleanup() {
     let (donor, mut receiver) = (donor(), receiver(2));
     let stray = root().join("log/notes.txt");
     receiver.disk.open(&stray, crate::env::Open::CreateNew).unwrap();
@@ -217,7 +218,7 @@ fn a_checkpoint_is_installed_though_what_was_before_cannot_be_let_go_of() {
 }
 
 #[test]
-fn a_flush_leaves_no_image_behind() {
+fn flush_removes_images() {
     let mut replica = Replica::new(1);
     replica.write(0..100, "before");
     replica.engine.refresh_images(0).unwrap();
@@ -228,7 +229,7 @@ fn a_flush_leaves_no_image_behind() {
 }
 
 #[test]
-fn a_checkpoint_that_a_start_could_not_read_never_counts_again() {
+fn checkpoint_skipped_at_startup_is_never_reused() {
     let mut replica = Replica::new(1);
     replica.write(0..100, "first");
     let first = replica.checkpoint().instance;
@@ -238,10 +239,10 @@ fn a_checkpoint_that_a_start_could_not_read_never_counts_again() {
     let manifest = Manifest::path(&Manifest::folder(&root().join("checkpoints"), second));
     replica.disk.flip_bit(&manifest, 100, 3).unwrap();
     replica.reopen();
-    // Where the files of the second had records, others are now.
+    // Overwrite the part of the files where the second checkpoint had its records.
     (replica.model, replica.done) = (model.clone(), done);
     replica.write(50..150, "third");
-    // It was one bad read.
+    // The corruption was a transient read error.
     let _ = replica.disk.flip_bit(&manifest, 100, 3);
     replica.reopen();
     assert_eq!(replica.opened.manifest.instance, first);
@@ -250,7 +251,7 @@ fn a_checkpoint_that_a_start_could_not_read_never_counts_again() {
 }
 
 #[test]
-fn a_checkpoint_that_a_start_could_not_read_counts_if_that_start_fails() {
+fn skipped_checkpoint_survives_failed_startup() {
     let mut replica = Replica::new(1);
     replica.write(0..100, "first");
     let first = replica.checkpoint().instance;
@@ -262,7 +263,7 @@ fn a_checkpoint_that_a_start_could_not_read_counts_if_that_start_fails() {
     let (_, opened) = Engine::open_at_tail(replica.environment.clone(), root(), options(), Some(1)).unwrap();
     assert_eq!(opened.manifest.instance, first);
     replica.disk.kill();
-    // It was one bad read.
+    // The corruption was a transient read error.
     replica.disk.flip_bit(&manifest, 100, 3).unwrap();
     replica.reopen();
     assert_eq!(replica.opened.manifest.instance, second);
@@ -270,7 +271,7 @@ fn a_checkpoint_that_a_start_could_not_read_counts_if_that_start_fails() {
 }
 
 #[test]
-fn a_replica_without_any_state_takes_one() {
+fn empty_replica_installs_checkpoint() {
     let donor = donor();
     let mut receiver = Replica::new(2);
     receiver.follow(&donor);
@@ -281,15 +282,15 @@ fn a_replica_without_any_state_takes_one() {
     assert_eq!(receiver.opened.manifest.instance, instance(donor.done));
 }
 
-/// A key of this segment.
+/// Returns a key that hashes to `segment`.
 fn key_of(engine: &Engine, segment: usize) -> String {
     let mut keys = (0..).map(|number| format!("key {number}"));
     keys.find(|key| engine.hash(key.as_bytes()).segment(SEGMENTS).index() == segment).unwrap()
 }
 
 #[test]
-fn generations_of_a_donor_are_not_taken_for_ones_of_the_receiver() {
-    // Donor and receiver have files of the same names, and a segment that only one of them has a file of.
+fn donor_generations_do_not_collide_with_local_ones() {
+    // Donor and receiver use the same file names, and each has a file for a segment that the other lacks.
     let (mut donor, mut receiver) = (Replica::new(1), Replica::new(2));
     let keys: Vec<String> = (0..3).map(|segment| key_of(&donor.engine, segment)).collect();
     let put = |key: &str, value: &str| Command::Put(Put::new(PutMode::Upsert, key.to_string(), value.to_string()));
@@ -309,7 +310,7 @@ fn generations_of_a_donor_are_not_taken_for_ones_of_the_receiver() {
         receiver.check("installed");
         assert!(receiver.generations().iter().all(|generation| !used.contains(generation)), "{used:?}");
         used.extend(receiver.generations());
-        // The segment that has no file yet gets one, of a name that no checkpoint has.
+        // The segment without a file gets one, under a name that no checkpoint uses.
         for key in &keys {
             receiver.execute(&put(key, "later"));
         }
@@ -327,10 +328,10 @@ fn generations_of_a_donor_are_not_taken_for_ones_of_the_receiver() {
 }
 
 #[test]
-fn an_emptied_segment_of_a_donor_is_empty_and_a_file_without_records_is_one() {
+fn install_handles_empty_segments_and_files() {
     let mut donor = donor();
     donor.execute(&Command::Flush);
-    // A file whose header is all that it has.
+    // A file that contains only its header.
     donor.engine.lock_segment(1).unwrap().installed_mut().reserve(100).unwrap();
     donor.checkpoint();
     let lengths: Vec<u64> = donor.engine.segment_cuts().iter().map(|cut| cut.length).collect();
@@ -343,12 +344,12 @@ fn an_emptied_segment_of_a_donor_is_empty_and_a_file_without_records_is_one() {
 }
 
 #[test]
-fn a_pinned_cut_reads_what_was_there_before() {
+fn pinned_cut_reads_state_before_install() {
     let donor = donor();
     for is_reopened in [false, true] {
         let mut receiver = receiver(2);
         if is_reopened {
-            // No segment is installed: what is pinned was never read.
+            // No segment is installed, so the pinned data has never been read.
             receiver.reopen();
         }
         let (before, at) = (receiver.model.clone(), instance(receiver.done));
@@ -370,12 +371,12 @@ fn a_pinned_cut_reads_what_was_there_before() {
 }
 
 #[test]
-fn a_cut_that_waits_for_its_checkpoint_is_given_up() {
+fn install_supersedes_pending_cut() {
     let (donor, mut receiver) = (donor(), receiver(2));
     receiver.write(0..20, "cut, and no checkpoint yet");
     let cut = receiver.cut();
     let info = receiver.follow(&donor);
-    // What the cut holds is durable by the donor's checkpoint, which is newer.
+    // The donor's newer checkpoint already makes the cut's contents durable.
     let answer = receiver.engine.checkpoint(&cut, false).unwrap();
     assert_eq!((answer.instance, answer.digest, answer.new_bytes), (info.instance, info.digest, 0));
     assert_eq!(receiver.engine.last_checkpoint(), info.instance);
@@ -385,12 +386,12 @@ fn a_cut_that_waits_for_its_checkpoint_is_given_up() {
     receiver.reopen();
     receiver.check("opened again");
     while receiver.engine.remove_leftover().unwrap() {}
-    // Files that nothing names any more are gone.
+    // Unreferenced files have been removed.
     assert_eq!(receiver.names("segments").len(), 3);
 }
 
 #[test]
-fn a_state_that_is_ahead_is_not_replaced() {
+fn newer_state_is_not_replaced() {
     let (donor, mut receiver) = (donor(), receiver(2));
     let incoming = receive(&receiver.engine, &donor.engine.newest_checkpoint().unwrap()).unwrap();
     receiver.done = donor.done;
@@ -398,18 +399,18 @@ fn a_state_that_is_ahead_is_not_replaced() {
     let cut = receiver.cut();
     let before = receiver.disk.paths();
     let refusal = receiver.install(incoming).unwrap_err();
-    assert!(refusal.to_string().contains("the state here is at"), "{refusal}");
+    assert!(refusal.to_string().contains("the local state is already at"), "{refusal}");
     let kept = |path: &&std::path::PathBuf| !path.starts_with(root().join("incoming"));
     assert_eq!(receiver.disk.paths(), before.iter().filter(kept).cloned().collect::<Vec<_>>());
-    // The same once there is a checkpoint: one that was received for nothing.
+    // Once a newer local checkpoint exists, even receiving is rejected.
     receiver.engine.checkpoint(&cut, false).unwrap();
     let refusal = receive(&receiver.engine, &donor.engine.newest_checkpoint().unwrap()).map(drop).unwrap_err();
-    assert!(refusal.to_string().contains("the last one here at"), "{refusal}");
+    assert!(refusal.to_string().contains("the local one is already at"), "{refusal}");
     receiver.check("refused");
 }
 
 #[test]
-fn compaction_goes_on_while_checkpoints_are_installed() {
+fn compaction_runs_concurrently_with_installs() {
     let folder = tempfile::tempdir().unwrap();
     let open = |name: &str| Engine::open(Environment::real(), &folder.path().join(name), options()).unwrap();
     let ((donor, of_donor), (receiver, of_receiver)) = (open("donor"), open("receiver"));

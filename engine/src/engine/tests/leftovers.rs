@@ -1,4 +1,4 @@
-//! Files that the process before left, and that nobody needs any more.
+//! Removal of obsolete files, including those left by the previous process.
 
 use super::{get, options, put};
 use crate::engine::{Engine, EngineOptions};
@@ -13,10 +13,10 @@ use std::sync::Arc;
 const SEGMENTS: u16 = 30;
 const KEYS: u64 = 1500;
 const LEN: usize = 4000;
-/// Bytes of log writes.
+/// Average WAL write size, in bytes, that indicates many active clients.
 const IN_DEMAND: usize = 20_000;
 
-/// An engine all of whose keys are written again in each round.
+/// An engine that rewrites all of its keys in each round.
 struct Rounds {
     engine: Arc<Engine>,
     disk: SimDisk,
@@ -32,7 +32,7 @@ fn engine_options() -> EngineOptions {
     EngineOptions { segments: SEGMENTS, max_value_len: 2 * LEN as u32, ..options() }
 }
 
-/// Each round has another length, so that nothing is overwritten in its place.
+/// Uses a different length in each round, so that nothing is updated in place.
 fn value(round: u64) -> Vec<u8> {
     vec![round as u8; LEN + 8 * round as usize]
 }
@@ -53,7 +53,7 @@ impl Rounds {
         (0..KEYS).for_each(|key| put(&self.engine, self.done, &format!("k{key}"), value(self.done)));
     }
 
-    /// Two more rounds, after which every segment has another file.
+    /// Writes two more rounds and compacts every segment.
     fn compact(&mut self) {
         let before = self.engine.segment_cuts();
         (0..2).for_each(|_| self.write());
@@ -70,7 +70,7 @@ impl Rounds {
         self.disk.list(&root().join("segments")).unwrap()
     }
 
-    /// A checkpoint that takes the place of another one, right after log writes of this length.
+    /// Takes a checkpoint that evicts another one, right after WAL writes of `write_len` bytes.
     fn checkpoint_beside(&self, write_len: usize) {
         (0..200).for_each(|_| self.engine.log_files.note_write_len(write_len));
         self.checkpoint();
@@ -86,7 +86,7 @@ impl Rounds {
         self.disk.set_faults(Faults { capacity: used + bytes, ..Faults::default() });
     }
 
-    /// With a checkpoint that was given up, and has the last names of its files.
+    /// Creates a state with an evicted checkpoint that holds the last links to its files.
     fn with_given_up() -> Rounds {
         let mut rounds = Rounds::new();
         rounds.compact();
@@ -112,7 +112,7 @@ impl Rounds {
 }
 
 #[test]
-fn what_the_process_before_left_goes_at_once_where_room_is_short() {
+fn low_space_startup_removes_leftovers_immediately() {
     let mut rounds = Rounds::new();
     let named = rounds.names();
     rounds.compact();
@@ -124,12 +124,12 @@ fn what_the_process_before_left_goes_at_once_where_room_is_short() {
 }
 
 #[test]
-fn what_the_process_before_left_stays_until_there_is_time_and_no_new_file_has_its_name() {
+fn leftovers_are_removed_lazily_without_name_clashes() {
     let mut rounds = Rounds::new();
     rounds.compact();
     let left = rounds.names();
     let mut rounds = rounds.reopen();
-    assert_eq!(rounds.names(), left, "a start renames nothing");
+    assert_eq!(rounds.names(), left, "startup renames nothing");
     rounds.has_round(1);
     rounds.compact();
     rounds.checkpoint();
@@ -142,7 +142,7 @@ fn what_the_process_before_left_stays_until_there_is_time_and_no_new_file_has_it
 }
 
 #[test]
-fn an_old_checkpoint_stays_only_beside_many_clients_and_until_the_next_one() {
+fn checkpoint_removal_is_deferred_only_under_load() {
     let mut rounds = Rounds::with_given_up();
     let mut stay_beside = |write_len| {
         rounds.write();
@@ -153,7 +153,7 @@ fn an_old_checkpoint_stays_only_beside_many_clients_and_until_the_next_one() {
 }
 
 #[test]
-fn no_old_checkpoint_stays_at_a_stop_or_where_room_is_short() {
+fn shutdown_or_low_space_removes_old_checkpoints() {
     for is_stop in [false, true] {
         let mut rounds = Rounds::with_given_up();
         rounds.write();
@@ -168,7 +168,7 @@ fn no_old_checkpoint_stays_at_a_stop_or_where_room_is_short() {
 }
 
 #[test]
-fn a_start_does_not_wait_for_the_removal_of_an_old_checkpoint_unless_room_is_short() {
+fn startup_defers_checkpoint_removal_unless_space_is_low() {
     let rounds = Rounds::with_given_up().reopen();
     assert_eq!(rounds.given_up().len(), 1);
     rounds.leave_free(20 << 20);
@@ -176,7 +176,7 @@ fn a_start_does_not_wait_for_the_removal_of_an_old_checkpoint_unless_room_is_sho
 }
 
 #[test]
-fn no_checkpoint_that_is_given_up_gets_the_name_of_one_that_a_start_found() {
+fn evicted_checkpoint_names_are_unique_across_restarts() {
     let rounds = Rounds::new();
     let left = Manifest::folder(&root().join("checkpoints"), Instance::new(1).unwrap());
     let left = left.with_extension("1.old");
@@ -188,7 +188,7 @@ fn no_checkpoint_that_is_given_up_gets_the_name_of_one_that_a_start_found() {
 }
 
 #[test]
-fn the_removal_of_an_old_checkpoint_goes_on_after_power_cuts() {
+fn checkpoint_removal_resumes_after_power_cut() {
     let mut rounds = Rounds::with_given_up();
     for steps in [0, 1, 20] {
         assert!((0..steps).all(|_| rounds.engine.remove_leftover().unwrap()));
@@ -203,7 +203,7 @@ fn the_removal_of_an_old_checkpoint_goes_on_after_power_cuts() {
 }
 
 #[test]
-fn an_old_checkpoint_that_is_read_is_no_leftover() {
+fn pinned_old_checkpoint_is_not_removed() {
     let mut rounds = Rounds::new();
     let read = rounds.engine.newest_checkpoint().unwrap();
     for _ in 0..2 {
@@ -217,7 +217,7 @@ fn an_old_checkpoint_that_is_read_is_no_leftover() {
 }
 
 #[test]
-fn on_a_full_disk_what_was_given_up_goes_before_the_older_checkpoint() {
+fn full_disk_removes_evicted_checkpoint_first() {
     let rounds = Rounds::with_given_up();
     rounds.leave_free(3 << 20);
     assert!(rounds.engine.is_disk_full());
@@ -226,7 +226,7 @@ fn on_a_full_disk_what_was_given_up_goes_before_the_older_checkpoint() {
 }
 
 #[test]
-fn a_checkpoint_that_is_offered_hurries_only_the_leftovers_that_are_there() {
+fn incoming_checkpoint_expedites_only_existing_leftovers() {
     let Rounds { engine, done, .. } = Rounds::with_given_up();
     let own = engine.newest_checkpoint().unwrap().manifest().clone();
     drop(engine.begin_incoming(Manifest { instance: Instance::new(done + 1).unwrap(), ..own }).unwrap());

@@ -1,5 +1,5 @@
-//! Histories executed by the engine on a simulated disk and by the model: the same replies, the same state, with
-//! maintenance, checkpoints, crashes and pinned cuts in between.
+//! Model-based tests: the engine on a simulated disk and the model must produce the same replies and state for random
+//! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
 use crate::command::{Command, Range, RangeQuery, Reply};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
@@ -53,7 +53,7 @@ struct World {
     model: Model,
     done: Vec<Step>,
     cut: Option<(crate::engine::Cut, usize, Model)>,
-    /// How many steps the newest checkpoint has.
+    /// Number of steps covered by the newest checkpoint.
     checkpointed: usize,
     pins: Vec<(PinnedCut, Model, u64)>,
 }
@@ -65,7 +65,7 @@ fn open(environment: &Environment) -> (Arc<Engine>, LogWriter, Instance) {
     (Arc::new(engine), opened.writer, opened.manifest.instance)
 }
 
-/// The revisions of a history count commands; as instances they have room for it.
+/// Returns the instance after `done` commands. A history's revisions count commands, so they fit as instances.
 pub(super) fn instance(done: usize) -> Instance {
     Instance::new(done as u64).unwrap()
 }
@@ -84,7 +84,7 @@ impl World {
 
     fn step(&mut self, step: Step) {
         let expected = self.model.execute(&step.command, step.context);
-        // It says nothing, and changes nothing.
+        // Prefetching must have no observable effect.
         self.engine.foresee([&step.command].into_iter());
         let reply = self.engine.execute(&step.command, step.context).unwrap();
         assert!(agree(&expected, &reply), "{:?}\nexpected {expected:?}\nbut got {reply:?}", step.command);
@@ -119,7 +119,7 @@ impl World {
         self.check_pins();
     }
 
-    /// Compacts every segment, worth it or not.
+    /// Compacts every segment unconditionally.
     fn compact(&self) {
         for segment in &self.engine.segments {
             let generation = self.engine.new_generation().unwrap();
@@ -142,7 +142,7 @@ impl World {
         assert!(report.is_clean(), "{:?}", report.damage);
     }
 
-    /// What each segment holds, computed from the model.
+    /// Computes each segment's totals from the model.
     fn totals(&self, model: &Model) -> Vec<Totals> {
         let mut all = vec![Totals::default(); 3];
         for (key, version) in model.entries() {
@@ -161,7 +161,7 @@ impl World {
         all
     }
 
-    /// The process ends; the next one executes again what the checkpoint doesn't have.
+    /// Kills the process, reopens, and replays the steps after the checkpoint.
     fn reopen(&mut self) {
         self.pins.clear();
         self.cut = None;
@@ -198,7 +198,7 @@ impl World {
     }
 }
 
-/// Ranges, scans and counts give what the model has at this time.
+/// Checks that ranges, scans and counts match the model at `now_ms`.
 pub(super) fn check(model: &Model, now_ms: u64, mut execute: impl FnMut(&Command) -> Reply) {
     let reply = execute(&Command::ReadRange(RangeQuery::new(Range::all(), u32::MAX)));
     let Reply::Entries { entries, next: None } = reply else { panic!("{reply:?}") };
@@ -214,7 +214,7 @@ proptest! {
     #![proptest_config(Config { cases: 250, ..Config::default() })]
 
     #[test]
-    fn the_engine_does_what_the_model_says(steps in history(1..=80), between in vec(between(), 80)) {
+    fn engine_matches_model(steps in history(1..=80), between in vec(between(), 80)) {
         let mut world = World::new();
         for (step, between) in steps.into_iter().zip(between) {
             world.step(step);

@@ -1,4 +1,5 @@
-//! Restoring backups on a simulated disk: the state of the cut, or nothing that can be opened.
+//! Restoring backups on a simulated disk. The result is either the state at the cut or a directory that cannot be
+//! opened.
 
 mod damage;
 mod interrupted;
@@ -50,7 +51,7 @@ fn open(environment: &Environment, root: &Path) -> Result<Engine, crate::error::
     Engine::open(environment.clone(), root, options).map(|(engine, _)| engine)
 }
 
-/// Copies a checkpoint's folder as any program would: whole files, the tails that don't count included.
+/// Copies a checkpoint's folder as an ordinary tool would: whole files, including data beyond the cut.
 fn copy_folder(disk: &SimDisk, from: &Path, to: &Path) {
     disk.create_folder(to).unwrap();
     for name in disk.list(from).unwrap() {
@@ -64,7 +65,7 @@ fn copy_folder(disk: &SimDisk, from: &Path, to: &Path) {
     }
 }
 
-/// A disk with a backup, in which there are records before and after its images, and the state that it holds.
+/// Creates a disk with a backup that has records before and after its index images. Also returns the backup's state.
 fn with_backup(seed: u64) -> (Environment, SimDisk, Model) {
     let (environment, disk, _) = environment(seed, 1 << 20);
     let mut model = Model::new();
@@ -100,7 +101,7 @@ fn with_backup(seed: u64) -> (Environment, SimDisk, Model) {
     (environment, disk, model)
 }
 
-/// What was restored is what the backup holds, and can be worked with.
+/// Asserts that the restored directory verifies, opens and matches the model.
 fn assert_restored(environment: &Environment, model: &Model, label: &str) {
     let report = verify(environment, target()).unwrap();
     assert!(report.is_clean(), "{label}: {:?}", report.damage);
@@ -111,7 +112,7 @@ fn assert_restored(environment: &Environment, model: &Model, label: &str) {
 }
 
 #[test]
-fn a_restored_directory_is_one_of_its_own_at_the_cut_of_the_backup() {
+fn restore_creates_independent_directory_at_backup_cut() {
     let (environment, disk, model) = with_backup(1);
     let original = open(&environment, data()).unwrap();
     let restored = restore(&environment).unwrap();
@@ -127,7 +128,7 @@ fn a_restored_directory_is_one_of_its_own_at_the_cut_of_the_backup() {
     let (ours, theirs) = (engine.format().shape, original.format().shape);
     assert_eq!((ours.seed, ours.max_value_len), (theirs.seed, theirs.max_value_len));
     assert!(ours.cluster != theirs.cluster && engine.format().directory != original.format().directory);
-    // It takes the backup's images along, and nothing that does not count.
+    // The backup's index images are restored too.
     let names = disk.list(&Manifest::folder(&target().join("checkpoints"), instance(50))).unwrap();
     assert_eq!(names.iter().filter(|name| name.ends_with(".idx")).count(), 3, "{names:?}");
     put(&engine, 51, "new", "value");
@@ -140,23 +141,23 @@ fn a_restored_directory_is_one_of_its_own_at_the_cut_of_the_backup() {
 }
 
 #[test]
-fn a_backup_that_the_server_made_is_restored_too() {
+fn server_made_backup_is_restored() {
     let folder = tempfile::tempdir().unwrap();
     let [root, copy, target] = ["data", "copy", "restored"].map(|name| folder.path().join(name));
     let environment = Environment::real();
     let (engine, opened) = Engine::open(environment.clone(), &root, options()).unwrap();
-    // Longer than what is read at a time, and shorter.
+    // Make the files larger than one read.
     for number in 0..40 {
         put(&engine, number + 1, &format!("k{number}"), vec![number as u8; 60_000 + number as usize]);
     }
     engine.checkpoint(&engine.cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
-    // Nothing but the engine's own files may be in its directory; a link leads there, too.
+    // A data directory may contain only the engine's own files, even when reached through a symlink.
     std::os::unix::fs::symlink(root.join("log"), folder.path().join("link")).unwrap();
     for inside in ["data/x", "data/new/x/y", "data/segments/x", "data/checkpoints/x", "link/x"] {
         let (inside, names) = (folder.path().join(inside), environment.disk.list(&root).unwrap());
-        assert!(engine.backup(&inside).unwrap_err().to_string().contains("inside of a data directory"), "{inside:?}");
+        assert!(engine.backup(&inside).unwrap_err().to_string().contains("inside a data directory"), "{inside:?}");
         let refusal = Engine::open(environment.clone(), &inside, options()).err().unwrap().to_string();
-        assert!(refusal.contains("inside of another data directory"), "{refusal}");
+        assert!(refusal.contains("inside another data directory"), "{refusal}");
         assert_eq!((inside.exists(), environment.disk.list(&root).unwrap()), (false, names));
     }
     let made = engine.backup(&copy).unwrap();
@@ -172,12 +173,12 @@ fn a_backup_that_the_server_made_is_restored_too() {
     assert!(refusal.to_string().contains("in use") && !refusal.is_half_restored, "{refusal}");
     drop(engine);
     let refusal = Engine::restore(&environment, &copy, &target, RestoreOptions::default()).unwrap_err();
-    assert!(refusal.to_string().contains("data directory already") && !refusal.is_half_restored, "{refusal}");
+    assert!(refusal.to_string().contains("already a data directory") && !refusal.is_half_restored, "{refusal}");
     assert!(Engine::open(environment, &target, options()).is_ok());
 }
 
 #[test]
-fn images_that_are_damaged_or_unreadable_are_left_out_of_a_backup_and_of_a_restore() {
+fn backup_and_restore_skip_bad_images() {
     let folder = tempfile::tempdir().unwrap();
     let [root, copy, target] = ["data", "copy", "restored"].map(|name| folder.path().join(name));
     let environment = Environment::real();
@@ -200,14 +201,14 @@ fn images_that_are_damaged_or_unreadable_are_left_out_of_a_backup_and_of_a_resto
 }
 
 #[test]
-fn log_files_hold_the_longest_value_of_the_backup() {
+fn restored_wal_files_fit_largest_value() {
     use crate::engine::create::{check_log_file_len, fitting_log_file_len};
     assert_eq!(fitting_log_file_len(16 << 20), 64 << 20);
     for max_value_len in [0, 1, 16 << 20, 64 << 20, 512 << 20] {
         check_log_file_len(fitting_log_file_len(max_value_len), max_value_len).unwrap();
     }
     let (environment, disk, _) = with_backup(1);
-    for (len, what) in [(100_000, "multiple of 4096"), (32 << 10, "make log files longer")] {
+    for (len, what) in [(100_000, "multiple of 4096"), (32 << 10, "increase --log-file-mb")] {
         let refusal = Engine::restore(
             &environment,
             backup(),
@@ -224,7 +225,7 @@ proptest! {
     #![proptest_config(Config { cases: 100, ..Config::default() })]
 
     #[test]
-    fn what_is_restored_goes_on_from_the_cut(
+    fn restored_state_continues_from_cut(
         before in history(1..=60), after in history(1..=30), with_images in proptest::bool::ANY
     ) {
         let (environment, disk, _) = environment(5, 1 << 20);
@@ -244,7 +245,7 @@ proptest! {
         let cut = engine.cut(instance(before.len()), START_MS, opened.writer.end(), PROXIES.to_vec(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
         copy_folder(&disk, &Manifest::folder(&data().join("checkpoints"), cut.instance), backup());
-        // What comes after the cut is no part of the backup.
+        // Writes after the cut are not part of the backup.
         for Step { command, context } in after.iter().rev() {
             engine.execute(command, *context).unwrap();
         }

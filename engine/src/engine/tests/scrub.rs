@@ -1,4 +1,4 @@
-//! Damage that the scrubber finds before anybody reads it.
+//! Corruption that the scrubber detects before a client reads it.
 
 use super::{context, options, put};
 use crate::command::{Command, Expiry, Put, PutMode};
@@ -11,7 +11,7 @@ use crate::segment::compact;
 use std::path::Path;
 
 #[test]
-fn scrubbing_names_file_and_offset_of_what_is_damaged() {
+fn scrub_reports_file_and_offset() {
     let (environment, disk, _) = environment(1, 4 << 20);
     let options = EngineOptions { segments: 1, ..options() };
     let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
@@ -39,7 +39,7 @@ fn scrubbing_names_file_and_offset_of_what_is_damaged() {
 }
 
 #[test]
-fn scrubbing_finds_a_record_that_is_whole_and_from_before_a_lost_write() {
+fn scrub_detects_lost_write() {
     let (environment, disk, _) = environment(1, 4 << 20);
     let (engine, _) =
         Engine::open(environment, Path::new("/data"), EngineOptions { segments: 1, ..options() }).unwrap();
@@ -52,15 +52,15 @@ fn scrubbing_finds_a_record_that_is_whole_and_from_before_a_lost_write() {
     disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&before[..cut.length as usize], 0).unwrap();
     let fault = engine.scrub(0).unwrap_err();
     assert!(matches!(&fault, Fault::Corrupt { what, .. } if what.starts_with("S3")), "{fault}");
-    // So does compaction, if it comes first.
+    // Compaction detects it too, if it runs first.
     let compacted =
         compact(&engine.segments[0], engine.new_generation().unwrap(), &engine.layout, &|| Some(false), &|_| ());
     assert!(matches!(compacted, Err(Fault::Corrupt { path: damaged, .. }) if damaged == path));
 }
 
-/// A replica that a majority needs goes on with damage, for days perhaps.
+/// A replica that is needed for a quorum keeps running with corruption, possibly for days.
 #[test]
-fn maintenance_tells_of_damage_once_and_goes_on_with_other_segments() {
+fn maintenance_reports_corruption_once_and_continues() {
     let (environment, disk, _) = environment(1, 64 << 20);
     let (engine, _) =
         Engine::open(environment, Path::new("/data"), EngineOptions { segments: 2, ..options() }).unwrap();
@@ -69,7 +69,7 @@ fn maintenance_tells_of_damage_once_and_goes_on_with_other_segments() {
     let index = engine.hash(b"damaged").segment(2).index();
     let cut = engine.segment_cuts()[index];
     let path = engine.place.segment_path(SegmentId(index as u16), cut.generation);
-    // In its head, behind the file's first page.
+    // Corrupt the record's head, just after the file's first page.
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();
     (2..400).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
     let outcomes: Vec<_> = (0..20).map(|_| engine.maintain(&|_| ())).collect();
@@ -79,7 +79,7 @@ fn maintenance_tells_of_damage_once_and_goes_on_with_other_segments() {
     assert!(cuts[index].generation == cut.generation && cuts[1 - index].length < 1 << 20, "{cuts:?}");
     assert_eq!(engine.expired_keys(0, u64::MAX, 100).unwrap(), (Vec::new(), 0));
     assert!(engine.take_damage().is_some() && engine.take_damage().is_none());
-    // Whatever was in the way may be gone, as a damaged value is with its key.
+    // The cause may go away, for example when the key of a corrupt value is deleted.
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();
     (400..600).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
     while engine.maintain(&|_| ()).unwrap() {}
@@ -87,7 +87,7 @@ fn maintenance_tells_of_damage_once_and_goes_on_with_other_segments() {
 }
 
 #[test]
-fn a_damaged_segment_that_does_not_grow_is_tried_again_every_five_minutes() {
+fn idle_corrupt_segment_retries_every_five_minutes() {
     let (environment, disk, clock) = environment(1, 64 << 20);
     let options = EngineOptions { segments: 1, ..options() };
     let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
@@ -102,7 +102,7 @@ fn a_damaged_segment_that_does_not_grow_is_tried_again_every_five_minutes() {
     };
     assert_eq!([0, 299_999, 1, 299_999].map(&failures_after), [1, 0, 1, 0]);
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();
-    assert_eq!((failures_after(0), engine.segment_cuts()[0]), (0, cut), "it is still left out");
+    assert_eq!((failures_after(0), engine.segment_cuts()[0]), (0, cut), "the segment is still skipped");
     assert_eq!(failures_after(1), 0);
     assert!(engine.segment_cuts()[0].generation > cut.generation);
 }

@@ -1,4 +1,4 @@
-//! Syncs that fail and say that the disk is full: final like any other, as the next one may say that all is well.
+//! A sync that fails with a full disk is fatal like any other failed sync, because a retry may falsely report success.
 
 use super::{context, options};
 use crate::catalog::Catalog;
@@ -11,7 +11,7 @@ use crate::log::FrameKind;
 use crate::position::Instance;
 use std::path::Path;
 
-/// Everything that syncs something, once at least.
+/// Runs every operation that syncs at least once.
 fn work(environment: &Environment) -> Result<(), Fault> {
     let root = Path::new("/data");
     let (engine, opened) = Engine::open(environment.clone(), root, options())?;
@@ -43,7 +43,7 @@ fn work(environment: &Environment) -> Result<(), Fault> {
 }
 
 #[test]
-fn a_sync_that_says_that_the_disk_is_full_is_final() {
+fn disk_full_during_sync_is_fatal() {
     let failed = (0..)
         .take_while(|syncs| {
             let (environment, disk, _) = environment(*syncs, 4 << 20);

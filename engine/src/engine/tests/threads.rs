@@ -8,7 +8,7 @@ use crate::position::Instance;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Set when it goes, also when that is as a test fails.
+/// Sets the flag when dropped, including during a panic.
 struct Done<'a>(&'a AtomicBool);
 
 impl Drop for Done<'_> {
@@ -32,7 +32,7 @@ pub(super) fn meanwhile(commands: impl FnOnce(), work: impl Fn() + Send + Sync) 
 }
 
 #[test]
-fn a_flush_and_a_compaction_never_wait_for_each_other() {
+fn flush_and_compaction_do_not_deadlock() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let commands = || {
@@ -51,7 +51,7 @@ fn a_flush_and_a_compaction_never_wait_for_each_other() {
 }
 
 #[test]
-fn letting_go_of_a_pin_takes_nothing_from_another_one() {
+fn dropping_one_pin_preserves_another() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
@@ -67,9 +67,9 @@ fn letting_go_of_a_pin_takes_nothing_from_another_one() {
     meanwhile(commands, || drop(engine.pin(Instance::ZERO, 1_000)));
 }
 
-/// Whoever talks to clients asks for it, and must be able to tell them of a disk that does not answer.
+/// Client-facing threads call `value_len` and must stay responsive to report a stalled disk.
 #[test]
-fn the_length_of_a_value_does_not_wait_for_ever_for_its_segment() {
+fn value_len_times_out_on_locked_segment() {
     let (environment, ..) = crate::env::sim::environment(1, 16 << 20);
     let (engine, _) = Engine::open(environment, std::path::Path::new("/data"), options()).unwrap();
     put(&engine, 1, "key", "value");

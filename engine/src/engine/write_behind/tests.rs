@@ -1,4 +1,4 @@
-//! What is written behind, and when.
+//! Tests of what write-behind writes, and when.
 
 use super::{BURST_LOOK, Behind, POPULATE_STEP, Unwritten, WriteBehind};
 use crate::engine::backlog::{BURST, CALM};
@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const KEYS: u64 = 300;
-/// What the one segment may keep.
+/// Dirty bytes allowed for the single segment.
 const ALLOWANCE: u64 = 2 * POPULATE_STEP;
 const DONE: Behind = Behind { again_in: None, disk_is: DiskIs::Free };
 const PUT_OFF: Behind = Behind { again_in: Some(BURST_LOOK), disk_is: DiskIs::Busy };
 const REST: Duration = Duration::from_secs(100);
 
-/// One segment that keeps more than it may, and of which nothing is overdue.
+/// An engine with one segment that is above its allowance but not overdue.
 struct Filled {
     engine: Arc<Engine>,
     behind: WriteBehind,
@@ -41,7 +41,7 @@ impl Filled {
         filled
     }
 
-    /// All keys, with values of another length than they have.
+    /// Rewrites all keys with values of a different length, so that the records are appended.
     fn append(&mut self) {
         let value = vec![1; 1000 - 8 * (self.rounds % 2) as usize];
         (1..=KEYS).for_each(|key| put(&self.engine, self.rounds * KEYS + key, &format!("k{key}"), value.clone()));
@@ -67,7 +67,7 @@ impl Filled {
         (0..100).for_each(|_| self.engine.log_files.note_write_len(1 << 20));
     }
 
-    /// Nothing is written until this has happened, and then all but the allowance.
+    /// Asserts that nothing is written before `end` runs, and all but the allowance afterwards.
     fn is_put_off_until(&mut self, end: impl FnOnce(&Filled)) {
         let before = self.kept();
         assert_eq!((self.go_on(), self.kept()), (PUT_OFF, before));
@@ -78,7 +78,7 @@ impl Filled {
 }
 
 #[test]
-fn all_but_the_allowance_is_given_to_the_disk_and_only_that_is_overwritten() {
+fn only_dirty_records_are_overwritten_in_place() {
     let mut filled = Filled::new();
     assert_eq!(filled.go_on(), DONE);
     assert!((1..ALLOWANCE).contains(&filled.kept()));
@@ -86,14 +86,14 @@ fn all_but_the_allowance_is_given_to_the_disk_and_only_that_is_overwritten() {
     let length = || engine.segment_cuts()[0].length;
     let before = length();
     put(engine, KEYS + 1, &format!("k{KEYS}"), vec![2; 1000]);
-    assert_eq!(length(), before, "the last one is in memory alone");
+    assert_eq!(length(), before, "the last record is dirty, so it is overwritten in place");
     put(engine, KEYS + 2, "k1", vec![3; 1000]);
-    assert!(length() > before, "the first one is with the disk");
+    assert!(length() > before, "the first record was written back, so its update is appended");
     assert_eq!([get(engine, &format!("k{KEYS}")), get(engine, "k1")], [Some(vec![2; 1000]), Some(vec![3; 1000])]);
 }
 
 #[test]
-fn nothing_is_written_in_the_logs_turn() {
+fn writeback_pauses_for_wal() {
     let mut filled = Filled::new();
     let before = filled.kept();
     filled.rest();
@@ -104,7 +104,7 @@ fn nothing_is_written_in_the_logs_turn() {
 }
 
 #[test]
-fn leftovers_go_when_they_are_taken_on_and_not_in_the_logs_turn() {
+fn obsolete_file_removal_is_optional_and_throttled() {
     let mut filled = Filled::new();
     assert_eq!(filled.go_on(), DONE);
     filled.behind.take_on_leftovers();
@@ -116,7 +116,7 @@ fn leftovers_go_when_they_are_taken_on_and_not_in_the_logs_turn() {
 }
 
 #[test]
-fn leftovers_go_in_a_burst_too() {
+fn obsolete_files_are_removed_during_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
     filled.behind.take_on_leftovers();
@@ -124,7 +124,7 @@ fn leftovers_go_in_a_burst_too() {
 }
 
 #[test]
-fn the_disk_is_shared_for_as_long_as_commands_gather_behind_log_writes() {
+fn disk_is_shared_during_group_commit() {
     let mut filled = Filled::new();
     (0..100).for_each(|_| filled.engine.log_files.note_write_len(20_000));
     assert_eq!(filled.go_on().disk_is, DiskIs::Shared);
@@ -133,7 +133,7 @@ fn the_disk_is_shared_for_as_long_as_commands_gather_behind_log_writes() {
 }
 
 #[test]
-fn no_rest_is_saved_up_while_there_is_nothing_to_write() {
+fn idle_polling_accumulates_no_pause() {
     let mut filled = Filled::new();
     assert_eq!(filled.go_on(), DONE);
     filled.behind.pace.write(|| filled.clock.advance(10));
@@ -143,7 +143,7 @@ fn no_rest_is_saved_up_while_there_is_nothing_to_write() {
 }
 
 #[test]
-fn the_backlog_is_bounded_though_it_is_always_the_logs_turn() {
+fn backlog_is_bounded_during_endless_pause() {
     for is_burst in [false, true] {
         let mut filled = Filled::new();
         filled.rest();
@@ -153,7 +153,7 @@ fn the_backlog_is_bounded_though_it_is_always_the_logs_turn() {
         for round in 0..20 {
             filled.append();
             filled.go_on();
-            // Half an allowance and the segment come on top.
+            // The slack adds half an allowance and one segment.
             let most = (if is_burst && round < 4 { BURST } else { 1 } + 3) * ALLOWANCE;
             assert!(filled.kept() < most, "{} bytes in round {round}; a burst: {is_burst}", filled.kept());
         }
@@ -169,7 +169,7 @@ fn much_overdue() -> Engine {
 }
 
 #[test]
-fn leftovers_go_while_much_is_overdue_too() {
+fn obsolete_files_are_removed_while_overdue() {
     let engine = much_overdue();
     let mut behind = WriteBehind::new(&engine);
     behind.take_on_leftovers();
@@ -178,7 +178,7 @@ fn leftovers_go_while_much_is_overdue_too() {
 }
 
 #[test]
-fn who_calls_has_turns_while_much_is_overdue_and_hears_of_that() {
+fn overdue_writeback_yields_and_reports_lag() {
     let engine = much_overdue();
     let mut behind = WriteBehind::new(&engine);
     let turns = [(); 8].map(|()| behind.go_on(&engine).unwrap());
@@ -187,7 +187,7 @@ fn who_calls_has_turns_while_much_is_overdue_and_hears_of_that() {
 }
 
 #[test]
-fn a_stop_does_not_wait_for_what_is_overdue() {
+fn shutdown_skips_overdue_writeback() {
     let mut filled = Filled::new();
     filled.append();
     let (before, mut pace) = (filled.kept(), Pace::beside_the_log(&filled.engine, false));
@@ -196,7 +196,7 @@ fn a_stop_does_not_wait_for_what_is_overdue() {
 }
 
 #[test]
-fn a_checkpoint_does_not_write_back_again_what_was_written_behind() {
+fn checkpoint_skips_data_already_on_disk() {
     let mut filled = Filled::new();
     (0..5).for_each(|_| filled.append());
     assert_eq!(filled.go_on(), DONE);
@@ -210,19 +210,19 @@ fn a_checkpoint_does_not_write_back_again_what_was_written_behind() {
 }
 
 #[test]
-fn a_checkpoint_writes_what_is_overdue_in_its_rests() {
+fn checkpoint_writes_overdue_data_in_pauses() {
     let mut filled = Filled::new();
     filled.append();
     let mut pace = Pace::beside_the_log(&filled.engine, false);
     pace.write(|| filled.clock.advance(2));
-    // Or it would be compacted.
+    // Prevents compaction of the segment.
     filled.engine.set_catching_up(true);
     filled.engine.leave_the_disk(&mut pace).unwrap();
     assert!(filled.kept() < ALLOWANCE);
 }
 
 #[test]
-fn a_checkpoint_writes_what_is_overdue_while_it_removes_files() {
+fn checkpoint_writes_overdue_data_during_cleanup() {
     let mut filled = Filled::new();
     let engine = Arc::clone(&filled.engine);
     let cut = |number| engine.cut(Instance::new(KEYS + number).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
@@ -234,21 +234,21 @@ fn a_checkpoint_writes_what_is_overdue_while_it_removes_files() {
 }
 
 #[test]
-fn a_burst_of_long_log_writes_is_made_up_for_when_it_is_over() {
+fn writeback_resumes_after_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
     filled.is_put_off_until(|filled| filled.clock.advance(CALM.as_millis() as u64));
 }
 
 #[test]
-fn a_replay_is_no_burst() {
+fn replay_is_not_a_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
     filled.is_put_off_until(|filled| filled.engine.expect_lasting_load());
 }
 
 #[test]
-fn a_state_that_is_handed_over_is_written_afterwards() {
+fn writeback_is_deferred_during_handoff() {
     let mut filled = Filled::new();
     filled.engine.set_adopting(true);
     (0..5).for_each(|_| filled.append());
@@ -256,14 +256,14 @@ fn a_state_that_is_handed_over_is_written_afterwards() {
 }
 
 #[test]
-fn more_may_wait_while_a_cut_is_pinned() {
+fn lasting_pin_defers_writeback() {
     let mut filled = Filled::new();
     let pin = filled.engine.pin_lasting(Instance::new(KEYS).unwrap(), 0);
     filled.is_put_off_until(|_| drop(pin));
 }
 
 #[test]
-fn a_failure_is_final_also_where_it_says_that_the_disk_is_full() {
+fn writeback_failure_is_fatal_even_for_enospc() {
     for is_overdue in [false, true] {
         let mut filled = Filled::new();
         if is_overdue {

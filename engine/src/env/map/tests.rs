@@ -1,4 +1,4 @@
-//! Maps of real files.
+//! Mappings of real files.
 
 use super::Appender;
 use crate::env::{Disk, Open, RealDisk};
@@ -14,7 +14,7 @@ fn append(appender: &mut Appender, bytes: &[u8]) -> u64 {
 }
 
 #[test]
-fn readers_see_what_was_shown_and_nothing_else() {
+fn readers_see_only_published_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 30);
     let reader = appender.reader();
@@ -27,7 +27,7 @@ fn readers_see_what_was_shown_and_nothing_else() {
 }
 
 #[test]
-fn what_a_reader_may_see_is_not_overwritten() {
+fn published_bytes_are_not_overwritten() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 30);
     append(&mut appender, b"old");
@@ -36,7 +36,7 @@ fn what_a_reader_may_see_is_not_overwritten() {
     append(&mut appender, b"tail");
     drop(reader);
     assert!(!appender.overwrite(0, 3, |_| unreachable!("it is not written")));
-    assert!(appender.overwrite(3, 4, |room| room.copy_from_slice(b"TAIL")), "this was not shown");
+    assert!(appender.overwrite(3, 4, |room| room.copy_from_slice(b"TAIL")), "these bytes were not published");
     assert_eq!((other.get(0, 3), other.get(0, 7)), (Some(&b"new"[..]), None));
     drop(other);
     assert!(appender.overwrite(0, 3, |room| room.copy_from_slice(b"NEW")));
@@ -44,7 +44,7 @@ fn what_a_reader_may_see_is_not_overwritten() {
 }
 
 #[test]
-fn what_is_forgotten_is_read_and_written_as_before() {
+fn forgotten_pages_stay_readable_and_writable() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 30);
     let bytes: Vec<u8> = (0..100_000_u32).map(|number| (number * 31) as u8).collect();
@@ -59,8 +59,8 @@ fn what_is_forgotten_is_read_and_written_as_before() {
 }
 
 #[test]
-#[should_panic(expected = "what is overwritten was appended")]
-fn what_was_not_appended_is_not_overwritten() {
+#[should_panic(expected = "overwrite past the tail")]
+fn overwrite_past_tail_panics() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 30);
     append(&mut appender, b"four");
@@ -68,7 +68,7 @@ fn what_was_not_appended_is_not_overwritten() {
 }
 
 #[test]
-fn a_full_map_refuses_and_stays_as_it_was() {
+fn full_map_rejects_reserve() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 16);
     appender.reserve(1 << 16).unwrap();
@@ -77,13 +77,13 @@ fn a_full_map_refuses_and_stays_as_it_was() {
 }
 
 #[test]
-fn pages_of_another_file_stand_for_the_first_ones_until_its_own_come_back() {
+fn overlay_replaces_pages_until_restored() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 30);
     let lent: Vec<u8> = (0..20_000_u32).map(|number| (number * 31) as u8).collect();
     std::fs::write(folder.path().join("other"), &lent).unwrap();
     let other = RealDisk.open(&folder.path().join("other"), Open::Read).unwrap();
-    // What is not lent is in the file itself: here, zeros that were appended.
+    // Bytes outside the overlay come from the file itself: here, appended zeros.
     append(&mut appender, &[0; 20_000]);
     appender.lay(other.as_ref(), 16_384).unwrap();
     append(&mut appender, &[7; 90_000]);

@@ -1,8 +1,8 @@
-//! The simulated disk's own cache: what is written back stays there until anything is made durable.
+//! The simulated disk's write cache: data written back stays there until the next durable write or sync.
 
 use super::SimDisk;
 
-/// Bytes, counted and no more: a power cut goes by what was synced.
+/// Byte counters only; what survives a power cut depends solely on syncs.
 #[derive(Default)]
 pub(super) struct Cache {
     written_back: u64,
@@ -23,12 +23,12 @@ impl Cache {
 }
 
 impl SimDisk {
-    /// Bytes that it was asked to write back so far, ahead of syncs.
+    /// Returns the total bytes submitted for writeback ahead of syncs.
     pub fn written_back(&self) -> u64 {
         self.world.lock().cache.written_back
     }
 
-    /// The most of these that a durable write would have had to wait for.
+    /// Returns the peak number of cached bytes that a durable write would have had to wait for.
     pub fn most_unflushed(&self) -> u64 {
         self.world.lock().cache.most_unflushed
     }

@@ -1,4 +1,4 @@
-//! The simulated clock: it stands still until somebody moves it on.
+//! The simulated clock, which advances only when told to.
 
 use crate::env::Clock;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// Moves the clock on.
+    /// Advances the clock by `ms` milliseconds.
     pub fn advance(&self, ms: u64) {
         self.now_ms.fetch_add(ms, Ordering::Relaxed);
     }

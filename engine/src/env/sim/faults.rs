@@ -1,17 +1,17 @@
-//! What goes wrong on a simulated disk.
+//! Fault injection for the simulated disk.
 
 /// Which faults the disk injects.
 #[derive(Debug, Clone, Copy)]
 pub struct Faults {
-    /// Bytes of all files together; growing past it is a full disk.
+    /// Disk capacity in bytes; growing past it fails with a full disk.
     pub capacity: u64,
-    /// Syncs and durable writes until one fails, if any does.
+    /// Number of syncs and durable writes that succeed before they start to fail.
     pub syncs_until_failure: Option<u64>,
-    /// Syncs, durable writes left out, until they fail and say that the disk is full, if they do.
+    /// Number of syncs (excluding durable writes) that succeed before they report a full disk.
     pub syncs_until_full: Option<u64>,
-    /// Operations that change something until the power is cut in the middle of one, if it is.
+    /// Number of mutating operations that succeed before a power cut interrupts one.
     pub changes_until_power_cut: Option<u64>,
-    /// Reads until a single one gives zeros, if any does.
+    /// Number of reads that succeed before a single read returns zeros.
     pub reads_until_zeros: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Files of the simulated disk: the live image that is read and written, and the durable one that syncs make.
+//! Files of the simulated disk. Reads and writes use the live image; syncs update the durable image.
 
 use super::{FileId, SimDisk, World};
 use crate::env::DiskFile;
@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A handle to a file; of no use after a power cut or a kill.
+/// A file handle. A power cut or kill invalidates it.
 pub(super) struct SimFile {
     pub(super) disk: SimDisk,
     pub(super) id: FileId,
@@ -48,7 +48,7 @@ impl DiskFile for SimFile {
             world.activity.update(bytes);
             world.grow(self.id, offset + bytes.len() as u64)?;
             let outcome = if self.durable { world.write_durably() } else { world.change() };
-            // A write during which the power goes is torn: the live image has it, the durable one not.
+            // A power cut during a write tears it: only the live image gets the data.
             let content = world.file(self.id)?;
             content.memory.write(offset as usize, bytes);
             let (start, end) = (offset as usize, offset as usize + bytes.len());
@@ -72,7 +72,7 @@ impl DiskFile for SimFile {
             world.activity.update(&self.id.to_le_bytes());
             world.sync()?;
             let content = world.file(self.id)?;
-            // In place: tests sync often, and new memory is slow to come by.
+            // Update in place: tests sync often, and allocation is slow.
             let before = if content.forgotten.is_empty() { Vec::new() } else { content.durable.clone() };
             content.durable.resize(content.len as usize, 0);
             content.memory.read(0, &mut content.durable);
@@ -86,7 +86,7 @@ impl DiskFile for SimFile {
     }
 
     fn write_back(&self, _offset: u64, len: u64) -> io::Result<()> {
-        // It makes nothing durable, and fails where the next sync would.
+        // Writeback makes nothing durable, and fails if the next sync would.
         self.with(|world| match world.faults.syncs_until_full {
             Some(0) => Err(io::Error::from(io::ErrorKind::StorageFull)),
             _ => {

@@ -1,4 +1,4 @@
-//! A disk that lies: it says that something is durable, and a power cut shows that it is not.
+//! Lost synced writes: the disk acknowledges a sync, but the data does not survive a power cut.
 
 use super::{Content, FileId, Node, SimDisk, World};
 use crate::env::map::SharedMemory;
@@ -6,14 +6,14 @@ use rand::RngExt;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What was durable at some time, and all that is after a lie.
+/// A snapshot of the durable state. Only this much is sure to survive when later syncs are lost.
 pub struct Remembered {
     files: BTreeMap<FileId, Vec<u8>>,
     names: BTreeMap<PathBuf, Node>,
 }
 
 impl SimDisk {
-    /// What is durable now.
+    /// Takes a snapshot of the durable state.
     pub fn remember(&self) -> Remembered {
         let world = self.world.lock();
         let named = |id: &FileId| world.durable_names.values().any(|node| *node == Node::File(*id));
@@ -22,8 +22,8 @@ impl SimDisk {
         Remembered { files, names: world.durable_names.clone() }
     }
 
-    /// Cuts the power, and nothing was durable since `then`: either all of that is gone, as if a machine were put back to a snapshot, or what was written
-    /// since survives in part, as after [`SimDisk::power_cut`].
+    /// Cuts the power and loses every sync since `then`. At random, either the disk reverts entirely, like a machine
+    /// restored from a snapshot, or later writes survive in part, as in [`SimDisk::power_cut`].
     pub fn power_cut_since(&self, then: Remembered) {
         let mut world = self.world.lock();
         let is_in_part = world.random.random_bool(0.5);

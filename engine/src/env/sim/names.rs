@@ -1,4 +1,4 @@
-//! Names of the simulated disk, and changes of them that are not durable yet.
+//! Directory entries of the simulated disk, and changes to them that are not yet durable.
 
 use super::FileId;
 use std::collections::BTreeMap;
@@ -16,16 +16,16 @@ impl Node {
     }
 }
 
-/// An operation on a folder's names that no sync has made durable yet.
+/// A directory operation that has not been synced yet.
 pub(super) enum NameChange {
     Set(PathBuf, Node),
     Remove(PathBuf),
-    /// What is in a folder moves with it.
+    /// Renaming a directory moves its contents too.
     Rename(PathBuf, PathBuf),
 }
 
 impl NameChange {
-    /// The folder whose sync makes it durable.
+    /// Returns the directory whose sync makes this change durable.
     pub(super) fn folder(&self) -> PathBuf {
         let (NameChange::Set(path, _) | NameChange::Remove(path) | NameChange::Rename(_, path)) = self;
         path.parent().unwrap_or(Path::new("/")).to_path_buf()

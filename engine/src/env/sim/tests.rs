@@ -1,11 +1,11 @@
-//! What a power cut leaves, and what faults do.
+//! Power cuts and fault injection on the simulated disk.
 
 use super::{Faults, environment};
 use crate::env::{Disk, Open};
 use std::path::Path;
 
 #[test]
-fn a_power_cut_keeps_what_was_synced_and_some_of_the_rest() {
+fn power_cut_keeps_synced_and_some_unsynced_data() {
     let (mut lost, mut kept) = (0, 0);
     for seed in 0..50 {
         let (_, disk, _) = environment(seed, 1 << 20);
@@ -30,7 +30,7 @@ fn a_power_cut_keeps_what_was_synced_and_some_of_the_rest() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_says_so() {
+fn full_disk_reports_disk_full() {
     let (_, disk, _) = environment(1, 1 << 20);
     disk.create_folder(Path::new("/d")).unwrap();
     let file = disk.open(Path::new("/d/f"), Open::CreateNew).unwrap();
@@ -41,7 +41,7 @@ fn a_full_disk_refuses_and_says_so() {
 }
 
 #[test]
-fn an_injected_power_cut_stops_everything_until_power_is_back() {
+fn injected_power_cut_fails_all_operations() {
     let (_, disk, _) = environment(1, 1 << 20);
     disk.create_folder(Path::new("/d")).unwrap();
     disk.set_faults(Faults { changes_until_power_cut: Some(1), ..Faults::default() });
@@ -53,7 +53,7 @@ fn an_injected_power_cut_stops_everything_until_power_is_back() {
 }
 
 #[test]
-fn a_disk_that_lied_has_lost_what_was_synced() {
+fn lying_disk_loses_synced_writes() {
     let (mut old, mut new) = (0, 0);
     for seed in 0..50 {
         let (_, disk, _) = environment(seed, 1 << 20);

@@ -1,4 +1,4 @@
-//! Random histories of commands: evaluate and the model come to the same replies and the same state.
+//! Checks that `evaluate` and the model produce the same replies and state for random command histories.
 
 use crate::command::{Access, Command, Footprint, Pattern, Range, RangeQuery, Reply};
 use crate::evaluate::{Context, Effect, Outcome};
@@ -14,7 +14,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4 * ProptestConfig::default().cases))]
 
     #[test]
-    fn replies_and_state_are_the_models(steps in history(1..=60)) {
+    fn replies_and_state_match_model(steps in history(1..=60)) {
         let (mut state, mut model) = (MapState::new(), Model::new());
         for Step { command, context } in &steps {
             check_outcome(command, &state, *context);
@@ -25,9 +25,9 @@ proptest! {
         }
     }
 
-    /// A blind command does the same to any state.
+    /// A blind command has the same reply and effects in every state.
     #[test]
-    fn blind_commands_depend_on_no_state(steps in history(1..=40), command in strategies::command()) {
+    fn blind_commands_are_state_independent(steps in history(1..=40), command in strategies::command()) {
         let (state, context) = after(&steps);
         if command.is_blind() {
             let (here, there) = (state.evaluate(&command, context), MapState::new().evaluate(&command, context));
@@ -37,7 +37,7 @@ proptest! {
     }
 
     #[test]
-    fn a_range_read_in_pieces_is_the_range(
+    fn paginated_range_read_equals_full_read(
         steps in history(1..=40),
         range in strategies::range(),
         pattern in proptest::option::of(strategies::pattern()),
@@ -62,9 +62,9 @@ proptest! {
         prop_assert_eq!(pieces, whole);
     }
 
-    /// Other commands run between the steps of a scan, and steps of it in transactions that write before them.
+    /// Other commands run between scan steps, or before a step in the same transaction.
     #[test]
-    fn a_scan_returns_every_key_that_is_there_all_the_while(
+    fn scan_returns_keys_present_throughout(
         before in history(20..=40),
         during in proptest::collection::vec(strategies::command(), 30),
         in_transactions in proptest::bool::ANY,
@@ -86,7 +86,7 @@ proptest! {
                 };
                 match state.execute(&Command::Transaction(transaction), context) {
                     Reply::Transaction(mut replies) => replies.pop().unwrap(),
-                    // The transaction names a key that is too long.
+                    // The transaction contains a key that is too long.
                     _ => state.execute(scan, context),
                 }
             } else {
@@ -99,20 +99,20 @@ proptest! {
             reply
         });
         let scanned: BTreeSet<Bytes> = scanned.into_iter().collect();
-        prop_assert!(present.is_subset(&scanned), "{present:?} were there all the while, the scan saw {scanned:?}");
-        prop_assert!(scanned.is_subset(&ever), "{scanned:?} were seen of {ever:?}");
+        prop_assert!(present.is_subset(&scanned), "{present:?} existed throughout, but the scan saw {scanned:?}");
+        prop_assert!(scanned.is_subset(&ever), "the scan saw {scanned:?}, but only {ever:?} ever existed");
     }
 
     #[test]
-    fn patterns_match_as_in_the_model(pattern in strategies::pattern(), key in strategies::key()) {
+    fn patterns_match_model(pattern in strategies::pattern(), key in strategies::key()) {
         prop_assert_eq!(pattern.matches(&key), model::matches(&pattern, &key));
         prop_assert!(!pattern.matches(&key) || key.starts_with(&pattern.literal_prefix()));
     }
 }
 
-/// Random patterns seldom have a class with an escape and a range in it: here is every short one.
+/// Random patterns rarely combine an escape and a range in one class, so this test enumerates all short classes.
 #[test]
-fn every_short_class_matches_as_in_the_model() {
+fn all_short_classes_match_model() {
     let mut texts = vec![b"[".to_vec()];
     for _ in 0..5 {
         texts = texts.iter().flat_map(|text| b"\\]^-ac".map(|byte| [text.as_slice(), &[byte]].concat())).collect();
@@ -125,7 +125,7 @@ fn every_short_class_matches_as_in_the_model() {
     }
 }
 
-/// What holds of every outcome, whatever the command means.
+/// Checks the invariants that hold for the outcome of every command.
 fn check_outcome(command: &Command, state: &MapState, context: Context) {
     let Outcome { reply, effects } = state.evaluate(command, context);
     let mut written = BTreeSet::new();
@@ -157,7 +157,7 @@ fn check_outcome(command: &Command, state: &MapState, context: Context) {
     }
 }
 
-/// The state after the steps, and the context of the last.
+/// Returns the state after `steps`, and the last step's context.
 fn after(steps: &[Step]) -> (MapState, Context) {
     let mut state = MapState::new();
     for Step { command, context } in steps {
@@ -166,7 +166,7 @@ fn after(steps: &[Step]) -> (MapState, Context) {
     (state, steps.last().unwrap().context)
 }
 
-/// The keys that reads see.
+/// Returns the visible keys.
 fn keys(state: &MapState, context: Context) -> BTreeSet<Bytes> {
     let query = RangeQuery::new(Range::all(), u32::MAX);
     match state.evaluate(&Command::ReadRange(query), context).reply {

@@ -1,4 +1,4 @@
-//! Expiry: which times are taken, which writes keep it, and that what has expired is hidden until it is swept.
+//! Tests of expiry: which times are valid, which writes preserve it, and how expired keys are hidden until swept.
 
 use super::{Session, put, read};
 use crate::command::{Command, Condition, Expiry, ExpiryRule, Put, PutMode, Reply, TimeToLive, Unmet};
@@ -11,9 +11,9 @@ fn set_expiry(expiry: Expiry, rule: ExpiryRule) -> Command {
     Command::SetExpiry { key: "k".into(), expiry, rule }
 }
 
-/// EXPIRE with NX, XX, GT, LT: what each does to a key without an expiry and to one that expires at 1,100.
+/// Applies `EXPIRE` with `NX`, `XX`, `GT` and `LT` to a key without an expiry and to one that expires at 1,100 ms.
 #[test]
-fn expiry_rules_are_those_of_redis() {
+fn expiry_rules_match_redis() {
     let cases = [
         (ExpiryRule::Always, Expiry::Never, 1_050, true),
         (ExpiryRule::IfNone, Expiry::Never, 1_050, true),
@@ -42,7 +42,7 @@ fn expiry_rules_are_those_of_redis() {
 }
 
 #[test]
-fn an_expiry_that_has_passed_deletes() {
+fn past_expiry_deletes_key() {
     for expiry in [Expiry::AtMs(NOW_MS), Expiry::AtMs(1), Expiry::AtMs(-1), Expiry::InMs(0), Expiry::InMs(i64::MIN)] {
         let mut session = Session::with("k", "v");
         assert_eq!(session.run(set_expiry(expiry, ExpiryRule::Always)), Reply::Integer(1), "{expiry:?}");
@@ -55,7 +55,7 @@ fn an_expiry_that_has_passed_deletes() {
 }
 
 #[test]
-fn an_expiry_past_all_times_is_refused() {
+fn overflowing_expiry_is_rejected() {
     let mut session = Session::with("k", "v");
     let refused = Reply::Failed(CommandError::InvalidExpiry);
     assert_eq!(session.run(set_expiry(Expiry::InMs(i64::MAX), ExpiryRule::Always)), refused);
@@ -64,7 +64,7 @@ fn an_expiry_past_all_times_is_refused() {
 }
 
 #[test]
-fn removing_an_expiry_says_whether_there_was_one() {
+fn removing_expiry_reports_whether_one_existed() {
     let mut session = Session::with("k", "v");
     assert_eq!(session.run(set_expiry(Expiry::Never, ExpiryRule::Always)), Reply::Integer(0));
     session.run(set_expiry(Expiry::InMs(50), ExpiryRule::Always));
@@ -73,7 +73,7 @@ fn removing_an_expiry_says_whether_there_was_one() {
 }
 
 #[test]
-fn changes_of_a_value_keep_its_expiry_and_a_new_value_does_not() {
+fn updates_keep_expiry_and_overwrites_clear_it() {
     let key = || Bytes::from_static(b"k");
     let keeping = [
         Command::Increment { key: key(), by: 1 },
@@ -100,7 +100,7 @@ fn changes_of_a_value_keep_its_expiry_and_a_new_value_does_not() {
 }
 
 #[test]
-fn an_expired_key_is_hidden_and_counted_until_it_is_swept() {
+fn expired_key_is_hidden_but_counted_until_swept() {
     let mut session = Session::new();
     session.run(put("k", "v", Expiry::InMs(50)));
     session.context.now_ms = 1_049;
@@ -116,27 +116,27 @@ fn an_expired_key_is_hidden_and_counted_until_it_is_swept() {
     assert_eq!(session.run(set_expiry(Expiry::Never, ExpiryRule::Always)), Reply::Integer(0));
     let everything = RangeQuery::new(crate::command::Range::all(), 10);
     assert_eq!(session.run(Command::CountRange(everything)), Reply::Integer(0));
-    assert_eq!(session.run(Command::Count), Reply::Integer(1), "a count does not look at every key");
+    assert_eq!(session.run(Command::Count), Reply::Integer(1), "a count includes unswept expired keys");
     assert_eq!(session.run(sweep()), Reply::Integer(1));
     assert_eq!(session.run(Command::Count), Reply::Integer(0));
 }
 
 #[test]
-fn an_expired_key_is_no_obstacle() {
+fn writes_treat_expired_key_as_absent() {
     let mut session = Session::new();
     session.run(put("k", "10", Expiry::InMs(50)));
     session.context.now_ms = 2_000;
     assert_eq!(session.run(Command::Increment { key: "k".into(), by: 1 }), Reply::Integer(1));
-    assert_eq!(session.expires_at_ms("k"), Some(0), "the old expiry went with the old value");
+    assert_eq!(session.expires_at_ms("k"), Some(0), "the expired version's expiry must not carry over");
 
     session.run(put("gone", "v", Expiry::InMs(1)));
     session.context.now_ms = 3_000;
     assert!(matches!(session.run(Command::Put(Put::new(PutMode::Create, "gone", "v"))), Reply::Written(_)));
 }
 
-/// What SET's NX, XX and GET are made of.
+/// Covers the building blocks of `SET` with `NX`, `XX` and `GET`.
 #[test]
-fn unmet_puts_are_answered_as_they_ask() {
+fn unmet_put_replies_as_configured() {
     let base = |mode| Put::new(mode, "k", "new");
     let run = |session: &mut Session, put: Put| session.run(Command::Put(put));
     let mut session = Session::with("k", "old");

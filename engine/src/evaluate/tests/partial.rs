@@ -1,10 +1,10 @@
-//! Parts of values, and values that are numbers.
+//! Tests of partial reads and writes, and of integer values.
 
 use super::Session;
 use crate::command::{Command, CommandError, Reply};
 
 #[test]
-fn a_part_counts_from_either_end_and_is_cut_off_at_both() {
+fn partial_read_clamps_and_accepts_negative_positions() {
     // From Redis: GETRANGE of "Hello World" and of a missing key.
     let cases = [
         (0, 4, "Hello"),
@@ -30,28 +30,28 @@ fn a_part_counts_from_either_end_and_is_cut_off_at_both() {
 }
 
 #[test]
-fn writing_a_part_pads_with_zeros() {
+fn partial_write_pads_with_zeros() {
     let write = |offset, bytes: &'static str| Command::WritePart { key: "k".into(), offset, bytes: bytes.into() };
     let mut session = Session::new();
     assert_eq!(session.run(write(3, "")), Reply::Integer(0));
-    assert_eq!(session.value("k"), None, "nothing written makes no key");
+    assert_eq!(session.value("k"), None, "an empty write does not create the key");
     assert_eq!(session.run(write(3, "ab")), Reply::Integer(5));
     assert_eq!(session.value("k"), Some(&b"\0\0\0ab"[..]));
     assert_eq!(session.run(write(1, "xy")), Reply::Integer(5));
     assert_eq!(session.value("k"), Some(&b"\0xyab"[..]));
     assert_eq!(session.run(write(1_000, "")), Reply::Integer(5));
-    assert_eq!(session.run(write(63, "z")), Reply::Integer(64), "as long as allowed");
+    assert_eq!(session.run(write(63, "z")), Reply::Integer(64), "exactly the maximum length");
     let too_long = |len| Reply::Failed(CommandError::ValueTooLong { len, max: 64 });
     assert_eq!(session.run(write(63, "zz")), too_long(65));
     assert_eq!(session.run(write(u64::MAX, "z")), too_long(u64::MAX));
 }
 
 #[test]
-fn appending_makes_the_key_and_ends_at_the_limit() {
+fn append_creates_key_and_respects_length_limit() {
     let append = |bytes: &'static str| Command::Append { key: "k".into(), bytes: bytes.into() };
     let mut session = Session::new();
     assert_eq!(session.run(append("")), Reply::Integer(0));
-    assert_eq!(session.value("k"), Some(&b""[..]), "as in Redis, even of nothing");
+    assert_eq!(session.value("k"), Some(&b""[..]), "as in Redis, an empty append creates the key");
     assert_eq!(session.run(append("0123456789012345678901234567890123456789")), Reply::Integer(40));
     let refused = session.run(append("0123456789012345678901234"));
     assert_eq!(refused, Reply::Failed(CommandError::ValueTooLong { len: 65, max: 64 }));
@@ -59,7 +59,7 @@ fn appending_makes_the_key_and_ends_at_the_limit() {
 }
 
 #[test]
-fn only_what_redis_writes_as_a_number_is_one() {
+fn increment_accepts_only_canonical_integers() {
     let increment = |by| Command::Increment { key: "k".into(), by };
     for (value, sum) in [("0", 1), ("-1", 0), ("41", 42), ("9223372036854775806", i64::MAX)] {
         assert_eq!(Session::with("k", value).run(increment(1)), Reply::Integer(sum), "{value}");
@@ -76,7 +76,7 @@ fn only_what_redis_writes_as_a_number_is_one() {
 }
 
 #[test]
-fn a_sum_is_no_longer_than_a_value_may_be() {
+fn increment_respects_length_limit() {
     let mut session = Session::with("k", "99");
     session.context.max_value_len = 2;
     let reply = session.run(Command::Increment { key: "k".into(), by: 1 });

@@ -1,4 +1,4 @@
-//! Transactions: what their commands see of each other, and that they happen wholly or not at all.
+//! Tests of transactions: visibility between their commands, and atomicity.
 
 use super::{Session, put, read};
 use crate::command::{
@@ -34,7 +34,7 @@ fn replies(reply: Reply) -> Vec<Reply> {
 }
 
 #[test]
-fn commands_see_what_the_earlier_ones_did() {
+fn commands_see_earlier_writes() {
     let mut session = Session::with("a", "1");
     let reply = session.run(transaction(vec![
         put("b", "2", Expiry::Never),
@@ -59,7 +59,7 @@ fn commands_see_what_the_earlier_ones_did() {
 }
 
 #[test]
-fn a_count_follows_the_transaction() {
+fn count_reflects_uncommitted_writes() {
     let mut session = Session::with("a", "1");
     session.run(put("expired", "1", Expiry::InMs(1)));
     session.context.now_ms += 10;
@@ -84,7 +84,7 @@ fn a_count_follows_the_transaction() {
 }
 
 #[test]
-fn a_transaction_has_at_most_one_effect_for_a_key_in_key_order() {
+fn effects_are_one_per_key_and_sorted() {
     let mut session = Session::with("z", "1");
     session.run(put("y", "1", Expiry::Never));
     let several = transaction(vec![
@@ -108,7 +108,7 @@ fn a_transaction_has_at_most_one_effect_for_a_key_in_key_order() {
 }
 
 #[test]
-fn a_put_of_many_has_one_effect_for_a_key() {
+fn put_many_has_one_effect_per_key() {
     let session = Session::new();
     let entries = vec![("a".into(), "1".into()), ("b".into(), "2".into()), ("a".into(), "3".into())];
     let effects = effects(&session, &Command::PutMany { entries, only_if_none_exists: false });
@@ -120,7 +120,7 @@ fn a_put_of_many_has_one_effect_for_a_key() {
 }
 
 #[test]
-fn a_failing_command_leaves_the_others_or_undoes_all() {
+fn failure_rolls_back_only_if_all_or_nothing() {
     let commands = || {
         vec![
             put("a", "1", Expiry::Never),
@@ -136,11 +136,11 @@ fn a_failing_command_leaves_the_others_or_undoes_all() {
 
     let failed = replies(session.run(transaction(commands())));
     assert_eq!(failed[1], Reply::Failed(CommandError::KeyExists));
-    assert!(session.value("a").is_some() && session.value("b").is_some(), "as in Redis, the others stand");
+    assert!(session.value("a").is_some() && session.value("b").is_some(), "as in Redis, the others take effect");
 }
 
 #[test]
-fn a_read_only_transaction_has_no_effects() {
+fn read_only_transaction_has_no_effects() {
     let session = Session::with("k", "v");
     let reads = transaction(vec![read("k"), Command::Count, Command::Exists { keys: vec!["k".into(), "k".into()] }]);
     assert!(reads.is_read_only());
@@ -150,7 +150,7 @@ fn a_read_only_transaction_has_no_effects() {
 }
 
 #[test]
-fn a_transaction_in_a_transaction_fails_like_any_command() {
+fn nested_transaction_fails_like_any_command() {
     let mut session = Session::new();
     let nested = || transaction(vec![put("inner", "1", Expiry::Never)]);
     let reply = session.run(transaction(vec![put("a", "1", Expiry::Never), nested()]));
@@ -161,7 +161,7 @@ fn a_transaction_in_a_transaction_fails_like_any_command() {
 }
 
 #[test]
-fn a_precondition_that_does_not_hold_aborts() {
+fn failed_precondition_aborts() {
     let mut session = Session::with("k", "v");
     let written = session.state.entries()[&b"k"[..]].revision;
     let guarded = |revision| {
@@ -176,12 +176,12 @@ fn a_precondition_that_does_not_hold_aborts() {
     assert_eq!(session.value("done"), None);
     assert_eq!(replies(session.run(guarded(Some(written)))).len(), 1);
     session.run(delete("k"));
-    assert_eq!(replies(session.run(guarded(None))).len(), 1, "it must not exist, and does not");
+    assert_eq!(replies(session.run(guarded(None))).len(), 1, "the key is absent, as required");
 }
 
-/// A scan that goes on inside a transaction still sees the keys that this transaction overwrote before.
+/// A scan that continues inside a transaction still returns the keys that the transaction has overwritten.
 #[test]
-fn a_scan_sees_keys_that_its_transaction_overwrote() {
+fn scan_sees_keys_overwritten_in_transaction() {
     let mut session = Session::new();
     let keys = ["a", "b", "c", "d", "e"];
     keys.into_iter().for_each(|key| drop(session.run(put(key, "1", Expiry::Never))));
@@ -195,7 +195,7 @@ fn a_scan_sees_keys_that_its_transaction_overwrote() {
 }
 
 #[test]
-fn what_reads_more_rows_than_a_reply_holds_is_undone() {
+fn truncated_range_read_rolls_back() {
     let mut session = Session::new();
     let count = MAX_RANGE_LIMIT as usize;
     for number in 0..=count {
@@ -209,12 +209,12 @@ fn what_reads_more_rows_than_a_reply_holds_is_undone() {
     let error = CommandError::TooManyRows { count };
     assert_eq!(run(&mut session, u32::MAX, true), Reply::RolledBack { index: 1, error });
     assert_eq!(session.value("done"), None);
-    assert_eq!(replies(run(&mut session, MAX_RANGE_LIMIT, true)).len(), 2, "as many as were asked for");
-    assert_eq!(replies(run(&mut session, u32::MAX, false)).len(), 2, "MULTI undoes nothing");
+    assert_eq!(replies(run(&mut session, MAX_RANGE_LIMIT, true)).len(), 2, "the requested limit fits");
+    assert_eq!(replies(run(&mut session, u32::MAX, false)).len(), 2, "MULTI does not roll back");
 }
 
 #[test]
-fn what_would_be_answered_with_too_much_has_no_effect() {
+fn oversized_reply_cancels_transaction() {
     let too_long = Reply::Failed(CommandError::ReplyTooLong { max: MAX_REPLY_LEN });
     let mut session = Session::new();
     session.context.max_value_len = MAX_REPLY_LEN / 4;
@@ -227,7 +227,7 @@ fn what_would_be_answered_with_too_much_has_no_effect() {
     let fits = session.run(transaction(vec![put("b", "1", Expiry::Never), reads(5), reads(4)]));
     assert_eq!(replies(fits)[1], too_long);
     assert_eq!(session.value("b"), Some(&b"1"[..]));
-    // Where one value may be longer, it can be read.
+    // A single value longer than `MAX_REPLY_LEN` can still be read.
     session.context.max_value_len = MAX_REPLY_LEN + 1;
     session.run(Command::Put(Put::new(PutMode::Upsert, "a", vec![b'x'; MAX_REPLY_LEN + 1])));
     assert!(matches!(session.run(reads(1)), Reply::Values(_)));
@@ -235,7 +235,7 @@ fn what_would_be_answered_with_too_much_has_no_effect() {
 }
 
 #[test]
-fn what_would_make_gigabytes_out_of_a_few_bytes_has_no_effect() {
+fn excessive_rewriting_cancels_transaction() {
     let mut session = Session::new();
     let len = MAX_REWRITTEN_LEN / 16;
     session.context.max_value_len = len;
@@ -248,7 +248,7 @@ fn what_would_make_gigabytes_out_of_a_few_bytes_has_no_effect() {
 }
 
 #[test]
-fn scans_that_find_too_much_fail_by_themselves() {
+fn oversized_scans_fail_without_cancelling_transaction() {
     let mut session = Session::new();
     for number in 0..MAX_REPLY_LEN / 8 / 4000 {
         session.run(Command::Put(Put::new(PutMode::Upsert, format!("{number:04000}"), "")));

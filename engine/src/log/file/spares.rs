@@ -1,7 +1,7 @@
-//! Files that the log has left behind: kept for use again as long as it is likely to need them, then removed.
+//! WAL file recycling: obsolete files are kept as spares while the WAL is likely to need them, then removed.
 //!
-//! To free a file and to write a new one takes the disk nearly twice as long as to write over an old one. A file is made only where
-//! there is no spare one, so all of them together take no more than the log did when it was longest.
+//! Freeing a file and writing a new one takes nearly twice as long as overwriting an old one. A file is created only
+//! when there is no spare, so total disk usage never exceeds the WAL's peak size.
 
 use super::{GONE, LogFiles};
 use crate::error::Fault;
@@ -11,22 +11,22 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// As many files are kept as the log has begun within this time.
+/// The number of spares kept is the number of files started within this period.
 const LATELY: Duration = Duration::from_secs(60);
-/// Time between two looks for a file that is not needed: others use the disk, too.
+/// Interval between removals of surplus spares, to limit the impact on other disk users.
 const SURPLUS_STEP: Duration = Duration::from_secs(1);
 
-/// How many files the log needs.
+/// Tracks the WAL's recent demand for files.
 #[derive(Default)]
 pub(super) struct Demand {
-    /// When it began them.
+    /// Times at which files were started.
     begun: VecDeque<Duration>,
-    /// When to look next whether there are more.
+    /// Time of the next check for surplus spares.
     surplus_due: Option<Duration>,
 }
 
 impl Demand {
-    /// The log begins a file.
+    /// Records that the WAL started a file.
     pub(super) fn note(&mut self, now: Duration) {
         self.forget_old(now);
         self.begun.push_back(now);
@@ -36,7 +36,7 @@ impl Demand {
         while self.begun.pop_front_if(|begun| *begun + LATELY <= now).is_some() {}
     }
 
-    /// A process that has just started does not know yet what it needs.
+    /// The first check is delayed, because a new process does not know its demand yet.
     fn is_surplus_due(&mut self, now: Duration) -> bool {
         let due = self.surplus_due.get_or_insert(now + LATELY);
         let is_due = now >= *due;
@@ -52,8 +52,8 @@ impl LogFiles {
         Ok(self.spares_and_stubs()?.0)
     }
 
-    /// The files that can be used, and those that can't: they lack their length, as whoever made them was killed, or are
-    /// hard-linked elsewhere.
+    /// Returns the usable spares and the unusable ones. A spare is unusable if it is too short (its creator was killed)
+    /// or is hard-linked elsewhere.
     fn spares_and_stubs(&self) -> std::io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
         let disk = &self.environment.disk;
         let names = disk.list(&self.folder)?;
@@ -63,7 +63,7 @@ impl LogFiles {
         }))
     }
 
-    /// For who holds `making`: the file that is being made is short for a moment.
+    /// Removes unusable spares. The caller must hold `making`, because a file being created is briefly too short.
     pub(super) fn remove_stubs(&self) -> Result<(), Fault> {
         let (_, stubs) = self.spares_and_stubs().map_err(Fault::io("listing", &self.folder))?;
         stubs.iter().try_for_each(|stub| self.environment.disk.remove_file(stub).map_err(Fault::io("removing", stub)))
@@ -75,10 +75,10 @@ impl LogFiles {
         demand.begun.len().max(self.options.spares)
     }
 
-    /// Drops the files that end at or below a position: some are kept for use again, the others go.
+    /// Drops the files that end at or below `position`, recycling some and removing the rest.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Disk errors.
     pub fn drop_below(&self, position: LogPosition) -> Result<(), Fault> {
         let disk = &self.environment.disk;
         let mut spares = self.spares().map_err(Fault::io("listing", &self.folder))?.len();
@@ -98,7 +98,7 @@ impl LogFiles {
                 disk.rename(&path, &spare).map_err(Fault::io("renaming", &path))?;
                 spares += 1;
             } else {
-                // It is shortened before it goes: under its own name, whoever reads it would take that for damage.
+                // Rename first: removal truncates the file, which a concurrent reader would report as corruption.
                 let gone = self.folder.join(format!("{GONE}{}.log", first.get()));
                 disk.rename(&path, &gone).map_err(Fault::io("renaming", &path))?;
                 crate::files::remove_gently(disk.as_ref(), &gone)?;
@@ -110,10 +110,10 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Now and then removes a file that was kept for a load that is over; answers whether it did.
+    /// Removes, at a limited rate, a spare that the current load no longer needs. Returns whether it removed one.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Disk errors.
     pub fn remove_surplus(&self) -> Result<bool, Fault> {
         if !self.shared.lock().demand.is_surplus_due(self.environment.clock.elapsed()) {
             return Ok(false);
@@ -122,11 +122,11 @@ impl LogFiles {
         if spares > self.wanted_spares() { self.remove_spare() } else { Ok(false) }
     }
 
-    /// Removes one of the files that are kept for use again, but not the last one, so that the log can go on where nothing else
-    /// has room; answers whether there was one.
+    /// Removes one spare, but keeps the last one available so that the WAL can continue on a full disk. Returns whether
+    /// it removed one.
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Disk errors.
     pub fn remove_spare(&self) -> Result<bool, Fault> {
         let disk = &self.environment.disk;
         {
@@ -143,7 +143,7 @@ impl LogFiles {
         Ok(true)
     }
 
-    /// Removes what a process was removing when it ended.
+    /// Completes pending removals, including those interrupted by a crash.
     fn remove_gone(&self) -> Result<(), Fault> {
         let disk = &self.environment.disk;
         let names = disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))?;

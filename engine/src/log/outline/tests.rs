@@ -1,4 +1,4 @@
-//! The outline, held to the log that it is of: after kills, power cuts, torn ends and damage.
+//! Checks the outline against its WAL after kills, power cuts, torn writes and corruption.
 
 use super::{LogPosition, Outline, encode_head, encode_record};
 use crate::env::sim::{SimDisk, environment};
@@ -36,9 +36,9 @@ fn outlines(disk: &SimDisk) -> Vec<PathBuf> {
     disk.list(Path::new("/outline")).unwrap_or_default().iter().map(|name| Path::new("/outline").join(name)).collect()
 }
 
-/// What is between two heads is frames as they are in the log.
+/// Covers only the heads: the bytes between them are frames in the WAL's own format.
 #[test]
-fn the_bytes_of_version_1_stay_as_they_are() {
+fn layout_matches_version_1() {
     assert_eq!(&encode_head(7), b"SKINKOUT\x01\x00\x00\x004\xea\x8ev\x07\x00\x00\x00\x00\x00\x00\x00");
     let mut record = Vec::new();
     encode_record(LogPosition::new(4096), LogPosition::new(8192), &[], &mut record);
@@ -46,7 +46,7 @@ fn the_bytes_of_version_1_stay_as_they_are() {
 }
 
 #[test]
-fn all_but_the_last_write_are_noted_as_durable() {
+fn all_but_last_write_are_durable() {
     let (environment, disk, mut writer) = begin();
     (0..40).for_each(|number| write(&mut writer, number));
     let files = files(&environment);
@@ -56,22 +56,22 @@ fn all_but_the_last_write_are_noted_as_durable() {
     let behind = files.outline_from(starts[30]);
     assert_eq!(behind.writes, outline.writes.range(starts[30]..).map(|(at, it)| (*at, it.clone())).collect());
     assert_eq!(behind.known_end(alone.end), outline.known_end(alone.end));
-    // Of the log files in front of it, not even that is read.
+    // Outlines of earlier WAL files are not read at all.
     disk.remove_file(outlines(&disk).iter().min().unwrap()).unwrap();
     assert_eq!(files.outline_from(starts[30]).writes, behind.writes);
     assert!(starts.len() > 40 && starts[0] == first());
     let epoch = |position: LogPosition| outline.writes[&position].frames.first().map_or(0, |(head, _)| head.epoch);
     let durable = |position: &&LogPosition| outline.durable(**position, epoch(**position)).is_some();
     assert_eq!(starts.iter().filter(durable).count(), starts.len() - 1);
-    assert!(outline.durable(starts[1], epoch(starts[1]).wrapping_add(1)).is_none(), "of a file that was used again");
+    assert!(outline.durable(starts[1], epoch(starts[1]).wrapping_add(1)).is_none(), "epoch of a recycled file");
     assert_eq!(outline.known_end(alone.end), Some(alone.end));
 }
 
 #[test]
-fn a_start_does_not_read_what_is_noted() {
+fn startup_skips_writes_in_outline() {
     let (environment, disk, mut writer) = begin();
     (0..12).for_each(|number| write(&mut writer, number));
-    // Of all that is durable and noted, nothing is looked at.
+    // Durable writes in the outline are not read from the WAL.
     let log = Path::new("/log/0000000000000000.log");
     let file = disk.open(log, Open::ReadWrite).unwrap();
     file.write_all_at(&[0xee; BLOCK], 2 * BLOCK as u64).unwrap();
@@ -79,13 +79,13 @@ fn a_start_does_not_read_what_is_noted() {
     assert!(scan(&files, first(), false).is_err());
     let found = scan_with(&files, first(), false, &files.outline()).unwrap();
     assert_eq!(found.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).count(), 12);
-    // After a power cut it may be lost what was noted last: then the end is looked for.
+    // A power cut may lose the last records, so the end of the WAL must be searched for.
     disk.power_cut();
     assert!(files.outline().known_end(found.end).is_none());
 }
 
 #[test]
-fn a_torn_end_is_cut_off_without_a_search_and_the_next_process_goes_on() {
+fn torn_end_is_truncated_and_writing_resumes() {
     let (environment, disk, mut writer) = begin();
     (0..5).for_each(|number| write(&mut writer, number));
     let end = scan(&files(&environment), first(), false).unwrap().end;
@@ -109,9 +109,9 @@ fn a_torn_end_is_cut_off_without_a_search_and_the_next_process_goes_on() {
     assert_eq!((numbers(&alone), numbers(&noted)), (vec![0, 1, 2, 3, 4, 6, 7, 8], vec![0, 1, 2, 3, 4, 6, 7, 8]));
 }
 
-/// Whatever is wrong with what is noted, the log is found as it is.
+/// The scan's result is the same however the outline is corrupted.
 #[test]
-fn damage_of_it_costs_time_alone() {
+fn corrupt_outline_costs_only_time() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
         let (environment, disk, mut writer) = begin();
@@ -157,7 +157,7 @@ fn damage_of_it_costs_time_alone() {
 }
 
 #[test]
-fn outlines_go_with_the_log_that_they_are_of() {
+fn outlines_are_dropped_with_their_wal_files() {
     let (environment, disk, mut writer) = begin();
     (0..60).for_each(|number| write(&mut writer, number));
     let before = outlines(&disk).len();
@@ -168,7 +168,7 @@ fn outlines_go_with_the_log_that_they_are_of() {
 }
 
 #[test]
-fn a_tail_and_what_is_before_it_are_the_log() {
+fn extended_tail_equals_full_scan() {
     let ordering = |scan: &LogScan| -> Vec<_> {
         scan.frames.iter().filter(|it| it.kind == FrameKind::Ordering).cloned().collect()
     };
@@ -191,7 +191,7 @@ fn a_tail_and_what_is_before_it_are_the_log() {
 }
 
 #[test]
-fn a_file_that_is_missing_before_the_tail_is_missed_when_it_is_needed() {
+fn missing_file_is_reported_when_extending_tail() {
     let (environment, disk, mut writer) = begin();
     (0..40).for_each(|number| write(&mut writer, number));
     disk.remove_file(Path::new("/log/0000000000010000.log")).unwrap();
@@ -201,7 +201,7 @@ fn a_file_that_is_missing_before_the_tail_is_missed_when_it_is_needed() {
 }
 
 #[test]
-fn an_outline_that_names_a_place_behind_the_log_gives_no_tail() {
+fn outline_pointing_past_wal_yields_no_tail() {
     let (environment, disk, mut writer) = begin();
     (0..3).for_each(|number| write(&mut writer, number));
     let (start, mut record) = (writer.end().plus(2 * BLOCK as u64), Vec::new());
@@ -212,13 +212,13 @@ fn an_outline_that_names_a_place_behind_the_log_gives_no_tail() {
 }
 
 #[test]
-fn where_a_note_fails_those_of_the_process_before_do_not_say_where_the_log_ends() {
+fn failed_outline_write_invalidates_known_end() {
     let (environment, disk, mut writer) = begin();
     write(&mut writer, 0);
     let (files, end) = (files(&environment), writer.durable());
     let found = scan_with(&files, first(), false, &files.outline()).unwrap();
     let mut writer = LogWriter::resume(Arc::clone(&files), &found).unwrap();
-    // The log's file has its room.
+    // The WAL file is preallocated, so only the outline runs out of space.
     disk.set_faults(crate::env::sim::Faults { capacity: 0, ..Default::default() });
     (1..4).for_each(|number| write(&mut writer, number));
     assert_eq!(files.outline().known_end(end), None);

@@ -1,4 +1,4 @@
-//! Writes that are begun, and waited for later: with a thread, and without.
+//! Asynchronous writes, with and without a writer thread.
 
 use super::{FrameKind, Log, first, scan};
 use crate::env::BLOCK;
@@ -14,13 +14,13 @@ fn log(has_thread: bool) -> Log {
 }
 
 #[test]
-fn a_write_that_is_begun_counts_when_it_was_waited_for_and_the_next_one_is_behind_it() {
+fn async_write_is_durable_only_after_wait() {
     for has_thread in [false, true] {
         let mut log = log(has_thread);
         let before = log.writer.durable();
         log.writer.begin_flush().unwrap();
-        assert_eq!((log.writer.durable(), log.writer.pending()), (before, BLOCK), "it is as due as it was");
-        // Across the ends of files.
+        assert_eq!((log.writer.durable(), log.writer.pending()), (before, BLOCK), "the write is still pending");
+        // Cross several file boundaries.
         for _ in 0..20 {
             let position = log.writer.append(FrameKind::Payload, &[&[7; 10_000]]).unwrap();
             assert_eq!(log.writer.durable(), position);
@@ -35,7 +35,7 @@ fn a_write_that_is_begun_counts_when_it_was_waited_for_and_the_next_one_is_behin
 }
 
 #[test]
-fn one_that_fails_is_told_to_who_comes_next_and_the_log_takes_no_more() {
+fn async_failure_surfaces_later_and_poisons_wal() {
     for (has_thread, appends) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut log = log(has_thread);
         let before = log.writer.durable();

@@ -1,5 +1,5 @@
-//! Damage: a flipped bit in anything that was durable before something else was written is reported with file and
-//! offset. It never makes the log shorter.
+//! Corruption: a flipped bit in any write that has a successor is reported with its file and offset, and never shortens
+//! the WAL.
 
 use super::{FrameKind, Log, LogWriter, Write, files, first, frame_of, frames_of, read_all, scan};
 use crate::env::sim::Faults;
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
-/// Bytes of a write, from its start, that a checksum covers.
+/// Returns a random offset within a write that a checksum covers.
 fn covered(write: &Write, random: &mut StdRng) -> u64 {
     let frame = random.random_range(0..write.frames.len());
     let len = |body: &Vec<u8>| 40 + body.len() as u64;
@@ -40,7 +40,7 @@ fn flip(log: &Log, at: LogPosition, from: LogPosition, was_clean: bool, random: 
 }
 
 #[test]
-fn a_flipped_bit_in_any_earlier_write_is_reported() {
+fn bit_flip_in_earlier_write_is_reported() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -58,7 +58,7 @@ fn a_flipped_bit_in_any_earlier_write_is_reported() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_last_write_is_reported_when_a_seal_came_after() {
+fn bit_flip_in_sealed_write_is_reported() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -75,8 +75,8 @@ fn a_flipped_bit_in_the_last_write_is_reported_when_a_seal_came_after() {
 }
 
 #[test]
-fn a_flipped_bit_after_a_clean_stop_is_reported_too() {
-    // What the process after a clean stop wrote is searched as thoroughly as anything else.
+fn bit_flip_after_clean_shutdown_is_reported() {
+    // Writes made after a graceful shutdown are searched as thoroughly as any others.
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -102,7 +102,7 @@ fn a_flipped_bit_after_a_clean_stop_is_reported_too() {
 }
 
 #[test]
-fn a_torn_write_proves_that_the_one_before_was_durable() {
+fn torn_write_proves_previous_write_durable() {
     let mut reported = 0;
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -126,7 +126,7 @@ fn a_torn_write_proves_that_the_one_before_was_durable() {
 }
 
 #[test]
-fn a_damaged_header_is_reported_and_its_padding_does_not_matter() {
+fn header_corruption_is_reported_except_in_padding() {
     let mut log = Log::create(1);
     while log.files.list().unwrap().len() < 3 {
         log.write(&[(FrameKind::Payload, vec![7; 5000])]);
@@ -147,9 +147,9 @@ fn a_damaged_header_is_reported_and_its_padding_does_not_matter() {
     assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected());
 }
 
-/// As `skink verify` meets it: the end that a scan has found is written over before the scan looks behind it.
+/// `skink verify` hits this race: the writer appends at the end that a scan found, before the scan searches past it.
 #[test]
-fn a_log_that_is_written_meanwhile_is_not_called_damaged() {
+fn concurrent_writes_are_not_reported_as_corruption() {
     for seed in 0..20 {
         let mut log = Log::create(seed);
         let reader = files(&log.environment);
@@ -165,7 +165,7 @@ fn a_log_that_is_written_meanwhile_is_not_called_damaged() {
 }
 
 #[test]
-fn one_bad_read_at_a_start_cuts_nothing_off() {
+fn transient_bad_read_does_not_truncate_wal() {
     for seed in 0..10 {
         let mut log = Log::create(seed);
         let mut random = StdRng::seed_from_u64(seed);
@@ -175,7 +175,7 @@ fn one_bad_read_at_a_start_cuts_nothing_off() {
         let mut got_over = 0;
         for reads in 0..100 {
             log.disk.set_faults(Faults { reads_until_zeros: Some(reads), ..Faults::default() });
-            // To refuse the start is as safe.
+            // Refusing to start is equally safe.
             if let Ok(scan) = scan(&log.files, first(), false) {
                 assert!(scan.end >= end, "seed {seed}, read {reads}");
                 got_over += 1;
@@ -186,7 +186,7 @@ fn one_bad_read_at_a_start_cuts_nothing_off() {
 }
 
 #[test]
-fn a_bad_read_of_the_last_write_is_not_written_over_it() {
+fn bad_read_does_not_overwrite_last_write() {
     let mut log = Log::create(1);
     log.write(&[(FrameKind::Payload, vec![7; 9000]), (FrameKind::Ordering, vec![8; 30])]);
     let found = scan(&log.files, first(), false).unwrap();
@@ -196,9 +196,9 @@ fn a_bad_read_of_the_last_write_is_not_written_over_it() {
     assert!(matches!(resumed, Err(Fault::Corrupt { .. })));
 }
 
-/// As a file system's repair may leave it, or a copy that was broken off.
+/// A file system repair or an aborted copy can leave a truncated file.
 #[test]
-fn a_file_that_was_cut_short_is_reported() {
+fn truncated_file_is_reported() {
     let mut log = Log::create(1);
     (0..6).for_each(|_| log.write(&[(FrameKind::Ordering, vec![7; 100])]));
     let (path, offset) = log.path_and_offset(log.writes[3].start);

@@ -1,4 +1,4 @@
-//! On the operating system's disk: writes of the log are durable when they return.
+//! Checks on a real disk that WAL writes are durable when they return.
 
 use super::{FILE_LEN, FrameKind, LogWriter, scan};
 use crate::env::{Environment, Open};
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// How this process has the log files in a folder open, by name.
+/// Returns the name and open flags of each file in `folder` that this process has open.
 fn open_flags(folder: &Path) -> Vec<(String, OFlags)> {
     let mut open: Vec<(String, OFlags)> = Vec::new();
     for descriptor in fs::read_dir("/proc/self/fd").unwrap().flatten() {
@@ -26,7 +26,7 @@ fn open_flags(folder: &Path) -> Vec<(String, OFlags)> {
 }
 
 #[test]
-fn log_files_are_opened_so_that_writes_are_durable() {
+fn wal_files_are_opened_with_dsync() {
     let parent = tempfile::tempdir().unwrap();
     let folder = parent.path().canonicalize().unwrap().join("log");
     let environment = Environment::real();
@@ -35,7 +35,7 @@ fn log_files_are_opened_so_that_writes_are_durable() {
     environment.disk.open(&probe, Open::CreateNew).unwrap();
     let direct = OFlags::DIRECT.bits().cast_signed();
     if fs::OpenOptions::new().write(true).custom_flags(direct).open(&probe).is_err() {
-        // Each write is followed by a sync there: a test of the disk's own.
+        // Without direct I/O, each write is followed by a sync, which `env/real.rs` tests.
         return;
     }
     let new_files = || Arc::new(LogFiles::new(&environment, &folder, LogOptions { file_len: FILE_LEN, spares: 2 }, 77));
@@ -44,7 +44,7 @@ fn log_files_are_opened_so_that_writes_are_durable() {
         assert_eq!(open.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), names);
         assert!(open.iter().all(|(_, flags)| flags.contains(OFlags::DSYNC)), "{open:?}");
     };
-    // Made by the writer, made ahead, and opened to go on with.
+    // Three cases: created by the writer, prepared in advance, and reopened.
     let (first, second) = ("0000000000000000.log", "0000000000010000.log");
     let files = new_files();
     let mut writer = LogWriter::create(Arc::clone(&files)).unwrap();

@@ -1,4 +1,4 @@
-//! The log's files: used again, missing, foreign; and a disk that is full or fails.
+//! WAL files: recycled, missing or foreign files, and full or failing disks.
 
 use super::{FILE_LEN, FrameKind, Log, LogWriter, first, folder, frames_of, read_all, scan};
 use crate::env::sim::Faults;
@@ -15,7 +15,7 @@ fn spares(log: &Log) -> usize {
 }
 
 #[test]
-fn files_that_are_used_again_show_nothing_of_what_they_held() {
+fn recycled_files_hide_old_frames() {
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -55,8 +55,8 @@ fn files_that_are_used_again_show_nothing_of_what_they_held() {
 }
 
 #[test]
-fn preparing_the_file_that_the_writer_has_reached_changes_nothing() {
-    // The background asks where the next file starts, the writer moves into it, and only then the background
+fn preparing_active_file_is_noop() {
+    // The background thread asks for the next file's position, but the writer reaches that file before the thread
     // prepares it.
     let mut log = Log::create(1);
     let next = log.writer.next_file();
@@ -67,14 +67,14 @@ fn preparing_the_file_that_the_writer_has_reached_changes_nothing() {
     log.files.prepare(LogPosition::ZERO).unwrap();
     log.write(&[(FrameKind::Payload, vec![6; 3000])]);
     assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected());
-    // A process that goes on in that file knows it, too.
+    // The same holds for a process that resumes in that file.
     log.reopen(false);
     log.files.prepare(next).unwrap();
     assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected());
 }
 
 #[test]
-fn preparing_and_taking_the_same_file_at_the_same_time_give_one_file() {
+fn concurrent_prepare_and_take_create_one_file() {
     for round in 0..30 {
         let root = tempfile::tempdir().unwrap();
         let options = super::LogOptions { file_len: FILE_LEN, spares: 2 };
@@ -97,7 +97,7 @@ fn preparing_and_taking_the_same_file_at_the_same_time_give_one_file() {
 }
 
 #[test]
-fn a_writer_that_waits_for_a_file_does_not_wait_for_all_its_zeros() {
+fn waiting_writer_cuts_zeroing_short() {
     let root = tempfile::tempdir().unwrap();
     let options = super::LogOptions { file_len: 8 << 20, spares: 2 };
     let environment = crate::env::Environment::real();
@@ -114,7 +114,7 @@ fn a_writer_that_waits_for_a_file_does_not_wait_for_all_its_zeros() {
 }
 
 #[test]
-fn files_are_zeroed_for_short_writes_and_not_for_long_ones() {
+fn files_are_zeroed_only_for_short_writes() {
     let mut log = Log::create(1);
     let file = log.disk.open("/new".as_ref(), Open::CreateNew).unwrap();
     for (len, expected) in [(100, 0), (40_000, 1), (100, 0)] {
@@ -131,7 +131,7 @@ fn files_are_zeroed_for_short_writes_and_not_for_long_ones() {
 }
 
 #[test]
-fn short_writes_bring_the_zeros_that_their_file_did_not_get() {
+fn short_writes_zero_ahead_in_unzeroed_file() {
     let mut log = Log::create(1);
     for _ in 0..100 {
         log.write(&[(FrameKind::Payload, vec![7; 40_000])]);
@@ -151,7 +151,7 @@ fn short_writes_bring_the_zeros_that_their_file_did_not_get() {
 }
 
 #[test]
-fn who_makes_a_file_knows_that_the_writer_waits_for_it() {
+fn waiting_writer_signals_file_preparation() {
     let log = Log::create(1);
     let (files, next) = (&log.files, log.writer.next_file());
     let is_awaited = || files.is_awaited.load(Ordering::Relaxed);
@@ -168,7 +168,7 @@ fn who_makes_a_file_knows_that_the_writer_waits_for_it() {
 }
 
 #[test]
-fn a_missing_file_is_refused_by_name() {
+fn missing_file_is_reported_by_name() {
     let mut log = Log::create(1);
     while log.files.list().unwrap().len() < 4 {
         log.write(&[(FrameKind::Payload, vec![7; 5000])]);
@@ -187,7 +187,7 @@ fn a_missing_file_is_refused_by_name() {
 }
 
 #[test]
-fn a_foreign_file_is_refused_by_name() {
+fn foreign_file_is_reported_by_name() {
     let mut log = Log::create(1);
     log.write(&[(FrameKind::Payload, vec![7; 5000])]);
     for name in ["notes.txt", "0000000000000001.log", "123.log", "000000000000000g.log"] {
@@ -196,19 +196,19 @@ fn a_foreign_file_is_refused_by_name() {
         assert!(text.contains(name), "{text}");
         log.disk.remove_file(&folder().join(name)).unwrap();
     }
-    // The file of another data directory in the place of ours.
+    // A file that belongs to another data directory.
     let other = super::LogFiles::new(&log.environment, folder(), log.files.options, 78);
     assert!(matches!(scan(&other, first(), false), Err(Fault::Corrupt { offset: 0, .. })));
 }
 
 #[test]
-fn a_failed_write_poisons_the_log() {
+fn failed_write_poisons_wal() {
     let mut log = Log::create(1);
     log.write(&[(FrameKind::Payload, vec![7; 5000])]);
     log.disk.set_faults(Faults { syncs_until_failure: Some(0), ..Faults::default() });
     log.writer.append(FrameKind::Payload, &[b"lost"]).unwrap();
     assert!(matches!(log.writer.flush(), Err(Fault::Io { .. })));
-    // The disk is well again; the log is not.
+    // The disk recovers, but the WAL stays poisoned.
     log.disk.set_faults(Faults::default());
     assert!(matches!(log.writer.flush(), Err(Fault::Io { .. })));
     assert!(matches!(log.writer.append(FrameKind::Payload, &[b"more"]), Err(Fault::Io { .. })));
@@ -217,7 +217,7 @@ fn a_failed_write_poisons_the_log() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_the_log_goes_on_when_there_is_room() {
+fn wal_resumes_after_full_disk() {
     for seed in 0..20 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::create(seed);
@@ -238,7 +238,7 @@ fn a_full_disk_refuses_and_the_log_goes_on_when_there_is_room() {
                 Err(other) => panic!("seed {seed}: {other}"),
             }
         }
-        assert_eq!(spares(&log), 0, "what could not be made is gone");
+        assert_eq!(spares(&log), 0, "the incomplete file is removed");
         assert_eq!(read_all(&log.files, first(), false).unwrap(), log.expected(), "seed {seed}");
         if random.random_bool(0.5) {
             log.disk.kill();
@@ -253,8 +253,8 @@ fn a_full_disk_refuses_and_the_log_goes_on_when_there_is_room() {
 }
 
 #[test]
-fn a_full_disk_never_fails_a_write_to_a_file_that_is_in_use() {
-    // No power cut leaves a log file shorter than it was made, so that a full disk is a refusal and no failed write.
+fn full_disk_never_fails_active_file_write() {
+    // A power cut never shortens a WAL file, so a full disk causes a rejected append rather than a failed write.
     for seed in 0..60 {
         let mut log = Log::create(seed);
         let next = log.writer.next_file();
@@ -269,20 +269,20 @@ fn a_full_disk_never_fails_a_write_to_a_file_that_is_in_use() {
         log.disk.set_faults(Faults { capacity: used, ..Faults::default() });
         for _ in 0..20 {
             match log.writer.append(FrameKind::Payload, &[&[6; BLOCK]]) {
-                Ok(_) => assert!(log.writer.flush().is_ok(), "seed {seed}: a write failed for want of room"),
+                Ok(_) => assert!(log.writer.flush().is_ok(), "seed {seed}: a write ran out of space"),
                 Err(fault) => assert!(fault.is_transient(), "seed {seed}: {fault}"),
             }
         }
     }
 }
 
-/// A process that is killed while it makes one leaves it so.
+/// A process killed while creating a spare leaves it too short.
 #[test]
-fn a_spare_file_that_lacks_its_length_is_none() {
+fn short_spare_file_is_discarded() {
     let log = Log::create(1);
     let (next, stub) = (log.writer.next_file(), folder().join("spare-0-9.log"));
     log.disk.open(&stub, Open::CreateNew).unwrap().allocate(FILE_LEN / 2).unwrap();
     assert!(log.files.needs_room(next) && !log.files.has_next());
     log.files.remove_spare().unwrap();
-    assert_eq!(spares(&log), 0, "its room is given back");
+    assert_eq!(spares(&log), 0, "its space is freed");
 }

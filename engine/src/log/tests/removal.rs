@@ -1,5 +1,5 @@
-//! The log's files go under another name than their own: they are shortened first, and whoever reads one must find it whole
-//! or not at all.
+//! WAL files are renamed before removal: removal truncates them first, and a reader must find a file complete or not at
+//! all.
 
 use super::{FILE_LEN, FrameKind, LogFiles, LogOptions, LogWriter};
 use crate::env::sim::environment;
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[test]
-fn files_are_removed_under_another_name_and_what_is_left_of_them_at_the_next_time() {
+fn removal_renames_first_and_resumes_after_crash() {
     let (environment, disk, clock) = environment(1, 1 << 20);
     let looking = watched(disk.clone(), |path: &Path, touch| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -27,7 +27,7 @@ fn files_are_removed_under_another_name_and_what_is_left_of_them_at_the_next_tim
         writer.append(FrameKind::Payload, &[&[7; 20_000]]).unwrap();
         writer.flush().unwrap();
     }
-    // As a process leaves it that ends meanwhile.
+    // A file left by a process that died during a removal.
     drop(disk.open(&folder.join("gone-77.log"), Open::CreateNew).unwrap());
     let before = files.list().unwrap().len();
     assert!(before > 4);
@@ -39,7 +39,7 @@ fn files_are_removed_under_another_name_and_what_is_left_of_them_at_the_next_tim
 }
 
 #[test]
-fn files_are_kept_while_the_log_needs_as_many_and_go_one_by_one_after_that() {
+fn spares_follow_demand_and_shrink_gradually() {
     let (environment, disk, clock) = environment(1, 1 << 20);
     disk.create_folder(super::folder()).unwrap();
     let files = super::files(&environment);
@@ -53,7 +53,7 @@ fn files_are_kept_while_the_log_needs_as_many_and_go_one_by_one_after_that() {
         files.drop_below(writer.end()).unwrap();
         clock.advance(10_000);
         assert!(!files.remove_surplus().unwrap());
-        assert_eq!(count(), 10, "none is removed, and none made beside spare ones");
+        assert_eq!(count(), 10, "no file is removed, and none is created while spares exist");
     }
     clock.advance(60_000);
     for left in (3..10).rev() {

@@ -1,5 +1,5 @@
-//! Torn writes: whatever part of the last write is on the disk, it is left out as a whole, all before it is
-//! there, and the log goes on.
+//! Torn writes: whatever part of the last write reached the disk, the whole write is discarded, all earlier ones
+//! survive, and the WAL remains usable.
 
 use super::{FrameKind, Log, first, frame_of, frames_of, read_all};
 use crate::env::sim::Faults;
@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 const SECTOR: usize = 512;
 
-/// Changes sectors of the last write, then expects all writes before it, and a log that can be used.
+/// Garbles sectors of the last write, then checks that all earlier writes survive and the WAL is usable.
 fn tear(seed: u64, garble: impl Fn(usize, usize, &mut [u8])) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut log = Log::create(seed);
@@ -17,7 +17,7 @@ fn tear(seed: u64, garble: impl Fn(usize, usize, &mut [u8])) {
         log.write(&frames_of(&mut random));
     }
     log.write(&[(FrameKind::Payload, vec![1; random.random_range(600..9000)]), frame_of(&mut random)]);
-    // Only what is in the last file's last write is torn; a roll in between ends the one before.
+    // Tear only the last write of the last file; a file switch completes the previous write.
     let last = log.writes.pop().unwrap();
     let (path, offset) = log.path_and_offset(last.start);
     let mut bytes = vec![0; last.end.since(last.start) as usize];
@@ -44,7 +44,7 @@ fn tear(seed: u64, garble: impl Fn(usize, usize, &mut [u8])) {
     }
 }
 
-/// Bytes of a write that say something: its last frame's padding and what fills its last block don't.
+/// Returns the significant length of a write, excluding the padding of its last frame and block.
 fn used_bytes(frames: &[(FrameKind, Vec<u8>)]) -> usize {
     let len = |body: &Vec<u8>| 40 + body.len();
     let (last, others) = frames.split_last().unwrap();
@@ -52,7 +52,7 @@ fn used_bytes(frames: &[(FrameKind, Vec<u8>)]) -> usize {
 }
 
 #[test]
-fn one_lost_sector_anywhere_in_the_last_write() {
+fn lost_sector_discards_last_write() {
     for seed in 0..40 {
         for torn in 0..8 {
             tear(seed, |sector, sectors, bytes| {
@@ -65,7 +65,7 @@ fn one_lost_sector_anywhere_in_the_last_write() {
 }
 
 #[test]
-fn one_garbled_sector_anywhere_in_the_last_write() {
+fn garbled_sector_discards_last_write() {
     for seed in 0..40 {
         for torn in 0..8 {
             tear(seed, |sector, sectors, bytes| {
@@ -78,7 +78,7 @@ fn one_garbled_sector_anywhere_in_the_last_write() {
 }
 
 #[test]
-fn every_beginning_and_every_end_of_the_last_write() {
+fn lost_prefix_or_suffix_discards_last_write() {
     for seed in 0..20 {
         for kept in 0..6 {
             tear(seed, |sector, sectors, bytes| {
@@ -96,7 +96,7 @@ fn every_beginning_and_every_end_of_the_last_write() {
 }
 
 #[test]
-fn a_power_cut_at_any_change_leaves_whole_writes() {
+fn power_cut_leaves_only_whole_writes() {
     let mut torn = 0;
     for seed in 0..1000 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -137,9 +137,9 @@ fn a_power_cut_at_any_change_leaves_whole_writes() {
 }
 
 #[test]
-fn a_write_that_was_found_but_never_synced_outlives_the_next_power_cut() {
-    // The process ends between a write and its sync. The next process finds the write and builds on it: from then
-    // on it must be durable. It may be the one that ends a file.
+fn recovered_unsynced_write_survives_next_power_cut() {
+    // The process dies between a write and its sync. The next process finds the write and builds on it, so it must make
+    // it durable. That write may be the one that ends a file.
     let mut ended_files = 0;
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -149,7 +149,7 @@ fn a_write_that_was_found_but_never_synced_outlives_the_next_power_cut() {
         log.disk.set_faults(Faults { syncs_until_failure: Some(syncs), ..Faults::default() });
         loop {
             let body = vec![2; random.random_range(1..30_000)];
-            // A file that is full is ended first; the body is in none then.
+            // A full file is ended first. If that fails, the body was not appended.
             let is_appended = log.writer.append(FrameKind::Payload, &[&body]).is_ok();
             let is_written = is_appended && log.writer.flush().is_ok();
             if is_appended {

@@ -1,4 +1,4 @@
-//! Digests that collide: found by brute force for whole segments, made up for images.
+//! Digest collisions: found by brute force for segment tests, and synthesized for image tests.
 
 use super::harness::{Key, SEED};
 use crate::key::KeyHash;
@@ -6,11 +6,11 @@ use crate::segment::image::Image;
 use std::convert::Infallible;
 use std::sync::OnceLock;
 
-/// Keys of which each has the digest of another one.
+/// Returns keys whose digests collide in pairs.
 pub(super) fn keys(count: usize) -> Vec<Key> {
     static FOUND: OnceLock<Vec<Key>> = OnceLock::new();
     let found = FOUND.get_or_init(|| {
-        // A million keys have some 116 pairs.
+        // A million keys contain about 116 colliding pairs.
         let mut digests: Vec<(u32, u32)> =
             (0..1_000_000_u32).map(|number| (KeyHash::of(&number.to_le_bytes(), SEED).digest(), number)).collect();
         digests.sort_unstable();
@@ -28,7 +28,7 @@ fn all<T>(result: Result<T, Infallible>) -> T {
     }
 }
 
-/// Every entry is found by its digest, in order, and by a scan from any digest.
+/// Checks that every entry is found by digest, in key order, and by a scan.
 fn check(digests: &[u32]) {
     let entries: Vec<(u32, u64)> = digests.iter().zip(1..).map(|(&digest, number)| (digest, number * 8)).collect();
     let image = Image::build(&entries);
@@ -53,7 +53,7 @@ fn check(digests: &[u32]) {
 }
 
 #[test]
-fn an_image_finds_keys_of_one_digest_wherever_it_is() {
+fn image_finds_keys_with_equal_digests() {
     for digest in [0, 1, 1 << 31, u32::MAX - 1, u32::MAX] {
         for count in [1, 12, 13, 60, 108] {
             check(&vec![digest; count]);
@@ -62,15 +62,15 @@ fn an_image_finds_keys_of_one_digest_wherever_it_is() {
 }
 
 #[test]
-fn an_image_finds_keys_that_crowd_the_end() {
+fn image_finds_keys_clustered_at_end() {
     let crowd = (0..1000_u32).map(|number| u32::MAX - number * 30_000);
     check(&crowd.chain((0..1000).map(|number| number << 20)).collect::<Vec<_>>());
     check(&(0..3000_u32).map(|number| number.wrapping_mul(0x9e37_79b9)).collect::<Vec<_>>());
 }
 
-/// As in a segment of which the first twentieth has been handed over.
+/// Models a segment of which the first twentieth has arrived in a hand-off.
 #[test]
-fn many_keys_of_low_digests_are_found_without_a_walk_over_most_of_them() {
+fn clustered_low_digests_keep_lookups_short() {
     let digest = |number: u32| KeyHash::of(&number.to_le_bytes(), SEED).digest() / 20;
     let entries: Vec<(u32, u64)> = (1..=20_000).map(|number| (digest(number), u64::from(number) * 8)).collect();
     let image = Image::build(&entries);

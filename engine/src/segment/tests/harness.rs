@@ -1,4 +1,4 @@
-//! A segment on a simulated disk beside a map that is told the same.
+//! Test harness: a segment on a simulated disk and a model map that receives the same writes.
 
 use crate::command::Range;
 use crate::env::sim::{SimDisk, environment};
@@ -20,11 +20,11 @@ pub(super) const SEED: u64 = 42;
 
 pub(super) type Key = Vec<u8>;
 
-/// What the map knows of a key: value and revision.
+/// A key's value and revision in the model.
 type Version = (Vec<u8>, Revision);
 type State = BTreeMap<Key, Version>;
 
-/// Keys of several lengths, the empty one among them.
+/// Returns keys of several lengths, including the empty key.
 pub(super) fn keys(count: usize) -> Vec<Key> {
     let key = |number: usize| match number {
         0 => Vec::new(),
@@ -33,7 +33,7 @@ pub(super) fn keys(count: usize) -> Vec<Key> {
     (0..count).map(key).collect()
 }
 
-/// A place for one segment in folders of this disk.
+/// Creates the directories and settings for a single segment under `root`.
 pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place {
     let folder = |name: &str| {
         let path = root.join(name);
@@ -72,7 +72,7 @@ struct Kept {
     image: Option<Vec<u8>>,
 }
 
-/// The map, and how many writes made it.
+/// The model state and the number of writes so far.
 #[derive(Default)]
 struct Written {
     state: State,
@@ -80,7 +80,7 @@ struct Written {
 }
 
 impl Written {
-    /// One write of a value of some length, or of a tombstone.
+    /// Writes a value of length `value_len`, or a tombstone if it is `None`.
     fn write(&mut self, segment: &Segment, place: &Place, key: &[u8], value_len: Option<usize>) {
         self.writes += 1;
         let revision = Instance::new(self.writes).unwrap().revision(7);
@@ -123,7 +123,7 @@ impl Harness {
         self.check_all();
     }
 
-    /// As of the last cut, which has that image from now on.
+    /// Builds an image as of the last cut and attaches it to that cut.
     pub(super) fn refresh_at_cut(&mut self) {
         let _ = self.segment.lock(&self.place).unwrap();
         let Some(cut) = self.kept.last().map(|kept| kept.cut) else { return };
@@ -135,7 +135,7 @@ impl Harness {
 
     pub(super) fn compact(&mut self, writes: Vec<(usize, Option<usize>)>) {
         let _ = self.segment.lock(&self.place).unwrap();
-        // No generation is used twice, also not after a return to an older cut.
+        // Generations are never reused, even after reverting to an older cut.
         self.generations += 1;
         let generation = Generation(self.generations);
         let (mut writes, keys, place, segment) = (writes.into_iter(), &self.keys, &self.place, &self.segment);
@@ -175,7 +175,7 @@ impl Harness {
         Some(self.disk.read(&folder.join(Place::image_name(SegmentId(0), cut.generation)), u64::MAX).unwrap())
     }
 
-    /// Starts anew from the last cut, as after a crash.
+    /// Restarts from the last cut, as after a crash.
     pub(super) fn reinstall(&mut self) {
         let Some(kept) = self.kept.pop() else { return };
         let checkpoint = Path::new("/").join(format!("checkpoint-{}", self.written.writes));
@@ -199,7 +199,7 @@ impl Harness {
         self.check_cuts();
     }
 
-    /// S3.
+    /// Checks the segment's totals against the model (S3).
     pub(super) fn check_totals(&self) {
         let totals = self.written.state.iter().fold(Totals::default(), |sum, (key, (value, revision))| {
             let content = Content { value: Some(value), revision: *revision, expires_at_ms: revision.get() % 3 };
@@ -234,7 +234,7 @@ impl Harness {
         let mut guard = self.segment.lock(&self.place).unwrap();
         let installed = guard.installed_mut();
         installed.sort().unwrap();
-        // In steps of the limit, each after the last key of the one before.
+        // Page through the range, `limit` keys at a time.
         let (mut found, mut rest) = (Vec::new(), range.clone());
         loop {
             let offsets = installed.range_offsets(&rest, limit).unwrap();
@@ -266,20 +266,20 @@ impl Harness {
                     Ok(())
                 })
                 .unwrap();
-            assert!(covered > from, "a scan gets on");
+            assert!(covered > from, "the scan makes progress");
             from = covered;
         }
         found.sort();
         assert_eq!(found, self.written.state.keys().cloned().collect::<Vec<_>>(), "each key once");
     }
 
-    /// S1: the bytes below each cut are what they were, and its keys can be read from the generation that it names.
+    /// Checks that the bytes below each cut are unchanged and that its keys can be read from its generation (S1).
     fn check_cuts(&self) {
         let mut guard = self.segment.lock(&self.place).unwrap();
         for kept in &self.kept {
             let bytes = self.disk.read(&kept.path, u64::MAX).unwrap();
             assert!(bytes.starts_with(&kept.bytes), "S1: bytes below {:?} changed", kept.cut);
-            // Generations of before a reinstall are gone with their process.
+            // Generations from before a reinstall did not survive the simulated crash.
             let Some(installed) = guard.generation_mut(kept.cut.generation) else { continue };
             let Some(file) = installed.share() else { continue };
             for key in &self.keys {

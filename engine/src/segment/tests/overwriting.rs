@@ -1,4 +1,4 @@
-//! What is overwritten and what is not: nothing that a cut names or that somebody reads without the lock (S1).
+//! In-place updates never touch data that belongs to a cut or is being read without the lock (S1).
 
 use super::harness::{append, place};
 use crate::env::sim::{SimDisk, environment};
@@ -29,7 +29,7 @@ impl State {
         state
     }
 
-    /// Writes every key anew; answers with the bytes that the file grew by.
+    /// Rewrites every key and returns the number of bytes by which the file grew.
     fn write_all(&mut self, len: usize) -> u64 {
         let before = self.segment.cut().length;
         for key in 0..KEYS {
@@ -44,7 +44,7 @@ impl State {
         compact(&self.segment, Generation(generation), &Mutex::new(()), &|| Some(false), &|_| ()).unwrap();
     }
 
-    /// The newest value of each key is the last one written, and the totals are those of a new installation.
+    /// Checks that each key has its last written value and that a fresh install yields the same totals.
     fn check(&self) {
         let cut = self.segment.cut();
         let reinstalled = Segment::waiting(SegmentId(0), cut);
@@ -61,7 +61,7 @@ impl State {
 }
 
 #[test]
-fn a_version_of_the_same_length_takes_the_place_of_one_that_no_cut_names() {
+fn same_length_version_is_updated_in_place() {
     let mut state = State::new();
     assert_eq!(state.write_all(100), 0);
     assert!(state.write_all(200) > 0, "it doesn't fit");
@@ -70,7 +70,7 @@ fn a_version_of_the_same_length_takes_the_place_of_one_that_no_cut_names() {
 }
 
 #[test]
-fn what_a_cut_names_stays() {
+fn data_below_cut_is_not_overwritten() {
     let mut state = State::new();
     let cut = state.segment.freeze();
     let path = state.place.segment_path(SegmentId(0), cut.generation);
@@ -83,7 +83,7 @@ fn what_a_cut_names_stays() {
 }
 
 #[test]
-fn what_was_installed_stays() {
+fn installed_data_is_not_overwritten() {
     let mut state = State::new();
     state.segment = Segment::waiting(SegmentId(0), state.segment.cut());
     assert!(state.write_all(100) > 0);
@@ -91,14 +91,14 @@ fn what_was_installed_stays() {
 }
 
 #[test]
-fn what_is_read_without_the_lock_stays_for_as_long() {
+fn data_visible_to_readers_is_not_overwritten() {
     let mut state = State::new();
     let file = state.segment.lock(&state.place).unwrap().installed().share().unwrap();
     let offset = crate::page::PAGE_LEN as u64;
     let before = file.record(offset).unwrap().value().unwrap().to_vec();
     assert!(state.write_all(100) > 0);
     assert_eq!(file.record(offset).unwrap().value().unwrap(), before);
-    assert_eq!(state.write_all(100), 0, "the reader doesn't know of these");
+    assert_eq!(state.write_all(100), 0, "these versions are not visible to the reader");
     state.segment.lock(&state.place).unwrap().installed().show();
     assert!(state.write_all(100) > 0);
     drop(file);
@@ -107,7 +107,7 @@ fn what_is_read_without_the_lock_stays_for_as_long() {
 }
 
 #[test]
-fn a_new_generation_is_overwritten_until_a_cut_names_it() {
+fn new_generation_updates_in_place_until_cut() {
     let mut state = State::new();
     state.segment.freeze();
     assert!(state.write_all(100) > 0);
@@ -119,13 +119,13 @@ fn a_new_generation_is_overwritten_until_a_cut_names_it() {
 }
 
 #[test]
-fn an_image_says_what_was_overwritten_since_it_was_made() {
+fn image_totals_reflect_in_place_updates() {
     let mut state = State::new();
     let _ = refresh_at(&state.segment, None).unwrap();
-    assert_eq!(state.write_all(100), 0, "an image by itself names nothing");
+    assert_eq!(state.write_all(100), 0, "an image alone does not freeze data");
     let cut = state.segment.freeze();
     assert!(state.segment.has_image_for(&cut).unwrap());
-    // The image as a checkpoint of the cut has it, and what was written after the cut.
+    // Copy the image as a checkpoint would, then write after the cut.
     let name = Place::image_name(SegmentId(0), cut.generation);
     let image = state.disk.read(&state.place.images.join(&name), u64::MAX).unwrap();
     state.disk.create_folder(Path::new("/checkpoint")).unwrap();
@@ -134,12 +134,12 @@ fn an_image_says_what_was_overwritten_since_it_was_made() {
     *state.place.checkpoint.lock() = Some("/checkpoint".into());
     assert!(state.write_all(100) > 0);
     state.check();
-    // Installing says S3 where the image's totals don't fit.
+    // The install fails with S3 if the image's totals are wrong.
     drop(Segment::waiting(SegmentId(0), cut).lock(&state.place).unwrap());
 }
 
 #[test]
-fn an_image_is_of_no_use_to_a_cut_before_it() {
+fn image_is_unusable_for_earlier_cut() {
     let mut state = State::new();
     let cut = state.segment.freeze();
     state.write_all(100);

@@ -15,13 +15,13 @@ fn key(number: u64) -> Vec<u8> {
     format!("key{number:05}").into_bytes()
 }
 
-/// Whether the key comes and goes; the others are always there once they were written.
+/// Returns whether this key is deleted in every other round. All other keys exist once written.
 fn goes(number: u64) -> bool {
     number.is_multiple_of(5)
 }
 
 #[test]
-fn nothing_is_lost_or_seen_twice_while_indexes_and_files_are_replaced() {
+fn scans_are_exact_during_refresh_and_compaction() {
     let root = tempfile::tempdir().unwrap();
     let place = place(&Environment::real(), root.path());
     let segment = Segment::waiting(SegmentId(0), SegmentCut::default());
@@ -51,7 +51,7 @@ fn nothing_is_lost_or_seen_twice_while_indexes_and_files_are_replaced() {
                 }
             }
         });
-        // Scans see every key that is there all the while, whatever is replaced between their steps.
+        // A scan sees every permanent key exactly once, whatever is swapped between its steps.
         while !is_done.load(Ordering::Relaxed) {
             let (mut from, mut seen) = (0_u64, 0);
             while let Ok(digest) = u32::try_from(from) {

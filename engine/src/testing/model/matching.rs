@@ -1,26 +1,26 @@
-//! Which keys a pattern matches: element by element, for all lengths of the key at once.
+//! The model's pattern matcher: dynamic programming over pattern elements and key prefixes.
 
 use crate::command::Pattern;
 
 /// One element of a pattern.
 enum Element {
-    /// Any run of bytes.
+    /// Any sequence of bytes.
     Run,
     /// Any byte.
     Any,
     /// This byte.
     Byte(u8),
-    /// One of these ranges of bytes, or none of them.
+    /// A byte within one of the ranges or, if `negated`, outside all of them.
     Class { ranges: Vec<(u8, u8)>, negated: bool },
 }
 
-/// Whether the key matches the pattern.
+/// Returns whether the key matches the pattern.
 pub fn matches(pattern: &Pattern, key: &[u8]) -> bool {
     let elements = match pattern {
         Pattern::Like(text) => like(text),
         Pattern::Glob(text) => glob(text),
     };
-    // For every length, whether so much of the key matches the elements so far. No elements match nothing of it.
+    // `matching[len]` is whether the first `len` bytes match the elements so far. Initially only the empty prefix does.
     let mut matching: Vec<bool> = (0..=key.len()).map(|len| len == 0).collect();
     for element in &elements {
         matching = (0..=key.len())
@@ -55,7 +55,7 @@ fn like(text: &[u8]) -> Vec<Element> {
         elements.push(match byte {
             b'%' => Element::Run,
             b'_' => Element::Any,
-            // A backslash at the end stands for itself.
+            // A trailing backslash is a literal.
             b'\\' => Element::Byte(bytes.next().unwrap_or(b'\\')),
             other => Element::Byte(other),
         });
@@ -73,7 +73,7 @@ fn glob(text: &[u8]) -> Vec<Element> {
             b'\\' => Element::Byte(bytes.next().unwrap_or(b'\\')),
             b'[' => {
                 let negated = bytes.next_if_eq(&b'^').is_some();
-                // The class ends at the first bracket without a backslash, or at the pattern's end.
+                // The class ends at the first unescaped `]`, or at the end of the pattern.
                 let mut class = Vec::new();
                 while let Some(inside) = bytes.next() {
                     match inside {
@@ -93,7 +93,8 @@ fn glob(text: &[u8]) -> Vec<Element> {
     elements
 }
 
-/// The members of a class: single bytes and `a-z`, in either order. As in Redis, an escaped byte begins no range.
+/// Parses a class into single bytes and ranges such as `a-z` or `z-a`. As in Redis, an escaped byte does not start a
+/// range.
 fn ranges(class: &[u8]) -> Vec<(u8, u8)> {
     let (range, rest) = match class {
         [] => return vec![],

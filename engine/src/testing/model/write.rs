@@ -1,4 +1,4 @@
-//! The model's writes of single keys.
+//! The model's single-key writes.
 
 use super::Model;
 use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Put, PutMode, Reply, Unmet, Versioned};
@@ -23,7 +23,7 @@ impl Model {
         }
         match expires_at(put.expiry, before.as_ref(), context)? {
             Some(expires_at_ms) => self.set(&put.key, &put.value, expires_at_ms, context),
-            // Written and gone at once.
+            // The new version expires immediately.
             None => {
                 self.remove_visible(&put.key, context.now_ms);
             }
@@ -76,7 +76,7 @@ impl Model {
             return Ok(Reply::Integer(0));
         };
         let after = expires_at(expiry, Some(&before), context)?;
-        // A key that never expires does so infinitely late; one that is to expire at once, before all others.
+        // No expiry ranks after every time, and an immediate expiry ranks before every time.
         let lateness = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
         let new = after.map_or(0, lateness);
         let applies = match rule {
@@ -99,18 +99,18 @@ impl Model {
         Ok(Reply::Integer(1))
     }
 
-    /// The value, empty if a read at this time sees none.
+    /// Returns the key's value, or an empty one if the key is not visible at `now_ms`.
     pub(super) fn value(&self, key: &[u8], now_ms: u64) -> Vec<u8> {
         self.get(key, now_ms).map_or(Vec::new(), |version| version.value.to_vec())
     }
 
-    /// Gives a key a value and an expiry (0 for never).
+    /// Sets a key's value and expiry (0 for none).
     pub(super) fn set(&mut self, key: &[u8], value: &[u8], expires_at_ms: u64, context: Context) {
         let value = Bytes::copy_from_slice(value);
         self.entries.insert(key.to_vec(), Versioned { value, revision: context.revision, expires_at_ms });
     }
 
-    /// Gives a key a value that was computed from its present one: the expiry stays. Answers with the length.
+    /// Writes a value derived from the current one, keeping the expiry. Replies with the new length.
     pub(super) fn replace(&mut self, key: &[u8], value: Vec<u8>, context: Context) -> Result<Reply, CommandError> {
         if value.len() > context.max_value_len {
             return Err(CommandError::ValueTooLong { len: value.len() as u64, max: context.max_value_len });
@@ -120,7 +120,7 @@ impl Model {
         Ok(Reply::Integer(value.len() as i64))
     }
 
-    /// An error if the condition does not hold.
+    /// Returns an error if the condition is not met.
     pub(super) fn require(
         &self,
         key: &[u8],
@@ -140,7 +140,7 @@ impl Model {
         }
     }
 
-    /// Removes a key that reads see; answers with how many that were.
+    /// Removes the key if it is visible. Returns the number of keys removed.
     pub(super) fn remove_visible(&mut self, key: &[u8], now_ms: u64) -> i64 {
         if self.get(key, now_ms).is_none() {
             return 0;
@@ -149,7 +149,7 @@ impl Model {
         1
     }
 
-    /// Removes a key that is there but expired; answers with how many that were.
+    /// Removes the key if it has expired. Returns the number of keys removed.
     pub(super) fn remove_expired(&mut self, key: &[u8], now_ms: u64) -> i64 {
         if self.get(key, now_ms).is_some() {
             return 0;
@@ -158,7 +158,7 @@ impl Model {
     }
 }
 
-/// The time at which a key is to expire: `Some(0)` for never, `None` if that time has passed.
+/// Resolves an expiry to an absolute time: `Some(0)` for no expiry, `None` if the time has passed.
 fn expires_at(expiry: Expiry, before: Option<&Versioned>, context: Context) -> Result<Option<u64>, CommandError> {
     let at_ms = match expiry {
         Expiry::Never => return Ok(Some(0)),
@@ -172,7 +172,7 @@ fn expires_at(expiry: Expiry, before: Option<&Versioned>, context: Context) -> R
     Ok(if at_ms > i128::from(context.now_ms) { u64::try_from(at_ms).ok() } else { None })
 }
 
-/// A decimal integer of 64 bits: digits without a leading zero, perhaps a minus before them; zero has none.
+/// Parses a decimal 64-bit integer: an optional minus and digits without leading zeros. Rejects `-0`.
 fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let well_formed = match digits {

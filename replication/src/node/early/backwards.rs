@@ -1,11 +1,11 @@
-//! What was missed is fetched and executed from its end, where it only overwrites keys (`docs/decisions/0040-overwrites.md`).
+//! Newest-first replay: missed batches that only overwrite keys are fetched and executed from the end of the log.
 //!
 //! ```text
-//! executed | in order --> ...... | piece 3 --> | piece 2 --> | piece 1 --> | what is new
+//! executed | in order --> ...... | chunk 3 --> | chunk 2 --> | chunk 1 --> | new commands
 //! ```
 //!
-//! An overwrite leaves a newer version as it is. So each key is written once, however often it was overwritten, and is right from then on. Execution
-//! in order goes on with what is left, and passes over the rest.
+//! An overwrite never replaces a newer version. Each key is therefore written only once, however often it was
+//! overwritten, and is current from then on. In-order execution continues with the remaining batches and skips these.
 
 use crate::header::BatchId;
 use crate::node::Node;
@@ -15,26 +15,27 @@ use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Batches of a piece. It is asked for from its start, as the system reads a log ahead in that direction.
+/// Batches per chunk. A chunk is requested in ascending order, the direction in which the OS reads a WAL ahead.
 const PIECE: usize = 64;
 
-/// Where it stands.
+/// The state of newest-first replay.
 #[derive(Default)]
 pub(super) struct Backwards {
-    /// Up to here it is settled what is executed so.
+    /// The last instance that has been considered for newest-first replay.
     looked: Instance,
-    /// Those batches, ascending.
+    /// The selected batches, ascending.
     batches: Vec<(Instance, BatchId)>,
-    /// So many of them are not begun: the first ones.
+    /// Length of the prefix of `batches` that has not been started.
     left: usize,
-    /// Those that are begun and not executed, in the order in which they are asked for. No other payloads are, so that those that come find room in memory.
+    /// Batches that are started but not executed, in request order. No other payloads are requested, so that these fit
+    /// in the payload cache.
     begun: Vec<(Instance, BatchId)>,
-    /// Bytes of all payloads that are missing, until it is known whether the disk has room for them.
+    /// Total bytes of the missing payloads, until the disk has been checked for enough free space.
     unchecked: Option<u64>,
 }
 
 impl Backwards {
-    /// Begins the next piece where few are left.
+    /// Starts the next chunk if few started batches remain.
     fn go_on(&mut self, executed: Instance) {
         self.begun.retain(|(instance, _)| *instance > executed);
         let passed = self.passed(executed);
@@ -45,28 +46,28 @@ impl Backwards {
         }
     }
 
-    /// How many of them execution in order has passed.
+    /// Returns how many of the selected batches in-order execution has passed.
     fn passed(&self, executed: Instance) -> usize {
         self.batches.partition_point(|(instance, _)| *instance <= executed)
     }
 }
 
 impl Node {
-    /// Batches that were executed from the end, and that execution in order has not come to.
+    /// Returns the number of batches replayed newest-first that in-order execution has not reached yet.
     pub(crate) fn executed_backwards(&self) -> u64 {
         let backwards = &self.execution.early.backwards;
         let looked_at = backwards.batches.len() - backwards.left.max(backwards.passed(self.executed()));
         looked_at.saturating_sub(backwards.begun.len()) as u64
     }
 
-    /// Whether enough is missing for that, and the way of recovery allows it.
+    /// Returns whether the recovery mode allows newest-first replay and enough payloads are missing to justify it.
     pub(super) fn may_go_backwards(&self) -> bool {
         let is_replay =
             self.options.recovery.replays_newest_first() && !self.handoffs.is_open() && !self.stays_in_order();
         is_replay && self.protocol.missing_payloads() > self.options.early_lag
     }
 
-    /// Executes what has come of the newest batches that are left, as far as one turn goes, and has the next ones fetched.
+    /// Executes the newest remaining batches that have arrived, for at most one time slice, and fetches the next ones.
     pub(in crate::node) fn execute_backwards(&mut self) -> Result<(), Fault> {
         let executed = self.executed();
         self.execution.early.backwards.go_on(executed);
@@ -82,7 +83,7 @@ impl Node {
         Ok(())
     }
 
-    /// Chooses among the batches that were not looked at yet.
+    /// Selects batches for newest-first replay among those not yet considered.
     fn look_for_overwrites(&mut self) {
         let plan = &self.execution.plan;
         let Some(entered) = plan.entered().filter(|_| plan.is_indexed()) else { return };
@@ -103,7 +104,7 @@ impl Node {
                 batches.push((looked, header.id));
             }
         }
-        // A few here and there would have the giver read its log twice.
+        // Selecting only a few scattered batches would make the donor read its WAL twice.
         let is_worth = batches.len() > self.options.early_lag && 2 * batches.len() >= missing;
         let backwards = &mut self.execution.early.backwards;
         backwards.looked = looked;
@@ -112,8 +113,9 @@ impl Node {
         }
     }
 
-    /// No checkpoint makes any room until all is executed. So before the first batch the disk must have it for the log, for the state, and for its copies by
-    /// compaction; that batch tells how much longer commands are than their payloads. Else all is left to execution in order.
+    /// Checks, before the first batch, that the disk has space for the WAL, the state and compaction's copy of the
+    /// state, because no checkpoint can free space until replay is complete. The first batch gives the ratio of command
+    /// size to payload size. Without enough space, everything is left to in-order execution.
     fn has_room_to_go_backwards(&mut self, first: Instance) -> bool {
         let Some(bytes) = self.execution.early.backwards.unchecked.take() else { return true };
         let times = self.execution.plan.get(first).and_then(|planned| {
@@ -123,10 +125,7 @@ impl Node {
         let has_room = times.is_some_and(|times| self.engine.has_room_for(bytes.saturating_mul(1 + 2 * times)));
         let backwards = &mut self.execution.early.backwards;
         match has_room {
-            true => tracing::info!(
-                batches = backwards.batches.len(),
-                "old batches that only overwrite keys are executed from their end"
-            ),
+            true => tracing::info!(batches = backwards.batches.len(), "replaying overwrite-only batches newest first"),
             false => *backwards = Backwards { looked: backwards.looked, ..Backwards::default() },
         }
         has_room

@@ -1,4 +1,4 @@
-//! The commands of batches of which something is executed ahead: from memory, from the log, or from a peer.
+//! Loads the commands of batches for out-of-order execution: from memory, from the WAL, or from a peer.
 
 use super::MAX_LOADS;
 use crate::header::BatchId;
@@ -11,13 +11,13 @@ use skink_engine::error::Fault;
 use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
 
-/// A batch counts once more for every so many bytes of its commands, but never for all.
+/// A batch costs one extra load per this many bytes of commands, capped so that it never takes the whole budget.
 const BYTES_OF_A_LOAD: usize = 512 << 10;
-/// Ticks after which a payload that somebody waits for is asked for again.
+/// Ticks after which a payload that a client waits for is requested again.
 const ASK_AGAIN: u64 = 10;
 
 impl Node {
-    /// Brings a batch's commands to memory; whether they are there. A payload that is missing is asked for.
+    /// Loads a batch's commands into memory and returns whether they are available. Requests a missing payload.
     pub(in crate::node) fn load(&mut self, instance: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         let Some(planned) = self.execution.plan.get(instance) else { return Ok(false) };
         if planned.part.as_ref().is_some_and(|part| part.loaded.is_some()) {
@@ -25,7 +25,7 @@ impl Node {
         }
         let Some(header) = planned.header().cloned() else { return Ok(false) };
         let payload = planned.payload;
-        // Execution in order could not get there, and so there would be no checkpoint that gives the log its room.
+        // In-order execution could not reach this batch, which would prevent the checkpoint that frees WAL space.
         let is_blocked = self.log.is_blocked() && instance > self.protocol.deliverable();
         if self.execution.early.loads_left == 0 || self.execution.early.is_full || is_blocked {
             return Ok(false);
@@ -53,8 +53,8 @@ impl Node {
         Ok(true)
     }
 
-    /// Lets go of commands that were loaded long ago, where they are more than so many bytes. Only between two turns: within one, what was found to
-    /// be there must stay until it is executed.
+    /// Evicts the oldest loaded commands until at most `most_bytes` remain. Call only between time slices: within one,
+    /// commands found to be loaded must stay so until they are executed.
     pub(in crate::node) fn unload_beyond(&mut self, most_bytes: usize) {
         let Execution { plan, early, .. } = &mut self.execution;
         while early.loaded_bytes > most_bytes {
@@ -66,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Asks a peer for the payload of a batch, if it is not here and was not asked for just now.
+    /// Requests a batch's payload from a peer, unless it is available or was requested recently.
     pub(super) fn ask_for_payload(&mut self, instance: Instance) {
         let Some(planned) = self.execution.plan.get(instance) else { return };
         let Some(id) = planned.header().map(|header| header.id) else { return };
@@ -76,13 +76,13 @@ impl Node {
             || self.payload_in_memory(&id).is_some();
         let asked = self.execution.early.asked.get(&id).copied();
         let (since, tries) = asked.unwrap_or_default();
-        // On a busy line it is likely on its way, and each copy holds up what follows.
+        // On a busy link the payload is probably still in flight, and each duplicate delays later traffic.
         let patience = ASK_AGAIN << if self.payloads.is_line_busy(self.now) { 2 * tries.min(3) } else { 0 };
         if is_here || self.transfers.bring(instance) || tries > 0 && self.now < since + patience {
             return;
         }
         let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
-        // Another one each time, as one of them may not have it.
+        // Rotate through the peers, because one of them may not have it.
         let turn = (instance.get() + tries) as usize;
         let Some(peer) = peers.get(turn % peers.len().max(1)) else { return };
         self.execution.early.asked.insert(id, (self.now, tries + 1));
@@ -90,7 +90,7 @@ impl Node {
         self.send(*peer, Channel::Control, &PeerMessage::Ask(Request::Payload { id, instance }));
     }
 
-    /// A payload is here that somebody waits for.
+    /// Clears the outstanding request for a payload that has arrived. Returns whether a client was waiting for it.
     pub(in crate::node) fn is_demanded(&mut self, id: &BatchId) -> bool {
         self.execution.early.asked.remove(id).is_some()
     }

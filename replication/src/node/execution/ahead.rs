@@ -1,4 +1,4 @@
-//! What is executed next, read ahead where there is much of it.
+//! Prefetches the payloads of the next batches from the WAL when the backlog is large.
 
 use super::super::Node;
 use crate::batch::LocalCommand;
@@ -7,22 +7,22 @@ use crate::paxos::{Delivered, DeliveredContent};
 use crate::read_ahead::{OldBatch, ReadAhead};
 use skink_engine::position::Instance;
 
-/// Batches that wait from which on it is worth to begin, and to go on.
+/// Backlog, in batches, at which prefetching starts (`MANY`) and below which it stops (`FEW`).
 const MANY: usize = 128;
 const FEW: usize = 16;
-/// The next ones are executed before another thread could read them.
+/// This many next batches are not prefetched: they are executed before another thread could read them.
 const NEXT: u64 = 8;
-/// So far ahead is looked.
+/// Maximum prefetch distance, in batches.
 const FAR: u64 = 1024;
 
 impl Node {
-    /// From now on, payloads of what is executed next are read by this.
+    /// Sets the prefetcher that reads the payloads of the next batches.
     pub fn set_read_ahead(&mut self, ahead: ReadAhead) {
         self.execution.ahead = Some(ahead);
     }
 
-    /// Asks for payloads that are in the log alone, in the order in which they are executed. Where nothing is executed in order for now, the
-    /// disk is left to those who wait for it.
+    /// Requests, in execution order, payloads that are only in the WAL. Stops prefetching while in-order execution is
+    /// paused, to leave the disk to client requests.
     pub(super) fn read_ahead(&mut self, is_executing: bool) {
         let (next, waiting) = (self.executed().next(), self.execution.delivered.len());
         let Some(mut ahead) = self.execution.ahead.take() else { return };
@@ -51,7 +51,7 @@ impl Node {
         is_needed.then(|| OldBatch { number: instance.get(), header: header.clone(), position })
     }
 
-    /// The commands of the next batch, if they were read ahead.
+    /// Takes the commands of the next batch, if they were prefetched.
     pub(in crate::node) fn take_read_ahead(&mut self, instance: Instance) -> Option<Vec<LocalCommand>> {
         self.execution.ahead.as_mut()?.take(instance.get())
     }

@@ -1,4 +1,4 @@
-//! Which reads may be answered, and from which states.
+//! Decides which pending reads may be answered, and from which states.
 
 use super::super::reads::{Passing, Ready};
 use super::super::{Node, Output, Passes, Touches, View};
@@ -8,9 +8,9 @@ use skink_engine::position::Instance;
 use std::sync::Arc;
 
 impl Node {
-    /// Lets reads go on that wait for nothing any more, once what they wait for was executed ahead, if it can be.
+    /// Releases the reads that are ready, after executing their dependencies out of order where possible.
     pub(in crate::node) fn pass_reads(&mut self) -> Result<(), Fault> {
-        // A wrong clock would hide keys.
+        // With a wrong clock, live keys could appear expired.
         if self.clocks.are_in_doubt() {
             return Ok(());
         }
@@ -21,8 +21,8 @@ impl Node {
         let mut result = Ok(());
         let known = self.execution.known();
         self.execution.early.load_for_reads();
-        // What several keys are read from is told below: until then nothing more is executed ahead, as one that waits for a later
-        // index would have it. That one goes on in the next cycle.
+        // A multi-key read is released only below. Until then `seen` pauses out-of-order execution, which a read with a
+        // later index could trigger. That read continues in the next cycle.
         let mut seen = None;
         let mut ready = |touches: &Touches, index: Instance| match self.ready(touches, index, &mut reader) {
             Ok(ready) => {
@@ -43,11 +43,12 @@ impl Node {
         self.execution.has_answered |= passing.iter().any(|passing| passing.passes != Passes::Some(Vec::new()));
         let views = &self.execution.early.views;
         let (is_in_order, is_behind) = (self.execution.is_in_order(), self.is_behind());
-        // What a single server is asked for next gets no index.
+        // A standalone server answers later reads without a read index, so even these must not overlap parallel
+        // execution.
         let sees_turns = self.protocol.is_alone() && self.execution.parallel.has_crew();
         self.outputs.extend(passing.into_iter().map(|Passing { tell, passes, is_wide }| {
             let view = match is_wide || sees_turns {
-                // A checkpoint that takes the place of this state may be older than what the read must see.
+                // A checkpoint that replaces this state may be older than what the read must see.
                 _ if !is_in_order => View::Now,
                 false => View::Later,
                 true if is_behind => View::Now,
@@ -58,11 +59,11 @@ impl Node {
         result
     }
 
-    /// Whether a read may be answered that must see what is decided up to an instance, once what it waits for was executed
-    /// ahead, if it can be.
+    /// Determines whether a read with read index `index` may be answered, after executing its dependencies out of order
+    /// where possible.
     fn ready(&mut self, touches: &Touches, index: Instance, reader: &mut BodyReader<'_>) -> Result<Ready, Fault> {
         let executed = self.execution.progress.instance;
-        // What was executed ahead, or handed over, may be seen only with all that is before it (R1).
+        // R1: a multi-key read may see out-of-order or handed-off writes only together with all earlier writes.
         let upto = match touches.is_wide() {
             true => {
                 let floor = self.execution.floor.max(self.execution.parallel.last()).unwrap_or_default();
@@ -73,7 +74,7 @@ impl Node {
         if upto <= executed && self.execution.floor.is_none() {
             return Ok(Ready::Now);
         }
-        // R2, also for what is parked: another state may have taken the place of the one that the plan was of.
+        // R2 applies to parked reads too: the state for which the dependency log was built may have been replaced.
         let keys = if let Touches::Keys(keys) = touches { keys.len() } else { 0 };
         if upto > self.execution.known()
             || !self.execution.plan.can_tell(keys, upto)
@@ -83,7 +84,7 @@ impl Node {
         }
         if self.execution.floor.is_some() {
             let Touches::Keys(keys) = touches else { return Ok(Ready::At(upto)) };
-            // All of them are asked for at once.
+            // `count` does not short-circuit, so all missing keys are requested at once.
             let missing = keys.iter().filter(|key| !self.is_handed_over(key.hash)).count();
             if missing > 0 {
                 return Ok(Ready::At(upto));

@@ -1,4 +1,4 @@
-//! From a header to its commands: in memory, or in the log.
+//! Loads the commands of a batch, given its header, from memory or from the WAL.
 
 use super::super::Node;
 use crate::batch::{self, LocalCommand};
@@ -9,7 +9,7 @@ use skink_engine::log::{self, BodyReader};
 use skink_engine::position::{Instance, LogPosition};
 
 impl Node {
-    /// The commands of a batch as they are executed; `None` if it isn't here yet, or no longer, as the log is damaged there.
+    /// Returns the commands of a batch, or `None` if its payload has not arrived yet or is corrupt in the WAL.
     pub(in crate::node) fn read_commands(
         &mut self,
         instance: Instance,
@@ -36,14 +36,14 @@ impl Node {
         let position = payload.or_else(|| self.protocol.payload(&header.id));
         let bytes = match (self.payloads.get(&header.id), position) {
             (Some(bytes), _) => bytes.clone(),
-            // A second copy, of a payload that a cut left behind.
+            // A second copy, not yet written, of a payload whose first copy precedes a cut.
             (None, Some(position)) if !self.log.is_written(position) => return Ok(None),
             (None, Some(position)) => Bytes::from(reader.read(position)?),
             (None, None) => return Ok(None),
         };
         let damaged = |what: String| match position {
             Some(position) => log::damaged(self.engine.log_files(), position, what),
-            None => Fault::Refused(format!("a payload from another replica is wrong: {what}")),
+            None => Fault::Refused(format!("invalid payload from another replica: {what}")),
         };
         batch::commands(header, &bytes).map(Some).map_err(damaged)
     }

@@ -1,74 +1,79 @@
-//! For which members a leader waits. No minority can hold the others up for long.
+//! The flow control window: decides which members the leader waits for. A minority cannot block the others for long.
 //!
 //! ```text
-//!              done there       due                               ordered
-//! ... -------------|-------------|----------------------------------|      a member is behind where it is before `due`, and late where
-//!                  '-- excused --'------------ the window ----------'      that is by more than is excused: nothing new gets a place then
+//!          member's progress    due                               ordered
+//! ... -------------|-------------|----------------------------------|
+//!                  '-- excused --'------------ the window ----------'
 //!
-//! keeps up --behind for half a second--> waited for: has to gain --not behind for a second--> keeps up
-//!                                          |-- stands still ----> not waited for, until it moves again
-//!                                          '-- far too slow ----> not waited for, for half a minute and more
+//! keeping up --behind for 0.5 s--> awaited: must catch up --not behind for 1 s--> keeping up
+//!                                    |-- stalled -------> not awaited until it makes progress again
+//!                                    '-- far too slow --> not awaited for 30 s or more
 //! ```
+//!
+//! A member is *behind* if its progress is before `due`, and *late* if it is behind by more than its tolerated lag
+//! (`excused`). Nothing new is ordered while a member is late.
 
 use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Ticks without progress after which a member is not waited for: three of the words that it says in any case.
+/// Ticks without progress after which a member is no longer waited for: three periodic status reports.
 const PATIENCE: u64 = 30;
-/// Ticks in which a member may be behind before it is waited for; and ticks on end without that, after which they are forgotten.
+/// Ticks for which a member may be behind before it is waited for, and consecutive ticks of keeping up that reset the
+/// count.
 const TOLERANCE: u64 = 50;
 const CALM: u64 = 100;
-const _: () = assert!(PATIENCE < TOLERANCE, "nobody waits for one that kept up until it stood still");
-/// A member that is behind has to gain one batch for so many that it has done.
+const _: () = assert!(PATIENCE < TOLERANCE, "a member that kept up until it stalled must never be waited for");
+/// A member that is behind must catch up by one batch for every this many that it completes.
 const GAIN: u64 = 8;
-/// It has one part in so many of the window beyond where it is: more than comes between two of its reports.
+/// A member gets one part in this many of the window as slack, which is more than arrives between two of its reports.
 const SLACK: u64 = 4;
-/// Ticks on end for which a leader is idle for a member's sake, at most; and how many of them each other tick makes up for.
+/// Maximum consecutive ticks for which the leader idles for a member, and the credit that each other tick earns back.
 const CREDIT: u64 = 100;
 const EARNED: u64 = 2;
-/// Ticks for which one that was too slow is not waited for; twice as many each time, so many times.
+/// Ticks for which a member that was too slow is not waited for. Doubles each time, up to `MAX_DOUBLINGS` times.
 const LEFT_ALONE: u64 = 3000;
 const MAX_DOUBLINGS: u32 = 5;
 
-/// What a member does with each batch. It is waited for in each by itself.
+/// A stage in a member's processing of batches. Each stage is tracked separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// It takes it in. What it has not waits at the others, whose sessions with it end where that is too much.
+    /// Receiving the batch. Unreceived batches queue at the peers, which end their sessions with the member on
+    /// overflow.
     Intake,
     Execution,
 }
 
-/// How a member stands in a stage, in numbers of instances.
+/// A member's progress in one stage, as instance numbers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Standing {
     pub(super) done: u64,
-    /// What is due there in any case, by what it knows to be decided.
+    /// The instance that is due regardless of the window, given what the member knows to be decided.
     pub(super) overdue: u64,
-    /// Whether it is one to wait for.
+    /// Whether the leader may wait for this member.
     pub(super) may_hold: bool,
 }
 
-/// How a member keeps up.
+/// Tracks how well a member keeps up.
 #[derive(Debug, Default)]
 struct Member {
     done: u64,
     overdue: u64,
-    /// The last tick in which it got on, or had nothing to do.
+    /// The last tick in which it made progress or had nothing to do.
     moved: u64,
-    /// In how many ticks it was behind since it was last calm, and the last of them.
+    /// The number of ticks in which it was behind since the count was reset, and the last such tick.
     behind: Option<(u64, u64)>,
-    /// While it is waited for: batches by which it may be behind, times [`GAIN`].
+    /// While it is waited for: its tolerated lag in batches, multiplied by [`GAIN`].
     excused: Option<u64>,
-    /// Of [`CREDIT`].
+    /// The part of [`CREDIT`] that it has used.
     spent: u64,
-    /// It was too slow so many times since it last kept up, and is not waited for before this tick.
+    /// How often it was too slow since it last kept up, and the tick until which it is not waited for.
     failures: u32,
     left_until: u64,
 }
 
 impl Member {
-    /// Batches by which it is behind, where so many are due at all members.
+    /// Returns its lag in batches, given the instance that is due at all members.
     fn behind_by(&self, due: u64) -> u64 {
         due.max(self.overdue).saturating_sub(self.done)
     }
@@ -78,19 +83,19 @@ impl Member {
     }
 }
 
-/// What a leader knows of how the members keep up, in one ballot.
+/// The leader's view of the members' progress during one ballot.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// The batches that were ordered last, and their work: one, or no more than fit.
+    /// The most recently ordered batches and their work: as many as fit in the window, but at least one.
     batches: VecDeque<(Instance, u64)>,
     work: u64,
-    /// The last instance before them.
+    /// The last instance before those batches.
     due: u64,
     members: BTreeMap<(ReplicaId, Stage), Member>,
 }
 
 impl Window {
-    /// A batch has its place; `work` and the window's `size` are of one unit.
+    /// Records an ordered batch. `work` and the window's `size` have the same unit.
     pub(super) fn push(&mut self, instance: Instance, work: u64, size: u64) {
         self.batches.push_back((instance, work));
         self.work += work;
@@ -100,12 +105,12 @@ impl Window {
         }
     }
 
-    /// Whether a member is late.
+    /// Returns whether any member is late.
     pub(super) fn is_shut(&self) -> bool {
         self.members.values().any(|member| member.is_late(self.due))
     }
 
-    /// How a member stands in this tick, in which the order ends at `ordered`.
+    /// Records a member's progress in this tick, when the log ends at `ordered`.
     pub(super) fn note(&mut self, who: (ReplicaId, Stage), standing: Standing, ordered: Instance, now: u64) {
         let member = self.members.entry(who).or_default();
         let progress = standing.done.saturating_sub(member.done);
@@ -124,13 +129,14 @@ impl Window {
         let is_awaited = member.behind.is_some_and(|(ticks, _)| ticks > TOLERANCE)
             && now < member.moved + PATIENCE
             && now >= member.left_until;
-        // It begins from where it is. What it gains by itself is not given back.
+        // The tolerated lag starts at the current lag, and only ever shrinks.
         let all = behind.saturating_add(self.batches.len() as u64 / SLACK).saturating_mul(GAIN);
         let excused = member.excused.map_or(all, |excused| excused.saturating_sub(progress).min(all));
         member.excused = is_awaited.then_some(excused);
     }
 
-    /// A tick is over, at whose end the leader had little to do but to wait for late members, or not. Answers with those that are too slow for that.
+    /// Ends a tick. `is_idle` says whether the leader was mostly waiting for late members. Returns the members found
+    /// too slow to wait for.
     pub(super) fn tick(&mut self, is_idle: bool, now: u64) -> Vec<ReplicaId> {
         let mut too_slow = Vec::new();
         for ((replica, _), member) in &mut self.members {

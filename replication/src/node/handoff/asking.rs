@@ -1,8 +1,9 @@
-//! Who is asked for a state, and what becomes of a replica to which nobody gives one.
+//! Donor selection, and the fallback to replay if no peer acts as donor.
 //!
 //! ```text
-//! start: the first session's peer -> refuses, or says nothing -> the next one -> ... -> executes what it missed
-//!                                                                nobody is left, and some are not there yet: whoever comes
+//! startup: ask the first peer to connect -> it refuses or times out -> ask the next -> ... -> replay the missed log
+//!                                           all connected peers asked, others not connected yet: ask the next to
+//!                                           connect
 //! ```
 
 use super::super::{Channel, Node};
@@ -12,53 +13,55 @@ use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 use std::fmt;
 
-/// Why a donor is asked for.
+/// The trigger of a donor request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Why {
-    /// It has just started, and the order has not been shown any session yet.
+    /// The replica has just started, and its sessions are still hidden from Paxos.
     Start,
-    /// The others' logs don't reach back so far, or its disk is empty.
+    /// The peers' logs do not reach back far enough, or the local disk is empty.
     Gap,
-    /// It has much to execute.
+    /// The replica has a large backlog to execute.
     Behind,
 }
 
-/// Why what was missed is executed, and not handed over.
+/// Why a replica replays the missed commands instead of receiving a hand-off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fallback {
-    /// It is so little that it is as soon executed.
+    /// So little was missed that replay is just as fast.
     Little,
-    /// Nobody who is there has a whole state that is as new as it gets.
+    /// No connected peer has a complete, up-to-date state.
     Refused,
-    /// Who was asked does not answer, or is gone.
+    /// The peer that was asked timed out or disconnected.
     Silence,
-    /// What was offered does not fit what is here.
+    /// The offered cut is incompatible with the local state.
     Unfit,
 }
 
 impl fmt::Display for Fallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Fallback::Little => "little was missed",
-            Fallback::Refused => "no other replica is up to date itself",
-            Fallback::Silence => "no other replica answers",
-            Fallback::Unfit => "another replica's state does not fit",
+            Fallback::Little => "too few batches were missed",
+            Fallback::Refused => "no other replica is up to date",
+            Fallback::Silence => "no other replica responded",
+            Fallback::Unfit => "the donor's state is not usable",
         })
     }
 }
 
 impl Node {
-    /// Whether it is worth it to look for a donor.
+    /// Returns whether this replica should look for a donor.
     pub(super) fn wants_donor(&self) -> bool {
         (self.options.recovery.hands_over() || self.is_new()) && self.can_take_donor()
     }
 
-    /// Whether segments may come from a donor as they are needed, in place of a whole checkpoint (the paper's section V.B).
+    /// Returns whether segments may be fetched from a donor as needed instead of as a full checkpoint (on-demand state
+    /// recovery, paper section V.B).
     fn can_take_donor(&self) -> bool {
         !self.lacks_start() && self.can_jump()
     }
 
-    /// The same where the order goes on behind the donor's cut, so that what was before these members is not needed.
+    /// Like `can_take_donor`, for a hand-off with a jump, which does not need the log from before the current
+    /// configuration.
     pub(super) fn can_jump(&self) -> bool {
         !self.options.recovery.installs_first()
             && matches!(self.handoffs.receiving, Receiving::Nothing)
@@ -66,34 +69,34 @@ impl Node {
             && !self.transfers.is_receiving()
             && !self.needs_backup()
             && !self.execution.is_within_a_batch()
-            // Nothing is compacted in a hand-off, which may be all that can make room.
+            // Compaction pauses during a hand-off, and it may be the only way to free space.
             && !self.execution.is_full()
     }
 
-    /// Whether a donor is going to be asked for, as the leader's log does not reach back to this one.
+    /// Returns whether a donor request will follow because the leader's log does not reach back to the local one.
     pub(in crate::node) fn will_need_donor(&self, leader: ReplicaId) -> bool {
         let beyond = self.statuses.of(leader).checkpoint.get().saturating_sub(self.protocol.accepted().get());
         beyond > self.options.order.kept_entries as u64 && self.handoffs.gaps < MAX_GAPS && self.can_take_donor()
     }
 
-    /// Whether nobody was asked yet since the start, and somebody will be.
+    /// Returns whether the first donor request since startup is still to come.
     pub(in crate::node) fn looks_for_first_donor(&self) -> bool {
         self.handoffs.asked.is_none() && self.wants_donor()
     }
 
-    /// A session is open: at a start, its peer may be a donor.
+    /// Asks a newly connected peer to act as donor, if this replica has just started.
     pub(super) fn look_for_donor_at(&mut self, peer: ReplicaId) {
         let has_just_started = self.execution.batches == 0 && self.execution.early.commands == 0;
         let lacks_donor = self.handoffs.open().is_some_and(|open| open.donor.is_none());
         let is_next = matches!(self.handoffs.receiving, Receiving::Asking { peer: None, .. });
         let is_first = has_just_started && self.handoffs.asked.is_none() && (lacks_donor || self.wants_donor());
         if is_next || is_first {
-            // Its clients' batches can't be in anybody's log yet.
+            // No batch from this replica's clients can be in any log yet.
             self.ask_donor(peer, Why::Start);
         }
     }
 
-    /// Asks for a donor where a whole checkpoint would be asked for; whether that was so.
+    /// Tries to request a hand-off instead of a full checkpoint. Returns `false` if the checkpoint must be requested.
     pub(in crate::node) fn asks_donor_instead(&mut self, peer: ReplicaId) -> bool {
         if self.handoffs.is_open() {
             return self.asks_for_later_cut(peer);
@@ -107,7 +110,7 @@ impl Node {
         true
     }
 
-    /// The same while a state is handed over, as to a replica that was away again: it goes on with a cut behind the gap.
+    /// Like `asks_donor_instead`, when a new log gap opens during a hand-off: requests a cut after the gap.
     fn asks_for_later_cut(&mut self, peer: ReplicaId) -> bool {
         let (now, gaps, is_jumping) = (self.now, self.handoffs.gaps, self.handoffs.jump.is_some());
         let Some(open) = self.handoffs.open() else { return false };
@@ -119,7 +122,7 @@ impl Node {
         }
         (open.gap, open.donor) = (Some(now), None);
         self.handoffs.gaps += 1;
-        // Another one each time.
+        // Rotate through the peers.
         let next = self.next_donor().unwrap_or(peer);
         self.ask_donor(next, Why::Gap);
         true
@@ -148,14 +151,14 @@ impl Node {
         self.hand(peer, Channel::Control, Handoff::Ask { executed, at_least, log_end });
     }
 
-    /// Another peer each time: the one behind who was asked last.
+    /// Returns the next peer in round-robin order after the one asked last.
     pub(super) fn next_donor(&self) -> Option<ReplicaId> {
         let last = self.handoffs.last_asked;
         self.sessions.keys().find(|peer| Some(**peer) > last).or_else(|| self.sessions.keys().next()).copied()
     }
 
-    /// Who was asked gives nothing: each of the others is asked once, at a start also those who are not there yet. Where only much
-    /// is to be executed, that goes on.
+    /// Moves on after a failed donor request. Each peer is asked once; at startup that includes peers that have not
+    /// connected yet. If the trigger was only a large backlog, replay continues instead.
     pub(super) fn ask_next_donor(&mut self, fallback: Fallback) {
         let Receiving::Asking { why, .. } = self.handoffs.receiving else { return };
         self.let_go_of_jump();
@@ -171,10 +174,10 @@ impl Node {
         }
     }
 
-    /// What was held back goes on.
+    /// Falls back to replay, and releases the sessions and proposals that were held back.
     pub(super) fn go_on_without_donor(&mut self, fallback: Fallback) {
         if fallback != Fallback::Little && self.handoffs.fallback != Some(fallback) {
-            tracing::info!(why = %fallback, "nobody hands over a state: what was missed is executed");
+            tracing::info!(why = %fallback, "no hand-off donor available; replaying the missed commands");
         }
         self.handoffs.fallback = Some(fallback);
         self.handoffs.receiving = Receiving::Nothing;
@@ -184,19 +187,19 @@ impl Node {
         self.is_stirred = true;
     }
 
-    /// A cut that was offered is not needed.
+    /// Releases the cut of a pending jump.
     fn let_go_of_jump(&mut self) {
         if let Some((donor, jump)) = self.handoffs.jump.take() {
             self.hand(donor, Channel::Control, Handoff::Done { instance: jump.instance });
         }
     }
 
-    /// Why nobody handed over a state, the last time that one was asked for.
+    /// Returns why the last donor request did not lead to a hand-off.
     pub fn fallback(&self) -> Option<Fallback> {
         self.handoffs.fallback
     }
 
-    /// The recovery that this was of is over.
+    /// Clears the fallback reason once recovery is complete.
     pub(crate) fn forget_fallback(&mut self) {
         self.handoffs.fallback = None;
     }

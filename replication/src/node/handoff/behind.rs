@@ -1,12 +1,12 @@
-//! A replica that runs and is far behind, as after a partition or a pause (`docs/decisions/0038-a-donor-for-who-runs.md`).
+//! Starts a hand-off for a running replica that has fallen far behind, for example after a partition or a pause.
 //!
 //! ```text
-//! nothing of its clients is under way ------------------------------------------.
-//!                                                                                +--> a donor is asked for a cut behind all that
-//! else: new batches are held back --> those under way are executed ahead -------'    was executed ahead; held batches come behind it
+//! no local batches in flight ---------------------------------------.
+//!                                                                    +--> request a cut after everything executed
+//! otherwise: hold new batches --> execute in-flight ones early -----'    out of order; held batches follow the cut
 //! ```
 //!
-//! A cut that had a batch of its clients would leave nobody here who knows the reply.
+//! If the cut included a local client's batch, this replica would never learn the reply.
 
 use super::super::Node;
 use super::{ASK_AGAIN_TICKS, Why};
@@ -14,21 +14,21 @@ use crate::batch::LocalBatch;
 use crate::paxos::ReplicaId;
 use crate::replica::BatchReply;
 
-/// Ticks for which batches are held back at most, and half of the ticks between two such times at least.
+/// Maximum ticks for which batches are held. The pause between two holds is at least twice as long.
 const HOLD_TICKS: u64 = 100;
-/// How often that pause is doubled while the replica stays behind.
+/// Maximum number of times that the pause doubles while the replica stays behind.
 const MAX_DOUBLINGS: u32 = 6;
-/// Batches whose keys are counted, to tell how many all have.
+/// Number of batches sampled to estimate the key count of the backlog.
 const SAMPLE: usize = 256;
 
-/// Batches of own clients that wait until those before them are answered.
+/// Local batches that are held until the batches in flight are answered.
 #[derive(Default)]
 pub(in crate::node) struct HeldBatches {
-    /// The tick up to which new ones are held back.
+    /// The tick until which new batches are held.
     until: Option<u64>,
-    /// How often they were since the replica fell behind.
+    /// The number of holds since the replica fell behind.
     times: u32,
-    /// They are not held back again before this tick.
+    /// The earliest tick for the next hold.
     not_before: u64,
     batches: Vec<(u16, LocalBatch, BatchReply)>,
 }
@@ -42,7 +42,7 @@ impl HeldBatches {
         self.batches.push((proxy, batch, reply));
     }
 
-    /// Who waits for them; they are never proposed.
+    /// Drops the held batches without proposing them, and returns their reply handles.
     pub(in crate::node) fn give_up(&mut self) -> Vec<BatchReply> {
         self.batches.drain(..).map(|(.., reply)| reply).collect()
     }
@@ -53,7 +53,7 @@ impl HeldBatches {
 }
 
 impl Node {
-    /// A tick in which nothing is handed over, and nobody is asked.
+    /// Looks for a donor if the backlog is large. Called in ticks without an active hand-off or donor request.
     pub(super) fn look_for_donor_if_behind(&mut self) {
         let (now, waiting, lag) = (self.now, self.execution.delivered.len(), self.options.handoff.lag);
         if waiting < lag {
@@ -72,23 +72,25 @@ impl Node {
         }
     }
 
-    /// Whether a hand-off, which may have to look at every key, is far less work than what waits for execution, and somebody can give one.
+    /// Returns whether a donor is available and a hand-off, which may examine every key, is much less work than the
+    /// backlog.
     fn is_worth_holding(&self) -> bool {
         let waiting = self.execution.delivered.len();
         let keys = self.expected_commands(SAMPLE).saturating_mul(waiting) / waiting.clamp(1, SAMPLE);
         let is_much = keys >= self.options.handoff.busy_keys && keys as u64 >= self.engine.key_count() / 2;
-        // What waits for everything before it would not be answered in time; and who is handed a state leads no more (R3).
+        // Batches behind a barrier would not be answered in time. A leader would have to step down for a hand-off (R3).
         let can_be_answered = self.execution.plan.barrier(self.execution.delivered()).is_none();
         is_much && can_be_answered && !self.leads() && self.serving_donor().is_some()
     }
 
-    /// One that is up to date, another one each time.
+    /// Returns an up-to-date peer, in round-robin order.
     fn serving_donor(&self) -> Option<ReplicaId> {
         let serving = self.sessions.keys().copied().filter(|peer| self.statuses.serves_now(*peer));
         serving.min_by_key(|peer| (Some(*peer) <= self.handoffs.last_asked, *peer))
     }
 
-    /// Asks for a donor as soon as no client waits for a batch that was proposed, and lets the others go on. They also do where that takes long.
+    /// Requests a donor once no client waits for a proposed batch, then releases the held batches. Also releases them
+    /// if the hold times out.
     pub(in crate::node) fn ask_donor_when_answered(&mut self) {
         let Some(until) = self.handoffs.batches.until else { return };
         let is_far = self.execution.delivered.len() >= self.options.handoff.lag;

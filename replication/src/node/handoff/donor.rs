@@ -1,7 +1,7 @@
-//! The giving end: a cut is pinned for a replica that comes back, and read as it asks.
+//! The donor side of a hand-off: pins a cut for a recovering replica and serves reads from it.
 //!
-//! What somebody there waits for is answered at once. Parts of segments are read by another thread ([`parts`](super::parts)); where there is none, one
-//! in a cycle.
+//! Requests for single keys are answered at once, because a client is waiting. Segment chunks are read by a separate
+//! thread ([`parts`](super::parts)) or, without that thread, one per cycle.
 
 use super::message::{Handoff, Versions, VersionsWriter};
 use super::parts::{Answer, Asked, PartReader};
@@ -14,43 +14,47 @@ use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Ticks without a question after which a cut is let go.
+/// Ticks without a request after which a cut is released.
 const PATIENCE: u64 = 500;
-/// Ticks that a part may take to read, record by record from a slow disk, before its donor falls silent and is left for another one.
+/// Ticks that reading one chunk may take on a slow disk. The donor then stops its keep-alives, and the receiver
+/// switches to another donor.
 const READING_TICKS: u64 = 3000;
-/// Ticks in which a donor that has something left to execute may get to the end of it.
+/// Ticks for which a request may wait for the donor to clear its own backlog.
 const WISH_TICKS: u64 = 15;
-/// To look at so many keys, here and at the other end, counts as a whole part: it takes about as long, though nothing but hashes is sent.
+/// Examining this many keys, at both ends, is charged as a full chunk: it takes about as long, although only hashes are
+/// sent.
 const KEYS_OF_A_PART: usize = 128;
-/// Hashes that one question may have.
+/// Maximum number of hashes in one request.
 const MAX_HASHES: usize = 4096;
-/// Answers up to this length don't wait behind parts of segments.
+/// Responses up to this size in bytes use the control channel, so they do not queue behind chunks.
 const SMALL_ANSWER: usize = 128 << 10;
-/// An answer ends with the key that gets it to this length, and the next one begins. With the longest value it fits a message.
+/// A response is split after the key that brings it to this size in bytes. Even with the largest value it then fits in
+/// one message.
 const LARGE_ANSWER: usize = 512 << 10;
-/// Parts that may be asked for at a time.
+/// Maximum number of outstanding chunk requests per peer.
 const MAX_PARTS: usize = 64;
-/// Parts that are being read at a time: they count against what a tick may give only when they are there.
+/// Maximum number of chunks being read at once. Kept low because a chunk is charged to the throttle only once read.
 const MAX_BEGUN: usize = 2;
 
-/// A part of a segment that a peer waits for.
+/// A peer's outstanding chunk request.
 struct Awaited {
     base: Instance,
     segment: u16,
     from: u32,
-    /// Tick in which it was first asked for.
+    /// The tick of the first request.
     since: u64,
     is_begun: bool,
 }
 
-/// A cut that is held for a peer.
+/// A cut that is pinned for a peer.
 struct Given {
     cut: Arc<PinnedCut>,
-    /// Only what was written up to here is given: the cut itself is that of another donor, if it is older than this one.
+    /// Only versions written up to this instance are served. On a helper this is the primary donor's cut, which may be
+    /// older.
     floor: Instance,
     parts: VecDeque<Awaited>,
     heard: u64,
-    /// Tick in which something was last asked for, and not only that the cut be held.
+    /// The tick of the last request that was not just a keep-alive.
     taken: u64,
 }
 
@@ -60,25 +64,25 @@ impl Given {
     }
 }
 
-/// Who asks for a cut: what it has executed, the lowest that is any good, and how far its log goes.
+/// A pending request for a cut: the requester's last executed instance, the lowest acceptable one, and its log end.
 pub(super) struct Wish {
     pub(super) executed: Instance,
     pub(super) at_least: Instance,
     pub(super) log_end: Instance,
     pub(super) since: u64,
-    /// Whether another one gives, who is to be helped. Nobody waits for an answer then.
+    /// Whether the request is for a secondary donor. The requester then does not wait for an answer.
     pub(super) is_help: bool,
 }
 
-/// What is given to others.
+/// The donor-side state.
 #[derive(Default)]
 pub(in crate::node) struct Donor {
     given: BTreeMap<ReplicaId, Given>,
     wishes: BTreeMap<ReplicaId, Wish>,
-    /// Something that was to be given is damaged.
+    /// Whether corruption was found in data that was to be served.
     is_damaged: bool,
     reader: Option<PartReader>,
-    /// For whom a part was begun last.
+    /// The peer for which the last chunk was started.
     last: Option<ReplicaId>,
 }
 
@@ -88,7 +92,7 @@ impl Donor {
         self.wishes.insert(peer, wish);
     }
 
-    /// A peer asks for a part of a segment; what it is told at once.
+    /// Queues a peer's chunk request. Returns the message to send immediately, if any.
     pub(super) fn pulled(
         &mut self,
         peer: ReplicaId,
@@ -102,7 +106,7 @@ impl Donor {
         let Some(given) = given else { return Some(Handoff::Refused) };
         (given.heard, given.taken) = (now, now);
         if let Some(part) = given.parts.iter().find(|part| (part.segment, part.from) == (segment, from)) {
-            // No keys: a sign of life.
+            // A response without keys is a keep-alive.
             let sign = Handoff::Keys { instance, hashes: Vec::new(), versions: Versions::default() };
             return (now.saturating_sub(part.since) < READING_TICKS).then_some(sign);
         }
@@ -112,14 +116,14 @@ impl Donor {
         None
     }
 
-    /// Those who have a cut, first the one whose turn it is.
+    /// Returns the peers with a pinned cut, in round-robin order.
     fn in_turn(&self) -> Vec<ReplicaId> {
         let mut peers: Vec<ReplicaId> = self.given.keys().copied().collect();
         peers.sort_by_key(|peer| Some(*peer) <= self.last);
         peers
     }
 
-    /// The next part that a peer waits for, with so many bytes.
+    /// Starts the next chunk that a peer has requested, with a size of about `bytes` bytes.
     fn begin_part(&mut self, peer: ReplicaId, bytes: usize) -> Option<Asked> {
         let Given { cut, floor, parts, .. } = self.given.get_mut(&peer)?;
         let Awaited { base, segment, from, is_begun, .. } = parts.iter_mut().find(|part| !part.is_begun)?;
@@ -129,7 +133,7 @@ impl Donor {
 
     pub(super) fn done(&mut self, peer: ReplicaId, instance: Instance) {
         if self.given.get(&peer).is_some_and(|given| given.cut.instance() == instance) {
-            tracing::info!(%peer, "the state is handed over to a replica");
+            tracing::info!(%peer, "hand-off cut released by peer");
             self.given.remove(&peer);
         }
     }
@@ -139,13 +143,13 @@ impl Donor {
         self.wishes.remove(&peer);
     }
 
-    /// For how many a cut is pinned.
+    /// Returns the number of pinned cuts.
     #[cfg(test)]
     pub(in crate::node) fn cuts(&self) -> usize {
         self.given.len()
     }
 
-    /// Lets go of those who have vanished.
+    /// Drops the cuts and requests of peers that have timed out.
     pub(super) fn tick(&mut self, now: u64) {
         self.given.retain(|_, given| now.saturating_sub(given.heard) < PATIENCE);
         self.wishes.retain(|_, wish| now.saturating_sub(wish.since) < PATIENCE);
@@ -153,13 +157,14 @@ impl Donor {
 }
 
 impl Node {
-    /// Whether the state is all here (R3).
+    /// Returns whether the local state is complete, so that this replica may act as donor (R3).
     fn may_give(&self) -> bool {
         let has_all = !self.handoffs.is_open() && !self.transfers.is_receiving() && !self.lacks_start();
         has_all && !self.needs_backup() && !self.protocol.is_silent() && !self.handoffs.donor.is_damaged
     }
 
-    /// A cut keeps old files: where the disk is full, not for a replica that takes nothing, as its own disk may be full for days.
+    /// On a full disk, releases the cuts of peers that fetch nothing. A cut pins old files, and the peer's own disk may
+    /// stay full for days.
     pub(super) fn let_go_for_room(&mut self) {
         let now = self.now;
         if !now.is_multiple_of(PATIENCE) || self.handoffs.donor.given.is_empty() {
@@ -170,8 +175,8 @@ impl Node {
         }
     }
 
-    /// Whether what is executed here is as new as it gets, and the state that of an instance: at most moments it is. Who has just
-    /// started doesn't know what it has missed.
+    /// Returns whether the local state is up to date and reflects a log prefix, as it does most of the time. A replica
+    /// that has just started does not yet know what it missed.
     fn can_give(&self, at_least: Instance) -> bool {
         self.misses_little()
             && self.execution.is_in_order()
@@ -179,26 +184,26 @@ impl Node {
             && self.executed() >= at_least
     }
 
-    /// Pins cuts for those who ask, and reads parts for those who have one.
+    /// Pins cuts for the peers that requested one, and serves chunks to those that have one.
     pub(in crate::node) fn give(&mut self) -> Result<(), Fault> {
         let wishes = std::mem::take(&mut self.handoffs.donor.wishes);
         for (peer, wish) in wishes {
             let executed = self.executed();
             let missing = executed.get().saturating_sub(wish.executed.get());
             let is_again = wish.at_least > Instance::ZERO;
-            // Across a change of the members there is more to do than to take versions, unless the other one is behind it already.
+            // Versions alone cannot carry a peer across a membership change, so it must already be past that.
             let is_of_one_configuration = self.configuration().start() <= wish.executed.max(wish.at_least);
             if !self.may_give() || !is_of_one_configuration {
                 self.refuse(peer, &wish);
                 continue;
             }
             if missing < self.options.handoff.lag as u64 && !is_again {
-                // Who has just come back itself does not know yet what there is.
+                // A replica that is itself recovering does not yet know how much was missed.
                 let answer = if self.comes_back() { Handoff::Refused } else { Handoff::Little };
                 self.hand(peer, Channel::Control, answer);
                 continue;
             }
-            // Who was just added needs a jump, and the others may not have said yet that they have gone over.
+            // A newly added replica needs a jump, and the peers may not have reported their configuration switch yet.
             let is_added = wish.executed < wish.at_least && wish.at_least == self.configuration().start();
             let is_early = !self.can_give(wish.at_least) || is_added && self.jump_for(peer, wish.log_end).is_none();
             if is_early && self.now.saturating_sub(wish.since) < WISH_TICKS {
@@ -207,7 +212,7 @@ impl Node {
             }
             if !self.can_give(wish.at_least) {
                 let waiting = self.execution.delivered.len();
-                tracing::info!(%peer, missing, waiting, "there is too much to execute here to hand over the state");
+                tracing::info!(%peer, missing, waiting, "refused hand-off: this replica is not up to date");
                 self.refuse(peer, &wish);
                 continue;
             }
@@ -218,17 +223,18 @@ impl Node {
                 self.hand(peer, Channel::Control, Handoff::Helps { floor, instance: executed });
                 continue;
             }
-            tracing::info!(%peer, instance = %executed, missing, "the state is handed over to a replica that comes back");
+            tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
             let jump = self.jump_for(peer, wish.log_end).map(Box::new);
             self.hand(peer, Channel::Control, Handoff::Pinned { instance: executed, time_ms: self.time_ms(), jump });
         }
         self.give_parts()
     }
 
-    /// Where what a peer needs is damaged, it gets it from another one. This replica stops when the others can do without it.
+    /// Handles corruption found while serving a peer, which is redirected to another donor. This replica stops once the
+    /// cluster can do without it.
     fn damage_matters_here(&mut self, peer: ReplicaId, result: Result<(), Fault>) -> Result<(), Fault> {
         let Err(fault @ Fault::Corrupt { .. }) = result else { return result };
-        tracing::error!(%peer, %fault, "the state can't be handed over to a replica: it is damaged");
+        tracing::error!(%peer, %fault, "cannot serve hand-off: the local state is corrupt");
         self.handoffs.donor.let_go(peer);
         self.handoffs.donor.is_damaged = true;
         self.hand(peer, Channel::Control, Handoff::Refused);
@@ -242,17 +248,17 @@ impl Node {
         }
     }
 
-    /// From now on parts of segments are read by another thread.
+    /// Makes a separate thread read segment chunks from now on.
     pub(crate) fn set_part_reader(&mut self, reader: PartReader) {
         self.handoffs.donor.reader = Some(reader);
     }
 
-    /// Parts that the other thread was given, and that were not taken from it.
+    /// Returns the number of chunks in flight on the reader thread.
     pub(in crate::node) fn parts_under_way(&self) -> usize {
         self.handoffs.donor.reader.as_ref().map_or(0, PartReader::under_way)
     }
 
-    /// Whether a part of a segment is to be begun.
+    /// Returns whether a chunk is ready to be started.
     pub(in crate::node) fn gives(&self) -> bool {
         let is_asked = |given: &Given| given.parts.iter().any(|part| !part.is_begun);
         self.may_begin_part() && self.handoffs.donor.given.values().any(is_asked)
@@ -262,12 +268,12 @@ impl Node {
         self.courtesy.has_room() && self.parts_under_way() < MAX_BEGUN
     }
 
-    /// Where another thread reads parts, it does so while the log is written.
+    /// Starts chunks before the WAL write if there is a reader thread, so that the two overlap.
     pub(in crate::node) fn give_before_write(&mut self) -> Result<(), Fault> {
         if self.handoffs.donor.reader.is_some() { self.give_parts() } else { Ok(()) }
     }
 
-    /// Sends the parts that are read, and begins the next one of each peer.
+    /// Sends the chunks that have been read, and starts the next one for each peer.
     fn give_parts(&mut self) -> Result<(), Fault> {
         while let Some((asked, part)) = self.handoffs.donor.reader.as_mut().and_then(PartReader::take) {
             self.give_part(&asked, part)?;
@@ -287,7 +293,7 @@ impl Node {
         let (peer, instance) = (asked.peer, asked.cut.instance());
         let answer = match answer {
             Ok(answer) => Some(answer),
-            // Another state took the place of the one that it is of.
+            // The state that the cut belongs to has been replaced.
             Err(Fault::Refused(_)) => None,
             Err(fault) => return self.damage_matters_here(peer, Err(fault)),
         };
@@ -299,7 +305,7 @@ impl Node {
             let bytes = part.versions.len() + removed + looks * look;
             self.courtesy.give(bytes);
         }
-        // The peer may have gone, or got another cut, while it was read.
+        // The peer may have disconnected, or received another cut, while the chunk was read.
         let given = self.handoffs.donor.given.get_mut(&peer);
         let Some(given) = given.filter(|given| Arc::ptr_eq(&given.cut, &asked.cut)) else { return Ok(()) };
         given.parts.retain(|part| (part.segment, part.from) != (asked.segment, asked.from));
@@ -316,7 +322,7 @@ impl Node {
         Ok(())
     }
 
-    /// Versions of keys that somebody waits for.
+    /// Serves the versions of keys that the peer's clients wait for.
     pub(super) fn give_keys(&mut self, peer: ReplicaId, instance: Instance, hashes: Vec<u64>) -> Result<(), Fault> {
         let result = self.give_versions(peer, instance, hashes);
         self.damage_matters_here(peer, result)

@@ -1,4 +1,4 @@
-//! The end of a hand-off: all is here, or another state took its place.
+//! Ends a hand-off, because it is complete or because a checkpoint has replaced the state.
 
 use super::super::Node;
 use super::super::batches::STATE_REPLACED;
@@ -10,7 +10,7 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 
 impl Node {
-    /// Ends a hand-off of which everything is here: the state is that of the cut.
+    /// Finishes the hand-off if everything has been received. The state is then that of the cut.
     pub(in crate::node) fn finish_handoff(&mut self) -> Result<(), Fault> {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
@@ -31,24 +31,24 @@ impl Node {
             (versions, bytes) = (report.versions, report.bytes);
         }
         self.execution.set_floor(None);
-        // Unless execution gets further and further behind.
+        // Start another hand-off only if the backlog keeps growing.
         self.handoffs.worth = self.execution.delivered.len().saturating_mul(4);
         self.engine.set_adopting(false);
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
         let ms = self.options.tick.as_millis() as u64 * ticks;
-        tracing::info!(instance = %floor, ms, versions, bytes, "the state is handed over");
+        tracing::info!(instance = %floor, ms, versions, bytes, "hand-off complete");
         self.is_stirred = true;
         self.handoffs.cut_due = Some(self.now + self.options.handoff.cut_after);
         Ok(())
     }
 
-    /// Whether the order has come to a cut here. Before that, no hand-off ends.
+    /// Returns whether the local Paxos log has reached the cut. A hand-off cannot finish before that.
     pub(super) fn has_headers_up_to(&self, floor: Instance) -> bool {
         self.execution.covered().min(self.protocol.deliverable()) >= floor
     }
 
-    /// What is up to the cut needs no execution.
+    /// Skips an entry at or before the cut without executing it.
     fn pass_over(&mut self, delivered: Delivered) -> Result<(), Fault> {
         let Delivered { instance, content, .. } = delivered;
         match content {
@@ -68,13 +68,13 @@ impl Node {
                 self.barrier_passed(barrier)
             }
             DeliveredContent::StopSign(_) => Err(Fault::Refused(format!(
-                "another replica handed over its state across a change of the members at instance {instance}: start again"
+                "received a hand-off across the membership change at instance {instance}: restart this replica"
             ))),
         }
     }
 
-    /// Another state took the place of the one that was being handed over: what is behind it must be executed, and needs its
-    /// payloads.
+    /// Abandons the hand-off after a checkpoint has replaced the state. Entries after the checkpoint must now be
+    /// executed, so their payloads are needed.
     pub(in crate::node) fn abandon_handoff(&mut self) {
         if self.handoffs.is_open() {
             let needed = self.execution.delivered.iter().filter_map(|it| Some((it.instance, it.lacks_payload()?)));

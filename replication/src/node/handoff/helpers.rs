@@ -1,26 +1,28 @@
-//! Several replicas give segments: each of them has a cut of its own, which is no older than the donor's.
+//! Secondary donors (helpers): further replicas serve segments, each from its own cut, which is no older than the
+//! donor's.
 //!
 //! ```text
 //! donor:   cut at F -- PullKeys, PullRange --> versions at F
-//! helper:  cut at G, F <= G -- PullRange ----> versions that were written up to F: these are the ones at F, too;
-//!                                              and which keys were written behind it: the donor is asked for these
+//! helper:  cut at G, F <= G -- PullRange ----> versions written up to F, which are also the versions at F,
+//!                                              and the hashes of keys written after F, to be fetched from the donor
 //! ```
 //!
-//! A key that was removed between F and G and has left no trace would look as if it had not been there at F. A helper knows up
-//! to which instance that can be (`PinnedCut::untraced`), and gives nothing of a segment where it is behind F.
+//! A key deleted between F and G whose tombstone is gone would appear not to have existed at F. A helper knows its
+//! tombstone GC horizon (`PinnedCut::untraced`), and does not serve a segment whose horizon is after F.
 
 use super::message::Handoff;
 use super::{Channel, Node};
 use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 
-/// More would only share what one segment after the other takes to put in place here.
+/// Maximum number of helpers. More would not help, because the receiver applies chunks one at a time.
 const MAX_HELPERS: usize = 2;
-/// Instances that a helper's cut is behind the donor's, at most: the donor has to be asked for each key that was written in them.
+/// Maximum number of instances by which a helper's cut may be newer than the donor's. Every key written in between must
+/// be fetched from the donor.
 const MAX_BEHIND: u64 = 1000;
 
 impl Node {
-    /// Asks all others to help the donor.
+    /// Asks all connected peers to act as secondary donors.
     pub(super) fn ask_for_help(&mut self) {
         let others: Vec<ReplicaId> = self.sessions.keys().copied().collect();
         for peer in others {
@@ -28,7 +30,7 @@ impl Node {
         }
     }
 
-    /// Asks a replica to help the donor, if that is another one.
+    /// Asks a peer to act as a secondary donor, unless it is the donor.
     pub(in crate::node) fn ask_help_of(&mut self, peer: ReplicaId) {
         if let Some(open) = self.handoffs.open()
             && open.donor.is_some_and(|donor| donor != peer)
@@ -38,7 +40,7 @@ impl Node {
         }
     }
 
-    /// A replica has a cut of which it gives what was written up to `floor`.
+    /// Handles a helper's offer to serve the versions written up to `floor` from its cut at `instance`.
     pub(super) fn is_helped(&mut self, from: ReplicaId, floor: Instance, instance: Instance) {
         let may_be_donor = self.handoffs.may_be_donor(from);
         let open = self.handoffs.open();
@@ -49,19 +51,19 @@ impl Node {
         });
         match wanted {
             Some(open) => {
-                // What was asked of an earlier cut of it will not come.
+                // Chunks requested from its previous cut will not arrive.
                 open.lose_helper(from);
                 open.helpers.insert(from, instance);
-                tracing::info!(helper = %from, %instance, "another replica helps to hand over the state");
+                tracing::info!(helper = %from, %instance, "secondary donor joined the hand-off");
                 self.is_stirred = true;
             }
-            // The cut may be the one that it pins as a donor: where nothing was executed in between, both have one number.
+            // Do not release the cut: the peer may pin one as the donor at the same instance.
             None if may_be_donor => {}
             None => self.hand(from, Channel::Control, Handoff::Done { instance }),
         }
     }
 
-    /// Nobody's cut is needed any more.
+    /// Tells the donor and the helpers to release their cuts.
     pub(super) fn release_givers(&mut self, givers: Vec<(ReplicaId, Instance)>) {
         for (giver, instance) in givers {
             self.hand(giver, Channel::Control, Handoff::Done { instance });

@@ -1,15 +1,16 @@
-//! The jump: a replica that comes back leaves out the headers of what it missed, as what they are for is handed over.
+//! The jump: a recovering replica fast-forwards its Paxos log to the donor's cut. It skips the missed headers, because
+//! the hand-off delivers their effects.
 //!
 //! ```text
-//! session opens, not shown to the order yet: asks --> donor pins a cut at F, says what the order and execution were there
-//!   that is made durable, the order goes on behind F as if a checkpoint at F was installed (rule 3)
-//!   the sessions that were held back are shown to the order: it gets what is behind F, and nothing before
+//! session opens, still hidden from Paxos: Ask --> the donor pins a cut at F, sends its consensus and execution state
+//!   that is made durable, and the Paxos log continues after F as if a checkpoint at F had been installed (rule 3)
+//!   the held sessions are passed to Paxos, which receives only the entries after F
 //! ```
 //!
-//! So the first answer takes as long after a second of absence as after a day, and the others' logs need not reach back.
-//! The replica's own log no longer counts up to F, though its state isn't there yet: until it is, a start goes on with a
-//! hand-off, from whoever can give. So that what was decided is still whole somewhere if the donor is lost for good, there
-//! is a jump only where a majority of the members has all of it without this replica.
+//! The time to the first answer is therefore the same after a second of downtime as after a day, and the peers' logs
+//! need not reach back. The local log up to F no longer counts, although the state at F has not arrived yet; until it
+//! has, a restart resumes the hand-off from any donor. So that decided data survives the permanent loss of the donor, a
+//! jump is allowed only if a quorum of the other members has all of it.
 
 use super::super::Node;
 use super::super::start::OrderingFacts;
@@ -26,40 +27,40 @@ use skink_engine::manifest::ProxyPosition;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
-/// Its name in the catalog.
+/// The catalog key under which the jump is stored.
 const FACT: &str = "jump";
 const VERSION: u8 = 1;
 
-/// Where the order and execution were at a cut.
+/// The consensus and execution state at a cut.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jump {
-    /// The last instance that is in the cut.
+    /// The last instance in the cut.
     pub instance: Instance,
-    /// Its time, in milliseconds since 1970.
+    /// The time of that instance, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The window of ids.
+    /// The deduplication window of batch ids.
     pub proxies: Vec<ProxyPosition>,
-    /// What the order keeps with checkpoints ([`OrderingFacts`]).
+    /// The encoded consensus state ([`OrderingFacts`]).
     pub ordering: Vec<u8>,
 }
 
 impl Jump {
-    /// The one that was made last in a data directory, if its state is not in the checkpoint that is there.
+    /// Loads a data directory's last jump, unless the checkpoint at `checkpoint` already covers it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description if the stored record cannot be decoded.
     pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<Jump>, String> {
         let Some(bytes) = catalog.get(FACT) else { return Ok(None) };
         let jump = match bytes.split_first() {
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
-            Some((version, _)) => Err(format!("its version is {version}")),
-            None => Err("it is empty".into()),
+            Some((version, _)) => Err(format!("unsupported version {version}")),
+            None => Err("the record is empty".into()),
         };
-        let jump: Jump = jump.map_err(|what| format!("where the log goes on can't be decoded: {what}"))?;
+        let jump: Jump = jump.map_err(|what| format!("cannot decode the hand-off jump record: {what}"))?;
         Ok(Some(jump).filter(|jump| jump.instance > checkpoint))
     }
 
-    /// Says durably that this jump is made.
+    /// Records this jump durably.
     pub(crate) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
         catalog.put(FACT, &self.encode())
     }
@@ -72,23 +73,23 @@ impl Jump {
         Progress { instance: self.instance, time_ms: self.time_ms, ids: IdWindow::from_manifest(&self.proxies) }
     }
 
-    /// What the order keeps with it.
+    /// Decodes the consensus state at the cut.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description if it is missing or cannot be decoded.
     pub fn facts(&self) -> Result<OrderingFacts, String> {
-        OrderingFacts::decode(&self.ordering)?.ok_or_else(|| "it has nothing of the order".into())
+        OrderingFacts::decode(&self.ordering)?.ok_or_else(|| "the consensus state is missing".into())
     }
 }
 
-/// A session that the order has not been shown yet, and what came in it.
+/// A session that is still hidden from Paxos, and the messages received in it.
 struct Held {
     session: SessionNumber,
     incarnation: u64,
     envelopes: Vec<Envelope>,
 }
 
-/// Sessions that are held back while a donor is asked for.
+/// The sessions that are hidden from Paxos while a donor request is outstanding.
 #[derive(Default)]
 pub(super) struct HeldSessions(BTreeMap<ReplicaId, Held>);
 
@@ -100,7 +101,7 @@ impl HeldSessions {
 }
 
 impl Node {
-    /// A session is open: the order is shown it, at once or when a donor has answered.
+    /// Handles a new session: passes it to Paxos, either at once or after a donor has answered.
     pub(in crate::node) fn meet(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64) {
         self.look_for_donor_at(peer);
         self.ask_help_of(peer);
@@ -111,7 +112,7 @@ impl Node {
         }
     }
 
-    /// A message of the order came.
+    /// Handles a Paxos message.
     pub(in crate::node) fn order_received(&mut self, peer: ReplicaId, envelope: Envelope) {
         match self.handoffs.held.0.get_mut(&peer) {
             Some(held) => held.envelopes.push(envelope),
@@ -125,8 +126,9 @@ impl Node {
         }
     }
 
-    /// A replica with an empty disk was just let in. Its order has neither said nor heard anything in its sessions, so they can still be
-    /// held back as at a start: else the leader would send all headers that it has, for a jump to throw them away.
+    /// Requests a donor for a replica with an empty disk that was just admitted. Its Paxos layer has exchanged nothing
+    /// in its sessions, so they can still be held as at startup. Otherwise the leader would send all its headers, only
+    /// for the jump to discard them.
     fn ask_donor_first(&mut self, leader: ReplicaId) {
         for (peer, open) in self.sessions.clone() {
             let (session, incarnation) = (open.number, open.incarnation);
@@ -136,7 +138,7 @@ impl Node {
         self.ask_donor(leader, Why::Start);
     }
 
-    /// A session is over.
+    /// Handles the end of a session.
     pub(in crate::node) fn part(&mut self, peer: ReplicaId, session: SessionNumber) {
         if self.handoffs.held.0.get(&peer).is_some_and(|held| held.session == session) {
             self.handoffs.held.0.remove(&peer);
@@ -144,7 +146,7 @@ impl Node {
         self.protocol.handle(Event::Disconnected { peer, session });
     }
 
-    /// The order is shown what was held back.
+    /// Passes the held sessions and their messages to Paxos.
     pub(in crate::node) fn meet_held(&mut self) {
         if self.has_unread_log() {
             return;
@@ -158,13 +160,15 @@ impl Node {
         }
     }
 
-    /// Where the order and execution are here, for a replica that jumps there; `None` where that one had better keep its log:
-    /// what it has up to `log_end` must be whole at a majority without it. What is behind that was decided without it.
+    /// Returns the local consensus and execution state for `peer` to jump to, or `None` if the peer must keep its log.
+    /// A quorum that excludes the peer must have everything up to `log_end`; later entries were decided without the
+    /// peer.
     pub(in crate::node) fn jump_for(&self, peer: ReplicaId, log_end: Instance) -> Option<Jump> {
         let configuration = self.configuration();
         let others = configuration.members().iter().filter(|member| **member != peer && **member != self.own);
         let own = usize::from(self.has_saved_all());
-        // One that was left behind at the same place may be about to jump, too, whatever it said last: each would count on the other.
+        // A replica stuck at the same position may be about to jump too, whatever it last reported, and each would rely
+        // on the other.
         let upto = if self.executed() > log_end { log_end.next() } else { log_end };
         let whole = own + others.filter(|member| self.statuses.has_all(**member, upto)).count();
         (whole >= configuration.majority()).then(|| Jump {
@@ -175,9 +179,9 @@ impl Node {
         })
     }
 
-    /// Jumps to the cut that a donor holds, as soon as nothing is in the way.
+    /// Performs the pending jump, as soon as nothing prevents it.
     pub(in crate::node) fn jump(&mut self) -> Result<(), Fault> {
-        // Entries that stay need their payloads, which may be before the tail.
+        // Entries that survive the jump need their payloads, which may precede the WAL's tail.
         if self.handoffs.jump.as_ref().is_some_and(|(_, jump)| jump.instance < self.protocol.accepted()) {
             self.read_whole_log()?;
         }
@@ -187,15 +191,16 @@ impl Node {
         }
         let Some((donor, jump)) = self.handoffs.jump.take() else { return Ok(()) };
         let (base, instance) = (self.executed(), jump.instance);
-        // What was executed ahead of order must be in it, as the log does not say so afterwards.
+        // The cut must include everything executed out of order, because the WAL has no record of that afterwards.
         let floor = self.handoffs.open().map_or(base, |open| open.floor);
         let is_late = instance > base && instance >= self.execution.last_early().max(floor);
-        // What was accepted since the donor was asked may be at too few others: it looked at what was there then.
+        // The donor's quorum check covered only the log as of the request. Entries accepted since may be on too few
+        // replicas.
         let is_late = is_late && self.protocol.accepted() <= self.handoffs.checked_log_end;
         let is_fit = |facts: &OrderingFacts| is_late && facts.configuration.id() == self.configuration().id();
         let facts = match jump.facts() {
             Ok(facts) if is_fit(&facts) => self.store_jump(&jump)?.map(|()| facts),
-            Ok(_) => Err("it is of other members, or old".into()),
+            Ok(_) => Err("it is stale or belongs to another configuration".into()),
             Err(what) => Err(what),
         };
         let facts = match facts {
@@ -205,7 +210,7 @@ impl Node {
                 return Ok(());
             }
         };
-        tracing::info!(%donor, %instance, %base, "what was missed is left out: another replica hands over its state");
+        tracing::info!(%donor, %instance, %base, "hand-off started; skipping the missed log entries");
         self.leave_log_unread();
         self.protocol.handle(Event::CheckpointInstalled { checkpoint: facts.at(instance) });
         self.protocol.learn_incarnations(&facts.incarnations);
@@ -220,7 +225,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes note of where it came in with an empty disk.
+    /// Notes whether the delivered entries include the barrier at which this replica rejoined with an empty disk.
     pub(in crate::node) fn look_for_own_barrier(&mut self, delivered: &[Delivered]) {
         if self.is_new() {
             let is_own = |content: &DeliveredContent| match content {
@@ -231,15 +236,16 @@ impl Node {
         }
     }
 
-    /// While the state is handed over, or old commands are executed, requests are taken as soon as that is known: they wait for what they need alone.
+    /// Lets a new replica accept requests during a hand-off or replay, once its barrier is delivered. Requests then
+    /// wait only for their own dependencies.
     pub(in crate::node) fn come_in(&mut self) -> Result<(), Fault> {
         let replays = || self.execution.goes_on() && self.is_behind() && !self.handoffs.is_asking();
         let may_come = self.is_new() && self.handoffs.has_own_barrier && (self.handoffs.is_open() || replays());
         if may_come { self.count_start() } else { Ok(()) }
     }
 
-    /// First that, then the log's frame that says the same: a start that finds the first alone takes it as said. Where there is no room
-    /// for it, says so.
+    /// Stores the jump in the catalog. This precedes the corresponding WAL frame, and a restart that finds only the
+    /// record treats the jump as made. The inner error reports a full disk.
     fn store_jump(&self, jump: &Jump) -> Result<Result<(), String>, Fault> {
         let catalog = Catalog::open(self.engine.environment(), &self.engine.directory().catalog())?;
         let stored = match self.has_unread_log() {
@@ -253,17 +259,17 @@ impl Node {
     }
 
     pub(super) fn decline(&mut self, donor: ReplicaId, instance: Instance, what: &str) {
-        tracing::warn!(%donor, %instance, what, "a cut of another replica is of no use");
+        tracing::warn!(%donor, %instance, what, "declined the donor's cut");
         self.hand(donor, Channel::Control, Handoff::Done { instance });
-        // What is being handed over can't be left as it is.
+        // An active hand-off cannot fall back to replay.
         if !self.handoffs.is_open() {
             self.go_on_without_donor(Fallback::Unfit);
         }
     }
 
-    /// A start found a jump whose state is not here yet.
+    /// Resumes the hand-off at startup, after a jump whose state had not fully arrived.
     pub(in crate::node) fn resume_handoff(&mut self, base: Instance, floor: Instance) {
-        tracing::info!(%base, %floor, "the state is not all here: it goes on being handed over when another replica is there");
+        tracing::info!(%base, %floor, "hand-off is incomplete; it will resume when a donor connects");
         (self.handoffs.jumped, self.handoffs.handed_over) = (floor, floor);
         let open = Open::new(None, base, floor, self.engine.segment_count(), 0);
         self.handoffs.receiving = Receiving::Open(Box::new(open));
@@ -280,7 +286,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn a_jump_counts_until_a_checkpoint_has_it() {
+    fn jump_applies_until_covered_by_checkpoint() {
         let (environment, ..) = environment(1, 1 << 20);
         let catalog = Catalog::open(&environment, Path::new("/catalog")).unwrap();
         let at = |instance| Instance::new(instance).unwrap();
@@ -289,7 +295,7 @@ mod tests {
         let proxies = vec![ProxyPosition { proxy: 1, incarnation: 2, sequence: 3 }];
         let jump = Jump { instance: at(9), time_ms: 7, proxies, ordering: vec![1, 2] };
         jump.store(&catalog).unwrap();
-        assert_eq!(catalog.get(FACT).unwrap(), [1, 9, 7, 1, 1, 2, 3, 2, 1, 2], "a change is a new version");
+        assert_eq!(catalog.get(FACT).unwrap(), [1, 9, 7, 1, 1, 2, 3, 2, 1, 2], "format changes need a new version");
         assert_eq!(load(8), Ok(Some(jump.clone())));
         assert_eq!(load(9), Ok(None));
         let progress = jump.progress();

@@ -1,9 +1,9 @@
-//! Keys that somebody here waits for while the state is handed over: they come ahead of their segments.
+//! Prefetches the keys that local clients wait for during a hand-off, ahead of their segments.
 //!
 //! ```text
-//! a read arrives ---- its keys are asked for --.          .--> answered when both are here
-//!                '--- its index is asked for ---'---------'
-//! a write arrives --- what it needs is asked for, and its place in the order; what it only writes over is not needed
+//! a read arrives ---- request its keys --------.
+//!                '--- request its read index --'--> answer when both have arrived
+//! a write arrives --- request the keys it reads and propose it; keys that it only overwrites are not needed
 //! ```
 
 use super::Node;
@@ -13,7 +13,7 @@ use crate::node::part::touches_of;
 use skink_engine::key::KeyHash;
 
 impl Node {
-    /// Whether a key is here as of the cut that is handed over, or newer; if not, it is asked for.
+    /// Returns whether a key is present as of the hand-off's cut or newer. If not, requests it.
     pub(in crate::node) fn is_handed_over(&mut self, hash: KeyHash) -> bool {
         let Some(open) = self.handoffs.open() else { return true };
         let is_here = open.has(hash);
@@ -23,7 +23,7 @@ impl Node {
         is_here
     }
 
-    /// Asks for the keys of a read that has just arrived.
+    /// Prefetches the keys of a read that has just arrived.
     pub(in crate::node) fn foresee_read(&mut self, touches: &[Touches]) {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return };
@@ -35,7 +35,7 @@ impl Node {
         }
     }
 
-    /// Asks for what the commands of a batch need that was just made here.
+    /// Prefetches the keys that the commands of a new local batch need.
     pub(in crate::node) fn foresee_batch(&mut self, commands: &[LocalCommand]) {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return };

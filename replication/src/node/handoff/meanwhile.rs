@@ -1,11 +1,12 @@
-//! What is decided while the state is handed over, or old commands are executed: it is executed at once where nothing of it has to be waited
-//! for (the paper's Algorithm 1, lines 28 to 33). Left for the end, it would have to be read from the log, and clients would wait.
+//! Executes new commands during a hand-off or replay as soon as they have no outstanding dependencies, as in speedy
+//! recovery (paper, section V.A, Algorithm 1, lines 28 to 33). If they were left until the end, they would have to be
+//! read back from the WAL while clients wait.
 //!
 //! ```text
-//! behind the split point, in order:  batch --> batch --> batch ...        each once
-//!   of each, a command is executed if all before it that conflict with it are, and
-//!     it only writes over them, or they are here
-//!   what is left of it is executed when all is here
+//! after the split point, in order:  batch --> batch --> batch ...        each visited once
+//!   a command is executed if all earlier conflicting commands are, and
+//!     it is a blind write or its keys have been handed over
+//!   the remaining commands are executed once the state is complete
 //! ```
 
 use super::super::burst::Turn;
@@ -19,26 +20,25 @@ use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// What is executed in one turn is about so much at most: what this replica's own clients ask for goes first, and waits for no more
-/// than that.
+/// Approximate limits of one time slice. They bound the delay for local clients, whose requests have priority.
 const MAX_COMMANDS: u64 = 128;
 const MAX_BYTES: usize = 256 << 10;
 
-/// The commands of a batch, as far as they can be executed.
+/// The commands of a batch that are ready to execute.
 #[derive(Default)]
 struct Ripe {
     commands: Vec<usize>,
-    /// Keys of which nothing is left in it afterwards.
+    /// Digests of the keys on which the batch has no commands left afterwards.
     settled: Vec<u32>,
 }
 
 impl Node {
-    /// Executes what is decided behind the split point, as far as one turn goes.
+    /// Executes ready commands after the split point, for at most one time slice.
     pub(in crate::node) fn execute_meanwhile(&mut self) -> Result<(), Fault> {
         let Some(mut next) = self.next_new_batch() else { return Ok(()) };
-        // A replay has few and long turns.
+        // Replay has fewer and longer time slices than a hand-off.
         let times = if self.handoffs.is_open() { 1 } else { 4 };
-        // A segment that is not installed would be by the first command on it, while somebody waits for an answer.
+        // Otherwise these commands would install segments while a client waits for an answer.
         if !self.execution.are_installed || !self.may_execute_early() {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl Node {
         let (mut commands, mut bytes, turn) = (0, 0, Turn::begin(&engine));
         while self.execution.plan.get(next).is_some() && self.execution.plan.barrier(next).is_none() {
             let is_short = times > 1 && commands > 0 && self.execution.rest.cuts_short(&turn, self.now);
-            // No cycle follows for its sake: what is left at the end is executed then.
+            // Do not request another cycle for this: whatever remains is executed at the end of recovery.
             if is_short
                 || commands >= times as u64 * MAX_COMMANDS
                 || bytes >= times * MAX_BYTES
@@ -66,24 +66,25 @@ impl Node {
         Ok(())
     }
 
-    /// The first batch behind the split point that was not looked at, while something before that point is not here.
+    /// Returns the first unvisited batch after the split point, while the state up to that point is incomplete.
     fn next_new_batch(&mut self) -> Option<Instance> {
         if let Some(open) = self.handoffs.open() {
             return Some(open.next);
         }
         let split = self.execution.split.filter(|split| *split > self.executed())?;
-        // Without clients it is worth more that checkpoints stay possible.
+        // Without clients, staying in order is worth more, because it keeps checkpoints possible.
         let is_wanted = !self.stays_in_order() && (self.execution.early.has_clients || !self.is_in_order());
         (is_wanted && self.execution.plan.is_indexed()).then(|| self.execution.early.next_new.max(split.next()))
     }
 
-    /// Whether nothing is executed ahead that nobody waits for: a state that is in order gets a donor without holding anybody up.
+    /// Returns whether to avoid out-of-order execution that no client waits for. A replica whose state is in order can
+    /// start a hand-off without pausing its clients.
     pub(in crate::node) fn stays_in_order(&self) -> bool {
         self.options.recovery.hands_over() && self.is_in_order()
     }
 
-    /// Executes what can be executed of a batch; how many commands, and the bytes of the batch. `None` where it isn't here, or
-    /// there is no room on the disk.
+    /// Executes the ready commands of a batch. Returns their number and the batch's size in bytes, or `None` if the
+    /// batch cannot be loaded or the disk is full.
     pub(in crate::node) fn execute_ripe(
         &mut self,
         instance: Instance,
@@ -120,7 +121,7 @@ impl Node {
         Ok(Some((count, size)))
     }
 
-    /// What of a batch can be executed, and the batch's bytes.
+    /// Returns the ready commands of a batch, and the batch's size in bytes.
     fn ripe(&mut self, instance: Instance) -> Option<(Ripe, usize)> {
         let open = self.handoffs.open();
         let plan = &self.execution.plan;

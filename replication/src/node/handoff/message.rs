@@ -1,13 +1,13 @@
-//! What a replica that comes back and its donor say to each other, and its encoding.
+//! The messages between a recovering replica and its donor, and their encoding.
 //!
-//! Versions are one after the other, in bytes that are not copied again:
+//! Versions are concatenated in one buffer, which is not copied again. Each has this layout:
 //!
 //! | bytes | field |
 //! | --- | --- |
 //! | 2 | length of the key |
 //! | 4 | length of the value |
 //! | 8 | revision |
-//! | 8 | when it expires, in milliseconds since 1970; 0 for never |
+//! | 8 | expiry time in milliseconds since the Unix epoch; 0 for never |
 //! | | key, value |
 //!
 //! All integers are little-endian.
@@ -18,99 +18,100 @@ use serde::{Deserialize, Serialize};
 use skink_engine::engine::Version;
 use skink_engine::position::{Instance, Revision};
 
-/// Bytes before a version's key.
+/// Bytes that precede a version's key.
 const HEAD_LEN: usize = 22;
 
-/// A step of a hand-off. Each answer names what it answers, so that one that is lost is asked for again.
+/// A hand-off message. Each response identifies its request, so a request whose response is lost can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Handoff {
-    /// The sender has executed up to here, and asks for a cut that is not below another instance.
+    /// Asks the recipient to pin a cut and act as donor.
     Ask {
-        /// The last instance that it has executed.
+        /// The last instance that the sender has executed.
         executed: Instance,
-        /// The lowest instance that is any good.
+        /// The lowest acceptable instance for the cut.
         at_least: Instance,
-        /// The last instance that its log has.
+        /// The last instance in the sender's log.
         log_end: Instance,
     },
-    /// The donor holds a cut.
+    /// The donor has pinned a cut.
     Pinned {
-        /// The last instance that is in it.
+        /// The last instance in the cut.
         instance: Instance,
-        /// The order's time there, in milliseconds since 1970.
+        /// The replicated log's time at the cut, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// Where the order and execution are there, if the asker may jump to it.
+        /// The consensus and execution state at the cut, if the receiver may jump to it.
         jump: Option<Box<Jump>>,
     },
-    /// The sender can't give anything.
+    /// The sender cannot act as donor.
     Refused,
-    /// So little was missed that it is not worth it.
+    /// The requester has missed too little to justify a hand-off.
     Little,
-    /// Asks for the versions of all keys that have these hashes.
+    /// Requests the versions of all keys with these hashes.
     PullKeys {
-        /// Of which cut.
+        /// The instance of the cut.
         instance: Instance,
-        /// The hashes.
+        /// The key hashes. An empty list is a keep-alive.
         hashes: Vec<u64>,
     },
-    /// The versions of keys; without any hash, it says that a part is being read.
+    /// The response to `PullKeys`. Without hashes it is a keep-alive: a chunk is still being read.
     Keys {
-        /// Of which cut.
+        /// The instance of the cut.
         instance: Instance,
-        /// The hashes that were asked for.
+        /// The requested hashes that this message answers.
         hashes: Vec<u64>,
-        /// The versions that there are.
+        /// The versions of the keys that exist.
         #[serde(skip)]
         versions: Versions,
     },
-    /// Asks for what has changed of the keys of a segment.
+    /// Requests the next chunk of changes in a segment.
     PullRange {
-        /// Of which cut.
+        /// The instance of the cut.
         instance: Instance,
-        /// Since this instance.
+        /// Only changes after this instance are needed.
         base: Instance,
         /// The segment.
         segment: u16,
-        /// From this digest on.
+        /// The first key digest of the chunk.
         from: u32,
     },
-    /// What has changed of the keys of a segment, and which have not.
+    /// A chunk that lists both the changed and the unchanged keys.
     Range {
-        /// Of which cut.
+        /// The instance of the cut.
         instance: Instance,
-        /// That.
+        /// The chunk.
         part: Part,
     },
-    /// The sender needs the cut no more.
+    /// The sender no longer needs the cut.
     Done {
-        /// Which cut.
+        /// The instance of the cut.
         instance: Instance,
     },
-    /// Asks for help with what another replica hands over.
+    /// Asks the recipient to act as a secondary donor.
     AskHelp {
-        /// The last instance in that one's cut.
+        /// The last instance in the primary donor's cut.
         floor: Instance,
     },
-    /// The sender helps: it has a cut, and gives what was written up to the other one.
+    /// The sender acts as a secondary donor: it has pinned a cut and serves the versions written up to `floor`.
     Helps {
-        /// The last instance in the other cut.
+        /// The last instance in the primary donor's cut.
         floor: Instance,
-        /// The last one in this cut.
+        /// The last instance in the sender's cut.
         instance: Instance,
     },
-    /// In place of [`Handoff::Range`]: what is not named is as it was.
+    /// A chunk that, unlike [`Handoff::Range`], lists only changes. Unlisted keys are unchanged.
     Changes {
-        /// Of which cut.
+        /// The instance of the cut.
         instance: Instance,
-        /// What was written; no key is named as kept.
+        /// The written keys. Its list of unchanged keys is empty.
         part: Part,
-        /// What is gone, and how much is left.
+        /// The deleted keys, and the number of remaining keys.
         removals: Removals,
     },
 }
 
 impl Handoff {
-    /// The bytes of its versions, if it is of a kind that has some. They follow all else, behind their length.
+    /// Returns the encoded versions, if this kind of message has any. On the wire they come last, prefixed by their
+    /// length.
     pub(in crate::node) fn versions(&self) -> Option<&Bytes> {
         match self {
             Handoff::Keys { versions, .. } => Some(&versions.0),
@@ -119,7 +120,7 @@ impl Handoff {
         }
     }
 
-    /// Where they go.
+    /// Returns the buffer for the encoded versions, if this kind of message has one.
     pub(in crate::node) fn versions_mut(&mut self) -> Option<&mut Bytes> {
         match self {
             Handoff::Keys { versions, .. } => Some(&mut versions.0),
@@ -129,38 +130,38 @@ impl Handoff {
     }
 }
 
-/// A part of a segment, up to a digest that is higher than where it begins; else the sender can't give anything of the segment.
+/// A chunk of a segment: a range of key digests. An empty range means that the sender cannot serve this segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// The segment.
     pub(super) segment: u16,
-    /// From this digest on.
+    /// The first digest of the range.
     pub(super) from: u32,
-    /// Before this digest, up to 2^32.
+    /// The exclusive end of the range, at most 2^32.
     pub(super) to: u64,
-    /// Hashes of the keys that are as they were.
+    /// Hashes of the unchanged keys.
     pub(super) kept: Vec<u64>,
-    /// Hashes of keys that were written behind the cut that is handed over: the donor has to be asked for them.
+    /// Hashes of the keys written after the primary donor's cut, which must be fetched from that donor.
     pub(super) left_out: Vec<u64>,
     /// Versions that are newer than the base.
     #[serde(skip)]
     pub(super) versions: Versions,
 }
 
-/// What a part that names only changes says in place of the keys that it has kept.
+/// What a changes-only chunk carries instead of the list of unchanged keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removals {
     /// Keys that were removed after the base.
     pub(super) removed: Vec<Bytes>,
-    /// How many keys the part has, changed or not, about.
+    /// The approximate number of keys in the chunk's range, whether changed or not.
     pub(super) keys: u64,
 }
 
-/// Versions, encoded.
+/// A sequence of encoded versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Versions(Bytes);
 
-/// Gathers versions.
+/// Encodes a sequence of versions.
 #[derive(Debug, Default)]
 pub(in crate::node) struct VersionsWriter(Vec<u8>);
 
@@ -179,7 +180,7 @@ impl VersionsWriter {
         self.0.extend_from_slice(version.value);
     }
 
-    /// Their bytes.
+    /// Returns the encoded size in bytes.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -190,7 +191,7 @@ impl VersionsWriter {
 }
 
 impl Versions {
-    /// Reads them one after the other; `None` where the bytes are none.
+    /// Decodes the versions one by one. Yields a final `None` if the encoding is truncated.
     pub(super) fn iter(&self) -> impl Iterator<Item = Option<Version<'_>>> {
         let mut rest: &[u8] = &self.0;
         std::iter::from_fn(move || {
@@ -220,7 +221,7 @@ fn take<'b>(rest: &mut &'b [u8]) -> Option<Version<'b>> {
     Some(Version { key, value, revision, expires_at_ms })
 }
 
-/// Every step, for golden files.
+/// Returns sample messages for the golden files.
 #[cfg(test)]
 pub(in crate::node) fn samples() -> Vec<Handoff> {
     use skink_engine::manifest::ProxyPosition;
@@ -251,7 +252,7 @@ pub(in crate::node) fn samples() -> Vec<Handoff> {
     ]
 }
 
-/// A part that names only changes.
+/// Returns a sample changes-only chunk.
 #[cfg(test)]
 pub(in crate::node) fn sample_of_changes() -> Handoff {
     let mut versions = VersionsWriter::default();
@@ -261,7 +262,7 @@ pub(in crate::node) fn sample_of_changes() -> Handoff {
     Handoff::Changes { instance, part, removals: Removals { removed: vec!["gone".into(), Bytes::new()], keys: 300 } }
 }
 
-/// All of a segment is as it was, but for these keys.
+/// Returns a chunk that covers a whole segment and only deletes the given keys.
 #[cfg(test)]
 pub(in crate::node) fn changes_removing(instance: Instance, segment: u16, removed: Vec<Bytes>) -> Handoff {
     let part = Part { segment, to: 1 << 32, ..Part::default() };
@@ -294,18 +295,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn versions_come_back(versions in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(any::<u8>(), 0..300), any::<u64>(), any::<u64>()), 0..5)) {
+        fn versions_round_trip(versions in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(any::<u8>(), 0..300), any::<u64>(), any::<u64>()), 0..5)) {
             let bytes = written(&versions);
             prop_assert_eq!(read(&bytes), Some(versions));
             for len in 0..bytes.0.len() {
                 if let Some(fewer) = read(&Versions(bytes.0.slice(..len))) {
-                    prop_assert_eq!(written(&fewer).0.len(), len, "cut between two of them");
+                    prop_assert_eq!(written(&fewer).0.len(), len, "truncated at a version boundary");
                 }
             }
         }
 
         #[test]
-        fn garbage_ends(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_garbage_terminates(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let versions = Versions(Bytes::from(bytes));
             prop_assert!(versions.iter().count() <= versions.len());
         }

@@ -1,4 +1,4 @@
-//! A hand-off that goes on, at the end that gets the state: what is here, and what is on its way.
+//! The receiver's state of an active hand-off: what has arrived and what is in flight.
 
 use super::{ANSWER_TICKS, END, MAX_ANSWERS, RETRY_TICKS, STRANDED_TICKS};
 use crate::paxos::ReplicaId;
@@ -8,87 +8,88 @@ use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Ticks without a request of an own client after which nobody is taken to be in a hurry.
+/// Ticks without a request after which local clients count as inactive.
 const QUIET_TICKS: u64 = 20;
-/// Ticks after which as much time is taken as ever is beside own clients: two and a half times of what it was at first.
+/// Ticks after which the time allowance for chunks reaches its maximum with active clients: 2.5 times the initial one.
 const IMPATIENT_TICKS: u64 = 450;
 
-/// Ticks that something long may take.
+/// Maximum ticks for which a large message in flight can postpone the retry of a chunk request.
 const LONG_TICKS: u64 = 6000;
-/// The same of the answer to a question for keys, for which a client waits.
+/// The same limit for a key request, for which a client is waiting.
 const LONG_ANSWER_TICKS: u64 = 500;
 
-/// Keys that are on their way at a time. The donor answers at once, and what does not fit the line would end the session.
+/// Maximum keys in flight. The donor answers at once, and overflowing the link's queue would end the session.
 const MAX_ASKED: usize = 512;
-/// So few are asked for at once, up to as many again: they don't wait for thousands that somebody else needs.
+/// Requests for this few keys may exceed `MAX_ASKED`, up to twice that, so that they do not wait behind a request for
+/// thousands.
 const FEW_KEYS: usize = 16;
-/// Keys that one message asks for.
+/// Maximum keys per request message.
 const MAX_KEYS: usize = 64;
 
-/// A question for keys that is not answered in full.
+/// A key request that is not fully answered.
 struct Question {
-    /// Those that are yet to come.
+    /// The keys that are still outstanding.
     hashes: Vec<KeyHash>,
-    /// Bytes of the versions that have.
+    /// Bytes of versions received so far.
     bytes: usize,
-    /// The tick in which it was asked.
+    /// The tick of the request.
     since: u64,
-    /// That, or the last one in which something of it came, or may have.
+    /// The last tick at which a part of the response arrived or may have been in flight; initially `since`.
     heard: u64,
 }
 
-/// A part of a segment that was asked for.
+/// A chunk request in flight.
 pub(super) struct OnTheWay {
-    /// Of whom.
+    /// The replica that was asked.
     pub(super) giver: ReplicaId,
-    /// The tick in which it was.
+    /// The tick of the request.
     pub(super) since: u64,
-    /// The last tick in which something long was on its way from there.
+    /// The last tick at which a large message from that replica was in flight.
     pub(super) heard: u64,
 }
 
-/// A hand-off that goes on.
+/// An active hand-off session.
 pub(super) struct Open {
-    /// Who gives; `None` while another one is looked for.
+    /// The donor; `None` while a replacement is being sought.
     pub(super) donor: Option<ReplicaId>,
-    /// What was executed here when it began.
+    /// The last instance that was executed locally when the hand-off began.
     pub(super) base: Instance,
-    /// The cut.
+    /// The instance of the donor's cut.
     pub(super) floor: Instance,
-    /// By segment: the digest before which all is here.
+    /// For each segment, the digest below which all keys have been received.
     pub(super) segments: Vec<u64>,
-    /// By segment: as of which instance all of it was here when this cut took the place of an earlier one. Only what was written
-    /// since then comes.
+    /// For each segment, the instance as of which it was complete when this cut replaced an earlier one. Only later
+    /// writes are transferred.
     pub(super) bases: Vec<Instance>,
-    /// Others that give segments, and the cuts that they have for it.
+    /// The secondary donors and the instances of their cuts.
     pub(super) helpers: BTreeMap<ReplicaId, Instance>,
-    /// Segments that only the donor can give.
+    /// Segments that only the primary donor can serve.
     pub(super) only_donor: BTreeSet<u16>,
-    /// Segments of which something is on its way.
+    /// Segments with a chunk request in flight.
     pub(super) on_the_way: BTreeMap<u16, OnTheWay>,
-    /// Keys that are here ahead of their segments.
+    /// Keys received ahead of their segments.
     pub(super) pulled: FxHashSet<KeyHash>,
-    /// Keys of segments that are here, which a helper could not give as they were in the donor's cut.
+    /// Keys in received chunks that a helper could not serve as of the donor's cut.
     pub(super) left_out: FxHashSet<KeyHash>,
-    /// The first batch behind the cut of which nothing was tried to be executed.
+    /// The first batch after the cut that has not been visited for execution.
     pub(super) next: Instance,
-    /// Keys that somebody waits for.
+    /// Keys that are waited for.
     pub(super) wanted: FxHashSet<KeyHash>,
-    /// Those of them that are yet to be asked for, in turn.
+    /// The wanted keys that have not been requested yet, in request order.
     unasked: VecDeque<KeyHash>,
-    /// How many of these came since some were asked for.
+    /// The number of keys that became wanted since the last requests were sent.
     newly_wanted: usize,
-    /// Those that are on their way.
+    /// Key requests in flight.
     asked: Vec<Question>,
-    /// Tick at which a later cut was asked for, as nobody has the headers behind this one any more.
+    /// The tick at which a later cut was requested because the peers have trimmed the headers after this one.
     pub(super) gap: Option<u64>,
-    /// Tick at which an own client last asked for something.
+    /// The tick of the last request from a local client.
     pub(super) served: u64,
-    /// Time that parts of segments took, beyond what ticks had for it.
+    /// Time spent applying chunks that the per-tick allowance has not yet covered.
     pub(super) spent: Duration,
-    /// Tick at which it began.
+    /// The tick at which the hand-off began.
     pub(super) opened: u64,
-    /// Tick of the last message of the donor.
+    /// The tick of the donor's last message.
     pub(super) heard: u64,
 }
 
@@ -118,7 +119,7 @@ impl Open {
         }
     }
 
-    /// What is here of an earlier cut need not come again.
+    /// Carries over the progress made with an earlier cut, so that it is not transferred again.
     pub(super) fn go_on_from(&mut self, before: &Open) {
         let count = before.segments.len() as u16;
         let partial: BTreeSet<usize> = before.left_out.iter().map(|hash| hash.segment(count).index()).collect();
@@ -128,20 +129,20 @@ impl Open {
         }
         self.wanted.clone_from(&before.wanted);
         self.unasked.extend(&before.wanted);
-        // In the same order in every run: they come from a set.
+        // Sort for determinism: the keys come from a hash set.
         self.unasked.make_contiguous().sort_unstable_by_key(|hash| hash.get());
     }
 
-    /// Somebody waits for a key that is not here.
+    /// Records that a missing key is waited for.
     pub(super) fn want(&mut self, hash: KeyHash) {
         if self.wanted.insert(hash) {
-            // Who needs one key does not wait behind somebody who needs thousands.
+            // Newest first, so that a request for one key does not wait behind one for thousands.
             self.unasked.push_front(hash);
             self.newly_wanted += 1;
         }
     }
 
-    /// The keys that are asked for now, by questions.
+    /// Returns the keys to request now, grouped into messages.
     pub(super) fn next_to_ask(&mut self, now: u64) -> Vec<Vec<u64>> {
         let mut hashes = Vec::new();
         let asked: usize = self.asked.iter().map(|question| question.hashes.len()).sum();
@@ -166,7 +167,7 @@ impl Open {
         questions.map(|hashes| hashes.iter().map(|hash| hash.get()).collect()).collect()
     }
 
-    /// Keys are here ahead of their segments, by an answer with so many bytes of versions.
+    /// Records keys that arrived ahead of their segments, in a response with `bytes` bytes of versions.
     pub(super) fn came(&mut self, hashes: &FxHashSet<KeyHash>, bytes: usize, now: u64) {
         for hash in hashes {
             self.wanted.remove(hash);
@@ -181,7 +182,7 @@ impl Open {
         self.end_questions(|question| question.hashes.is_empty() || question.bytes >= MAX_ANSWERS);
     }
 
-    /// What has not come of these is asked for again.
+    /// Ends the matching requests and queues their outstanding keys again.
     fn end_questions(&mut self, is_over: impl Fn(&Question) -> bool) {
         let over = self.asked.extract_if(.., |question| is_over(question));
         self.unasked.extend(over.flat_map(|question| question.hashes));
@@ -193,12 +194,12 @@ impl Open {
         is_covered && !self.left_out.contains(&hash) || self.pulled.contains(&hash)
     }
 
-    /// Whether there was no donor for so long that the others may need one, too.
+    /// Returns whether there has been no donor for so long that the peers may need one themselves.
     pub(super) fn is_stranded(&self, now: u64) -> bool {
         self.donor.is_none() && now >= self.heard + STRANDED_TICKS
     }
 
-    /// Whether a later cut was asked for, a moment ago, as the headers behind this one are gone.
+    /// Returns whether a later cut was requested recently because the headers after this one are trimmed.
     pub(super) fn has_gap(&self, now: u64) -> bool {
         self.gap.is_some_and(|asked| now.saturating_sub(asked) < 2 * ANSWER_TICKS)
     }
@@ -207,8 +208,8 @@ impl Open {
         self.left_out.is_empty() && self.segments.iter().all(|next| *next >= END)
     }
 
-    /// Time that this tick has for what nobody waits for: all of it where nobody asks for anything, else more the longer
-    /// it goes on, as this replica is of no use to the others before it is whole.
+    /// Returns this tick's time allowance for background chunks. It is highest without active clients. Otherwise it
+    /// grows over time, because the replica is of no use to its peers until its state is complete.
     pub(super) fn time_for_parts(&self, now: u64, taking: Duration) -> Duration {
         if now.saturating_sub(self.served) >= QUIET_TICKS {
             return taking * 3;
@@ -217,30 +218,31 @@ impl Open {
         taking + taking * ticks / 300
     }
 
-    /// Segments of which something may be on its way from each replica that gives. Own clients may wait for all of them, so it is one while
-    /// there are any, unless that has gone on for long: on a long line it halves what comes.
+    /// Returns how many chunks may be in flight per donor. Local clients may have to wait for all of them, so the
+    /// window is one while clients are active. That halves throughput on a high-latency link, so it applies only for a
+    /// limited time.
     pub(super) fn window(&self, now: u64) -> usize {
         let is_asked = now.saturating_sub(self.served) < QUIET_TICKS;
         if is_asked && now.saturating_sub(self.opened) < IMPATIENT_TICKS { 1 } else { 2 }
     }
 
-    /// Whoever gives segments, with the cut that it has for it: the donor first.
+    /// Returns the donor, then the helpers, each with the instance of its cut.
     pub(super) fn givers(&self) -> Vec<(ReplicaId, Instance)> {
         let donor = self.donor.map(|donor| (donor, self.floor));
         let helpers = self.helpers.iter().map(|(helper, instance)| (*helper, *instance)).filter(|_| donor.is_some());
         donor.into_iter().chain(helpers).collect()
     }
 
-    /// A replica helps no more.
+    /// Removes a helper and forgets its chunks in flight.
     pub(super) fn lose_helper(&mut self, helper: ReplicaId) {
         if self.helpers.remove(&helper).is_some() {
             self.on_the_way.retain(|_, way| way.giver != helper);
         }
     }
 
-    /// Something of what was asked for comes from a replica.
+    /// Records that a message from `giver` is in flight, which postpones retries.
     pub(super) fn hears(&mut self, giver: ReplicaId, now: u64) {
-        // Something else may be on its way: what was lost is asked for again after a while.
+        // The message may be unrelated, so a lost request is still retried eventually.
         let may_come = |way: &&mut OnTheWay| way.giver == giver && now.saturating_sub(way.since) < LONG_TICKS;
         self.on_the_way.values_mut().filter(may_come).for_each(|way| way.heard = now);
         if self.donor == Some(giver) {
@@ -250,7 +252,7 @@ impl Open {
         }
     }
 
-    /// What has not come is asked for again, and not of a helper that didn't send it.
+    /// Queues timed-out requests again, and drops the helpers that failed to answer.
     pub(super) fn forget_late(&mut self, now: u64) {
         let late = |way: &OnTheWay| now.saturating_sub(way.heard) >= RETRY_TICKS;
         let givers: Vec<ReplicaId> = self.on_the_way.values().filter(|way| late(way)).map(|way| way.giver).collect();
@@ -266,7 +268,7 @@ mod tests {
         IMPATIENT_TICKS, Instance, KeyHash, LONG_ANSWER_TICKS, MAX_ANSWERS, Open, QUIET_TICKS, RETRY_TICKS, ReplicaId,
     };
 
-    /// It has asked for the keys 1 to 4.
+    /// Returns a hand-off that has requested keys 1 to 4.
     fn asking() -> Open {
         let mut open = Open::new(None, Instance::ZERO, Instance::ZERO, 2, 0);
         (1..=4).rev().for_each(|hash| open.want(KeyHash::from_raw(hash)));
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_donor_left_out_of_long_answers_is_asked_for_at_once() {
+    fn rest_of_truncated_response_is_requested_immediately() {
         let mut open = asking();
         answer(&mut open, 1, MAX_ANSWERS - 1, 0);
         assert!(open.next_to_ask(0).is_empty());
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn less_is_on_its_way_beside_clients_but_not_for_ever() {
+    fn window_shrinks_temporarily_for_active_clients() {
         let mut open = asking();
         assert_eq!([open.window(0), open.window(QUIET_TICKS)], [1, 2]);
         open.served = IMPATIENT_TICKS - 1;
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_not_repeated_while_a_long_value_comes_but_in_the_end() {
+    fn large_transfer_postpones_retry_up_to_limit() {
         let mut open = asking();
         open.donor = Some(ReplicaId::FIRST);
         let repeated = (0..1000).find(|now| {
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_repeated_only_when_its_answers_have_ceased() {
+    fn request_is_retried_only_after_responses_stop() {
         let mut open = asking();
         answer(&mut open, 1, 100, RETRY_TICKS - 1);
         open.forget_late(RETRY_TICKS);

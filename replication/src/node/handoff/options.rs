@@ -1,22 +1,24 @@
-//! How much is handed over, and when.
+//! Thresholds and rate limits of hand-off.
 
 use std::time::Duration;
 
-/// How a node hands over its state, and takes that of another one.
+/// Hand-off options, for both the donor and the receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandoffOptions {
-    /// Missed batches from which on another replica's state is worth more than to execute them.
+    /// Number of missed batches from which hand-off is preferred to replay.
     pub lag: usize,
-    /// Keys that they must touch, too, where a replica that runs would have to hold up its own clients to ask for it: those of half a second of a replay.
+    /// Number of keys that those batches must also access if a running replica has to pause its clients to start a
+    /// hand-off. The default is about half a second of replay.
     pub busy_keys: usize,
-    /// Bytes of versions, about, in one part: what is read and put in place in some tenths of a millisecond.
+    /// Approximate bytes of versions per chunk. The default takes a few tenths of a millisecond to read and apply.
     pub part: usize,
-    /// Bytes of parts that are given in one tick, about, or twice as many of old payloads and checkpoints: the donor's own clients go first.
+    /// Approximate rate limit, in chunk bytes per tick, that protects the donor's clients. Old payloads and checkpoints
+    /// may be sent at twice this rate.
     pub per_tick: usize,
-    /// Time that a tick has for putting in place what nobody waits for: the rest is for the own clients of the replica that
-    /// gets it. It becomes more with time, and is three times as much where no client asks for anything.
+    /// Time per tick that the receiver spends applying background chunks; the rest is left to its clients. The
+    /// allowance grows as the hand-off goes on, and triples when no clients are active.
     pub taking: Duration,
-    /// Ticks after which what was handed over is made durable, if no checkpoint came by then.
+    /// Ticks after a hand-off at which the received state is made durable, unless a checkpoint has done so already.
     pub cut_after: u64,
 }
 

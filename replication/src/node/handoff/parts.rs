@@ -1,11 +1,10 @@
-//! Parts of segments, read out of a cut by a thread of their own (R4).
+//! Reads segment chunks from a pinned cut on a dedicated thread (R4).
 //!
 //! ```text
-//! a peer asks --> begin --> the thread: hundreds of records, all over a file --> wakes the node --> take, and send
+//! peer request --> begin --> reader thread: hundreds of scattered records --> wakes the node --> take and send
 //! ```
 //!
-//! Each of those records may have to come from the disk. On the node's thread, its own clients would wait for all of them, and its
-//! peers for its heartbeats.
+//! Each record may need a disk read. On the node's thread those reads would delay local clients and heartbeats.
 
 use super::message::{Part, Removals, VersionsWriter};
 use crate::paxos::ReplicaId;
@@ -20,54 +19,55 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 
-/// Keys that one part of a segment has, at least and at most, about.
+/// Approximate minimum and maximum number of keys in a chunk.
 const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
-/// To look through some thousand keys of an index for changed ones counts as a look at so many records.
+/// Scanning a few thousand index entries for changes is charged as examining this many records.
 const LOOKS_OF_A_SIFTING: usize = 16;
 
-/// A part of a segment that was asked for.
+/// A chunk to read.
 #[derive(Clone)]
 pub(super) struct Asked {
     pub(super) peer: ReplicaId,
     pub(super) cut: Arc<PinnedCut>,
-    /// What was written after the first of these, and up to the second, is given.
+    /// The chunk contains the versions written after `base` and up to `floor`.
     pub(super) base: Instance,
     pub(super) floor: Instance,
     pub(super) segment: u16,
     /// The first digest.
     pub(super) from: u32,
-    /// Bytes of versions, about.
+    /// Approximate size of the chunk's versions, in bytes.
     pub(super) bytes: usize,
 }
 
-/// A part that was read.
+/// A chunk that has been read.
 #[derive(Default)]
 pub(super) struct Answer {
     pub(super) part: Part,
-    /// If it names only changes.
+    /// Present if the chunk lists only changes.
     pub(super) removals: Option<Removals>,
-    /// Keys that were looked at, and of which no version is given.
+    /// Keys that were examined without sending a version.
     pub(super) looks: usize,
 }
 
 impl Asked {
-    /// The part; it ends where it begins if this cut can't tell what the segment had as of `floor`.
+    /// Reads the chunk. Its range is empty if this cut cannot reconstruct the segment as of `floor`.
     pub(super) fn read(&self) -> Result<Answer, Fault> {
         let Asked { ref cut, base, floor, segment, from, bytes, .. } = *self;
         let (id, mut part) = (SegmentId(segment), Part { segment, from, to: from.into(), ..Part::default() });
         let untraced = cut.untraced(id)?;
         if floor < cut.instance() && untraced > floor {
-            // What is not here may have been there.
+            // A key that is absent now may have existed at `floor`.
             return Ok(Answer { part, ..Answer::default() });
         }
-        // Where a key was removed without a trace, the other one finds that out by all keys that there are.
+        // If tombstones may be gone, list all keys so that the receiver can detect deletions by comparison.
         let among = if untraced <= base { Among::ChangedSince(base) } else { Among::All };
         let mean = cut.mean_version_len(id).max(1);
         let limit = (bytes as u64 / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
         let mut versions = VersionsWriter::with_capacity(bytes + mean as usize);
         let (mut removed, mut removed_len, mut looks, mut seen) = (Vec::new(), 0, 0, 0);
         let is_unneeded = |revision: Revision| revision.instance() <= base || revision.instance() > floor;
-        // Of what the other one has, hashes are given at most: a part has more keys then. For the last of its room, more would be looked at than given.
+        // Unchanged keys cost at most a hash, so keep adding keys. Stop at half full: filling the rest would examine
+        // more keys than it sends.
         while let Ok(start) = u32::try_from(part.to)
             && 2 * (versions.len() + removed_len) < bytes
             && seen < *KEYS.end()
@@ -98,7 +98,7 @@ impl Asked {
 
 type Read = (Asked, thread::Result<Result<Answer, Fault>>);
 
-/// Reads parts for other replicas. Its thread begins with the first one, and ends with it.
+/// Reads chunks for other replicas. Its thread starts with the first chunk and ends when the reader is dropped.
 pub(crate) struct PartReader {
     wake: Arc<dyn Fn() + Send + Sync>,
     thread: Option<(Sender<Asked>, Receiver<Read>, JoinHandle<()>)>,
@@ -106,12 +106,12 @@ pub(crate) struct PartReader {
 }
 
 impl PartReader {
-    /// `wake` is called when there is something to take.
+    /// Creates a reader that calls `wake` whenever a chunk is ready.
     pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> PartReader {
         PartReader { wake: Arc::new(wake), thread: None, under_way: 0 }
     }
 
-    /// Begins to read; `false` if the system has no thread for it, and the caller has to.
+    /// Starts reading a chunk. Returns `false` if no thread is available; the caller must then read it itself.
     pub(super) fn begin(&mut self, asked: &Asked) -> bool {
         if self.thread.is_none() {
             let ((asks, queue), (results, read)) = (channel::<Asked>(), channel());
@@ -132,12 +132,12 @@ impl PartReader {
         is_begun
     }
 
-    /// How many were begun and not taken.
+    /// Returns the number of chunks started but not yet taken.
     pub(super) fn under_way(&self) -> usize {
         self.under_way
     }
 
-    /// The next one that was read; it does not wait. A broken invariant there is one here.
+    /// Takes the next finished chunk without blocking. Propagates a panic of the reader thread.
     pub(super) fn take(&mut self) -> Option<(Asked, Result<Answer, Fault>)> {
         let (asked, part) = self.thread.as_ref()?.1.try_recv().ok()?;
         self.under_way -= 1;
@@ -146,7 +146,7 @@ impl PartReader {
 }
 
 impl Drop for PartReader {
-    /// A cut holds the data directory, which whoever comes next may want to open.
+    /// Joins the thread, because a cut holds the data directory, which the caller may want to reopen.
     fn drop(&mut self) {
         if let Some((asks, read, thread)) = self.thread.take() {
             drop((asks, read));

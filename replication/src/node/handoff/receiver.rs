@@ -1,4 +1,4 @@
-//! The receiving end: what comes is checked, and put in place.
+//! The receiving side of a hand-off: requests keys and chunks, validates them and applies them.
 
 use super::message::{Handoff, Part, Removals, Versions};
 use super::open::OnTheWay;
@@ -16,28 +16,28 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Ticks before the first answer in which only that is asked for which somebody waits for.
+/// Ticks for which, until the first client is answered, only keys that clients wait for are requested.
 const FIRST_TICKS: u64 = 5;
-/// Ticks for which parts that took long are made up for, at most.
+/// Maximum time debt from slow chunks, in per-tick allowances.
 const MAX_TICKS_SPENT: u32 = 50;
-/// Keys of this replica that are looked at for one part, about: of those that were removed meanwhile the donor knows nothing, and
-/// there may be millions between two of its own. The rest of the part is asked for again.
+/// Approximate maximum of local keys examined per chunk. The donor knows nothing of keys deleted meanwhile, and
+/// millions may lie between two of its own. The rest of the chunk is requested again.
 const MAX_LOOKED_AT: usize = 4096;
-/// Removed keys that a part may name: several times as many as a donor puts into one.
+/// Maximum number of deleted keys in a chunk: several times what a donor ever sends.
 const MAX_REMOVED: usize = 16 << 10;
 
-/// What is left to do for a part whose versions are in place.
+/// The work that remains for a chunk after its versions are applied.
 struct Settled {
-    /// Keys that are here, and not in the cut.
+    /// Local keys that are not in the cut.
     gone: Vec<Bytes>,
-    /// The digest before which these are all.
+    /// The digest below which `gone` is complete.
     end: u64,
-    /// Keys that the cut has before it.
+    /// The number of keys in the cut's chunk below `end`.
     keys: u64,
 }
 
 impl Node {
-    /// Asks for what somebody waits for, and for some of the rest.
+    /// Requests the keys that clients wait for, and some background chunks.
     pub(in crate::node) fn pull(&mut self) {
         let now = self.now;
         let (has_answered, taking) = (self.execution.has_answered, self.options.handoff.taking);
@@ -49,7 +49,7 @@ impl Node {
         for hashes in open.next_to_ask(now) {
             asks.push((donor, Handoff::PullKeys { instance, hashes }));
         }
-        // What is first asked for would wait for what nobody asked for, here and at the donor.
+        // Background chunks would delay the first client requests, both here and on the donor.
         let may_begin = has_answered || now.saturating_sub(open.opened) >= FIRST_TICKS;
         let has_time = open.spent < open.time_for_parts(now, taking);
         let window = if may_begin && takes_parts && has_time { open.window(now) } else { 0 };
@@ -65,7 +65,7 @@ impl Node {
             if *next >= END || open.on_the_way.contains_key(&segment) {
                 continue;
             }
-            // Whoever has the least to do, the donor among equals.
+            // Pick the least loaded replica, preferring the primary donor.
             let may_give = |giver: ReplicaId| giver == donor || !open.only_donor.contains(&segment);
             let free = givers.iter_mut().filter(|(asked, (giver, _))| *asked < window && may_give(*giver));
             let Some((asked, (giver, instance))) = free.min_by_key(|(asked, _)| *asked) else { continue };
@@ -79,7 +79,7 @@ impl Node {
         }
     }
 
-    /// Puts versions in place; `None` where they are not what they should be, or there is no room for them.
+    /// Applies versions and returns their count per key hash, or `None` if they are invalid or the disk is full.
     fn adopt(
         &mut self,
         from: ReplicaId,
@@ -123,9 +123,9 @@ impl Node {
         Ok(Some(came))
     }
 
-    /// What a donor says can't be.
+    /// Drops a donor or helper that sent an invalid response.
     fn distrust(&mut self, donor: ReplicaId) {
-        tracing::error!(%donor, "a replica hands over what nobody asked for: another one is asked");
+        tracing::error!(%donor, "hand-off donor sent unexpected data; trying another replica");
         match self.handoffs.open() {
             Some(open) if open.donor == Some(donor) => open.donor = None,
             Some(open) => open.lose_helper(donor),
@@ -133,7 +133,7 @@ impl Node {
         }
     }
 
-    /// Keys that somebody waits for.
+    /// Applies the response to a key request.
     pub(super) fn take_keys(
         &mut self,
         from: ReplicaId,
@@ -148,7 +148,7 @@ impl Node {
             return Ok(());
         }
         let hashes: FxHashSet<KeyHash> = hashes.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
-        // One that was asked for twice is here when the second answer comes.
+        // A key that was requested twice is already present when the second response arrives.
         if hashes.iter().any(|hash| !open.wanted.contains(hash) && !open.has(*hash)) {
             self.distrust(from);
             return Ok(());
@@ -156,7 +156,7 @@ impl Node {
         if self.adopt(from, versions, |hash| hashes.contains(&hash))?.is_none() {
             return Ok(());
         }
-        // Keys of a hash that the donor does not have.
+        // Delete the local keys with these hashes that the donor does not have.
         let mut given: HashSet<&[u8]> = HashSet::new();
         given.extend(versions.iter().flatten().map(|version| version.key));
         for hash in &hashes {
@@ -175,7 +175,8 @@ impl Node {
         Ok(())
     }
 
-    /// A part of a segment, from the donor or from one that helps it; with `removals` it names only changes. The time that it takes counts.
+    /// Applies a chunk from the donor or a helper, and charges the time taken. With `removals`, the chunk lists only
+    /// changes.
     pub(super) fn range_arrived(
         &mut self,
         from: ReplicaId,
@@ -187,7 +188,7 @@ impl Node {
         let (started, taking) = (clock.elapsed(), self.options.handoff.taking);
         self.take_range(from, instance, part, removals)?;
         if let Some(open) = self.handoffs.open() {
-            // No more than some ticks make up for: a donor that is asked for nothing seems to be gone.
+            // Cap the debt: a long pause in requests would make the donor appear to have failed.
             let spent = open.spent + clock.elapsed().saturating_sub(started);
             open.spent = spent.min(taking * MAX_TICKS_SPENT);
         }
@@ -231,7 +232,7 @@ impl Node {
             return Ok(());
         }
         let Some(came) = self.adopt(from, &part.versions, is_in)? else {
-            // It has to come again.
+            // The chunk must be requested again.
             if let Some(open) = self.handoffs.open() {
                 open.on_the_way.remove(&segment.0);
             }
@@ -268,7 +269,7 @@ impl Node {
         Ok(())
     }
 
-    /// Those of these keys that are here, and were not written behind the cut.
+    /// Returns those of `removed` that exist locally and were not written after the cut.
     fn still_here(&self, removed: &[Bytes], floor: Instance) -> Result<Vec<Bytes>, Fault> {
         let mut here = Vec::new();
         for key in removed {
@@ -277,7 +278,8 @@ impl Node {
         Ok(here)
     }
 
-    /// Finds what is gone by a part that names all keys: `known` counts those that came. `None` where it has to come again.
+    /// Finds deleted keys by comparing with a chunk that lists all keys. `known` counts the received versions per hash.
+    /// Returns `None` if the chunk must be requested again.
     fn compare(
         &mut self,
         segment: SegmentId,
@@ -294,7 +296,7 @@ impl Node {
         let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
         let end =
             self.engine.keys_between(segment, digests, MAX_LOOKED_AT, open.floor, &mut |hash, key| match key {
-                // The donor is asked for all keys of this hash.
+                // All keys with this hash are fetched from the donor.
                 _ if left_out.contains(&hash) => {}
                 None => drop(newer.insert(hash)),
                 Some(key) => {
@@ -306,9 +308,10 @@ impl Node {
                     }
                 }
             })?;
-        // Whether a key that was written over is among those that were counted there, nobody knows.
+        // With colliding hashes, it is unknown whether a locally overwritten key is among those that the donor counted.
         doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !open.pulled.contains(hash)));
-        // More keys of a hash here than there: only names tell which. They are asked for, and this part again.
+        // If a hash has more keys here than on the donor, only the full keys can tell which. Request them, then the
+        // chunk again.
         if !doubtful.is_empty() {
             for hash in doubtful {
                 let _ = self.is_handed_over(hash);
@@ -319,7 +322,7 @@ impl Node {
         Ok(Some(Settled { gone, end, keys }))
     }
 
-    /// Removes keys that the cut does not have; whether there was room.
+    /// Deletes keys that are not in the cut. Returns `false` if the disk is full.
     fn disown(&mut self, keys: &[Bytes], instance: Instance) -> Result<bool, Fault> {
         match self.engine.disown(keys, instance.revision(u16::MAX)) {
             Err(fault) if fault.is_transient() => {

@@ -1,4 +1,4 @@
-//! Every kind of message comes back, and has the bytes that it always had; what is no message is an error.
+//! Tests that every kind of message round-trips and keeps its encoding, and that malformed input is rejected.
 
 use super::{PeerMessage, StateDigest, Transfer};
 use crate::alarm::Alarm;
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Every kind, and every kind of what is in them, at least once. All kinds of [`Message`] are in the tests of the order.
+/// Returns at least one sample of every kind and nested variant. The Paxos tests cover the kinds of [`Message`].
 fn samples() -> Vec<PeerMessage> {
     let id = BatchId { proxy: 65_537, incarnation: 3, sequence: 300 };
     let at = Instance::new(70_000).unwrap();
@@ -89,7 +89,7 @@ fn every_message_round_trips() {
 fn every_message_is_written_as_in_the_golden_file() {
     let version = WireVersion::NEWEST;
     let encoded: Vec<_> = samples().iter().map(|message| (golden::name(message), bytes_of(message, version))).collect();
-    // No kind is left out.
+    // Check that the samples cover every kind.
     for kind in 0..=u8::MAX {
         let decoded = PeerMessage::decode(&Bytes::from(vec![version.get(), kind]), version);
         let is_known = !decoded.is_err_and(|error| error.to_string().contains("unknown kind"));
@@ -99,12 +99,12 @@ fn every_message_is_written_as_in_the_golden_file() {
 }
 
 #[test]
-fn every_step_of_a_handoff_is_among_them() {
+fn samples_cover_every_handoff_message() {
     let (version, samples) = (WireVersion::NEWEST, samples());
-    // Beyond, a number takes two bytes.
+    // Higher variant numbers take two bytes.
     for step in 0..128 {
         let decoded = PeerMessage::decode(&Bytes::from(vec![version.get(), 12, step]), version);
-        // A variant that there isn't is no end too early.
+        // Only an existing variant fails with an unexpected end of input.
         let is_known = !decoded.is_err_and(|error| !error.to_string().contains("Hit the end of buffer"));
         let is_sample = samples.iter().any(|it| bytes_of(it, version).starts_with(&[version.get(), 12, step]));
         assert_eq!(is_known, is_sample, "step {step}");
@@ -112,18 +112,18 @@ fn every_step_of_a_handoff_is_among_them() {
 }
 
 #[test]
-fn what_is_cut_off_or_of_another_version_is_an_error() {
+fn rejects_truncated_messages_and_other_versions() {
     let (version, other) = (WireVersion::NEWEST, WireVersion::new(4));
     for message in samples() {
         let bytes = bytes_of(&message, version);
         let carries_bytes = matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_));
         for len in 0..bytes.len() {
             let decoded = PeerMessage::decode(&Bytes::copy_from_slice(&bytes[..len]), version);
-            // Raw bytes have the length that the frame gives them.
+            // Raw bytes take their length from the frame, so truncation is not detectable here.
             assert!(decoded.is_err() || carries_bytes, "{message:?} cut to {len}");
         }
         let error = PeerMessage::decode(&bytes.clone().into(), other).unwrap_err();
-        assert!(error.to_string().contains("it is of version 3, and version 4 is spoken"), "{error}");
+        assert!(error.to_string().contains("got version 3, but the session uses version 4"), "{error}");
         let mut longer = bytes;
         longer.push(0);
         assert!(PeerMessage::decode(&longer.into(), version).is_err() || carries_bytes, "{message:?} with a byte more");
@@ -131,7 +131,7 @@ fn what_is_cut_off_or_of_another_version_is_an_error() {
 }
 
 #[test]
-fn a_status_behind_all_instances_is_an_error() {
+fn rejects_status_with_out_of_range_instance() {
     let mut statuses = samples().into_iter().filter(|message| matches!(message, PeerMessage::Status(..)));
     let Some(PeerMessage::Status(mut status, _)) = statuses.next() else { panic!("there is a sample") };
     status.decided = Instance::MAX;

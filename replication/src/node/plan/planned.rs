@@ -1,4 +1,4 @@
-//! A batch in the plan: what it touches, and what of it is executed.
+//! An entry of the dependency log: the keys that a batch accesses, and which of its commands are executed.
 
 use crate::header::{Content, Digests, Header, KeyDigests};
 use crate::identity::Verdict;
@@ -9,15 +9,16 @@ use skink_engine::position::LogPosition;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Which of the batches that touch a key.
+/// A filter on the batches that access a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Among {
     All,
-    /// Those that do more than [overwrite](crate::header::Touch::Overwrite) it: everything else on that key has its order with them.
+    /// Batches that do more than [overwrite](crate::header::Touch::Overwrite) the key. They conflict with every other
+    /// access to it.
     Ordered,
 }
 
-/// The last batches that touch a key, as distances from some instance; 0 for none.
+/// The last batches that access a key, as distances from a reference instance; 0 means none.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Link {
     pub(super) all: u32,
@@ -31,30 +32,31 @@ impl Link {
     }
 }
 
-/// What a batch touches.
+/// The read/write set of a batch.
 pub(super) enum Touches {
-    /// Nothing: it is skipped, or no batch of commands.
+    /// No keys: the batch is skipped or has no commands.
     Nothing,
-    /// Its keys. Once the table has them: for each, how far before it the last ones are that touch it, too. Overwrites that are executed may be left out.
+    /// Specific keys. Once indexed, holds for each key the distance back to the previous batches that access it. Links
+    /// may skip executed overwrites.
     Keys(Box<[Cell<Link>]>),
-    /// Everything, or what comes after it must wait for it.
+    /// A barrier: all later batches must wait for this one.
     Everything,
 }
 
-/// A batch that is not executed, or only in part.
+/// A batch that is unexecuted or partially executed.
 pub(in crate::node) struct Planned {
-    /// Its time, monotonic, in milliseconds since 1970.
+    /// The batch's monotonic time, in milliseconds since the Unix epoch.
     pub(in crate::node) time_ms: u64,
     pub(super) touches: Touches,
     pub(super) is_marker: bool,
-    /// It does nothing else with any key: known without a look at its header, which is elsewhere in memory.
+    /// Whether the batch only overwrites keys. Cached here to avoid a cache miss on the header.
     only_overwrites: bool,
     header: Option<Arc<Header>>,
-    /// Its keys, where they are more than those in its header, ascending.
+    /// All its key digests, ascending, if local reads add to those in the header.
     keys: Option<Box<[u32]>>,
-    /// Where its payload was when it was delivered.
+    /// The WAL position of its payload at delivery.
     pub(in crate::node) payload: Option<LogPosition>,
-    /// What of it is executed already; `None`: nothing.
+    /// Which commands are already executed; `None` if none are.
     pub(in crate::node) part: Option<Box<Part>>,
 }
 
@@ -90,22 +92,22 @@ impl Planned {
         Planned { time_ms, touches, is_marker, only_overwrites, header, keys, payload: *payload, part: None }
     }
 
-    /// Its header, if it is a batch of commands that are to be executed.
+    /// Returns the header, if this is a batch of commands to be executed.
     pub(in crate::node) fn header(&self) -> Option<&Arc<Header>> {
         self.header.as_ref()
     }
 
-    /// Whether nothing that touches the key is left in it.
+    /// Returns whether all its commands on a key have been executed.
     pub(super) fn is_settled(&self, digest: u32) -> bool {
         self.part.as_ref().is_some_and(|part| part.is_settled(digest))
     }
 
-    /// Whether it can be one of such batches, for any key.
+    /// Returns whether the batch can match the filter for any key.
     pub(super) fn may_be(&self, among: Among) -> bool {
         among == Among::All || !self.only_overwrites
     }
 
-    /// The number of a key, if it touches that as such batches do.
+    /// Returns the index of a key in this batch, if the batch accesses it in a way that matches the filter.
     pub(super) fn number(&self, digest: u32, among: Among) -> Option<usize> {
         let Touches::Keys(_) = &self.touches else { return None };
         match (&self.keys, among) {
@@ -115,17 +117,17 @@ impl Planned {
         }
     }
 
-    /// Of a key that it touches, whether it only overwrites that.
+    /// Returns whether the batch only overwrites a key, which it must access.
     pub(super) fn overwrites(&self, digest: u32) -> bool {
         self.number(digest, Among::Ordered).is_none()
     }
 
-    /// How many of its keys it only overwrites: those with the first numbers. With local reads none counts as such.
+    /// Returns how many keys the batch only overwrites; they have the lowest indexes. Zero if it has local reads.
     pub(super) fn overwritten(&self) -> usize {
         self.header.as_deref().and_then(keys_of).filter(|_| self.keys.is_none()).map_or(0, KeyDigests::overwritten)
     }
 
-    /// For each of its keys, once the table has them.
+    /// Returns one link per key, or nothing until the batch is indexed.
     pub(super) fn links(&self) -> &[Cell<Link>] {
         if let Touches::Keys(links) = &self.touches { links } else { &[] }
     }
@@ -135,7 +137,7 @@ impl Planned {
         self.keys.as_ref().map_or_else(in_header, |keys| keys.len())
     }
 
-    /// Its key of a number.
+    /// Returns the digest of the key at index `number`.
     pub(super) fn key(&self, number: usize) -> Option<u32> {
         match (&self.keys, &self.header) {
             (Some(keys), _) => keys.get(number).copied(),

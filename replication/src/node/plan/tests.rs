@@ -1,4 +1,4 @@
-//! The plan, held to a search through all batches.
+//! Tests of the dependency log, including comparisons with a linear search over all batches.
 
 use super::{Among, KEPT_ENTRIES, Plan};
 use crate::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
@@ -21,7 +21,7 @@ pub(crate) fn key(digest: u32) -> Digests {
     keys(&[digest])
 }
 
-/// What a read of that key touches.
+/// Returns the read set of a read of one key.
 pub(crate) fn read(digest: u32) -> Touches {
     Touches::Keys(std::iter::once(read_key(digest)).collect())
 }
@@ -31,7 +31,7 @@ fn read_key(digest: u32) -> ReadKey {
 }
 
 fn keys(digests: &[u32]) -> Digests {
-    // That some of them are only read makes no difference.
+    // Mix reads and writes; the dependency log treats them alike.
     let access = |digest: u32| if digest.is_multiple_of(3) { Access::Read } else { Access::Write };
     Digests::Keys(KeyDigests::new(digests.iter().map(|digest| (*digest, access(*digest)))))
 }
@@ -43,12 +43,12 @@ fn header(instance: u64, sequence: u64, content: Content) -> Delivered {
     Delivered { instance: at(instance), cycle: CycleNumber::default(), content }
 }
 
-/// A plan over batches with the sequence of their instances, from 1.
+/// A dependency log whose batches have sequence numbers equal to their instances, starting at 1.
 #[derive(Default)]
 pub(crate) struct Planning {
     pub(crate) plan: Plan,
     last: u64,
-    /// The table gets nothing by itself.
+    /// Whether batches are left unindexed when they are entered.
     is_lazy: bool,
 }
 
@@ -72,7 +72,7 @@ impl Planning {
         self.enter(&header(next, next, content), LocalReads::None);
     }
 
-    /// All that a batch has on a key is executed.
+    /// Marks all commands of a batch on a key as executed.
     pub(crate) fn settle(&mut self, instance: u64, digest: u32) {
         let part = &mut self.plan.get_mut(at(instance)).unwrap().part;
         part.get_or_insert_with(|| Box::new(Part::default())).settle(digest);
@@ -89,7 +89,7 @@ impl Planning {
 }
 
 #[test]
-fn what_touches_a_key_is_found_from_the_last_to_the_first() {
+fn chain_lists_accessors_latest_first() {
     let mut planning = Planning::default();
     for digests in [[1, 2], [2, 3], [4, 5], [1, 3]] {
         planning.batch(keys(&digests));
@@ -103,13 +103,13 @@ fn what_touches_a_key_is_found_from_the_last_to_the_first() {
     );
     assert_eq!(planning.plan.ready_at(&Touches::Everything, at(3), |_| Instance::ZERO), Some(at(3)));
     planning.plan.release(at(1));
-    assert_eq!((planning.chain(1, 4), planning.chain(2, 4)), (vec![4], vec![2]), "what is executed holds nobody up");
+    assert_eq!((planning.chain(1, 4), planning.chain(2, 4)), (vec![4], vec![2]), "executed batches are dropped");
     planning.plan.release(at(4));
     assert!(planning.plan.entered().is_none() && planning.ready_at(&[1], 4).is_none());
 }
 
 #[test]
-fn what_is_settled_is_not_waited_for() {
+fn settled_batches_are_not_awaited() {
     let mut planning = Planning::default();
     (0..3).for_each(|_| planning.batch(keys(&[1, 2])));
     planning.settle(1, 1);
@@ -120,7 +120,7 @@ fn what_is_settled_is_not_waited_for() {
 }
 
 #[test]
-fn overwrites_that_are_executed_are_gone_through_once_and_a_batch_that_has_written_may_write_again() {
+fn executed_overwrites_are_traversed_once() {
     let mut planning = Planning::default();
     (0..100).for_each(|_| planning.batch(Digests::Keys(KeyDigests::new([(1, Touch::Overwrite)]))));
     planning.plan.executed_early(at(100));
@@ -132,7 +132,7 @@ fn overwrites_that_are_executed_are_gone_through_once_and_a_batch_that_has_writt
 }
 
 #[test]
-fn searches_are_made_once_and_get_as_much_time_as_the_table() {
+fn searches_are_cached_and_budgeted() {
     let mut planning = Planning { is_lazy: true, ..Planning::default() };
     let overwrites =
         |first: u32| Digests::Keys(KeyDigests::new((first..first + 50).map(|key| (key, Touch::Overwrite))));
@@ -146,7 +146,7 @@ fn searches_are_made_once_and_get_as_much_time_as_the_table() {
 }
 
 #[test]
-fn what_touches_everything_and_the_end_of_a_configuration_hold_up_all_behind_them() {
+fn all_key_batches_and_stop_signs_are_barriers() {
     let mut planning = Planning::default();
     planning.batch(key(1));
     planning.batch(Digests::Everything);
@@ -166,7 +166,7 @@ fn what_touches_everything_and_the_end_of_a_configuration_hold_up_all_behind_the
 }
 
 #[test]
-fn what_is_skipped_touches_nothing() {
+fn skipped_batches_access_no_keys() {
     let mut planning = Planning::default();
     let commands = |digest| Content::Commands { payload_len: 0, payload_crc: 0, digests: key(digest) };
     planning.enter(&header(1, 1, commands(1)), LocalReads::None);
@@ -176,7 +176,7 @@ fn what_is_skipped_touches_nothing() {
 }
 
 #[test]
-fn local_reads_count_as_touches_and_many_keys_hold_up_what_is_behind() {
+fn local_reads_count_as_accesses() {
     let mut planning = Planning::default();
     let commands = |digest| Content::Commands { payload_len: 0, payload_crc: 0, digests: key(digest) };
     planning.batch(key(7));
@@ -187,7 +187,7 @@ fn local_reads_count_as_touches_and_many_keys_hold_up_what_is_behind() {
 }
 
 #[test]
-fn late_checkpoints_are_passed_over_some_times_only() {
+fn only_limited_number_of_markers_is_passed() {
     let mut planning = Planning::default();
     planning.plan.begin(&Progress { instance: at(0), time_ms: 0, ids: IdWindow::default() }, at(10));
     for instance in 1..=14 {
@@ -199,7 +199,7 @@ fn late_checkpoints_are_passed_over_some_times_only() {
 }
 
 #[test]
-fn entries_go_when_all_is_executed_and_their_room_with_them() {
+fn table_shrinks_when_everything_is_executed() {
     let mut planning = Planning::default();
     let many: Vec<u32> = (0..4 * KEPT_ENTRIES as u32).collect();
     planning.batch(keys(&many));
@@ -211,7 +211,7 @@ fn entries_go_when_all_is_executed_and_their_room_with_them() {
 }
 
 #[test]
-fn what_is_executed_leaves_the_table_before_it_grows() {
+fn executed_entries_are_evicted_before_table_grows() {
     let mut plan = Plan::default();
     plan.begin(&Progress { instance: at(0), time_ms: 0, ids: IdWindow::default() }, at(0));
     for number in 1..=10_000_u64 {
@@ -221,13 +221,13 @@ fn what_is_executed_leaves_the_table_before_it_grows() {
         assert!(plan.index(50, at(number.saturating_sub(10))));
         plan.release(at(number.saturating_sub(10)));
     }
-    assert!(plan.touchers.capacity() < 5000, "500 are live, {} have room", plan.touchers.capacity());
+    assert!(plan.touchers.capacity() < 5000, "500 live entries, capacity {}", plan.touchers.capacity());
 }
 
 proptest! {
-    /// Batches on two keys, some of which are executed in any order that conflicts allow: held to the definition of those.
+    /// Executes batches on two keys in any order that conflicts allow, and checks against the definition of a conflict.
     #[test]
-    fn only_overwrites_pass_each_other(
+    fn only_overwrites_commute(
         batches in prop::collection::vec((0_u32..2, prop::bool::weighted(0.7)), 1..30),
         tries in prop::collection::vec(1_u64..30, 0..40),
         (executed, indexed, later) in (0_u64..10, 0_usize..30, 0_usize..30),
@@ -236,7 +236,7 @@ proptest! {
         for (digest, overwrites) in &batches {
             planning.batch(Digests::Keys(KeyDigests::new([(*digest, if *overwrites { Touch::Overwrite } else { Touch::Write })])));
         }
-        // What was found before the table grew, or batches were executed, is remembered.
+        // Search now, so that results are cached from before indexing and execution advance.
         let search = |planning: &Planning| {
             (0..2).for_each(|digest| drop(planning.chain(digest, 30)));
             (1..).zip(&batches).for_each(|(number, (digest, _))| _ = planning.plan.last_conflict(at(number), *digest));
@@ -273,9 +273,9 @@ proptest! {
         }
     }
 
-    /// Held to the search through all batches.
+    /// Compares the dependency log with a linear search over all batches.
     #[test]
-    fn it_finds_what_a_search_finds(
+    fn lookups_match_linear_search(
         batches in prop::collection::vec(prop::option::weighted(0.9, prop::collection::vec(0_u32..12, 0..4)), 1..30),
         touched in prop::collection::vec(0_u32..12, 1..4),
         upto in 0_u64..31,
@@ -287,7 +287,7 @@ proptest! {
         for batch in &batches {
             planning.batch(batch.as_ref().map_or(Digests::Everything, |batch| keys(batch)));
         }
-        // Some of them are in the table, before the first ones are executed and after.
+        // Index some batches before the first ones are executed, and some after.
         planning.plan.index(indexed, Instance::ZERO);
         planning.plan.release(at(executed));
         planning.plan.index(later, at(executed));

@@ -1,4 +1,4 @@
-//! Execution ahead of order, of what is far from usual: very many keys, large batches, a clock that is ahead.
+//! Out-of-order execution in edge cases: very many keys, large batches, a clock that is ahead.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
@@ -6,7 +6,7 @@ use crate::batch::LocalCommand;
 use crate::recovery::RecoveryMode;
 use skink_engine::command::{Command, Expiry, Put, PutMode, Reply};
 
-/// Replica 3 is away, and executes nothing in order when it is back.
+/// Runs `meanwhile` while replica 3 is down, then restarts it with in-order execution disabled.
 fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
     cluster.check_equal(&[1, 2, 3]);
@@ -28,9 +28,9 @@ fn replies(cluster: &mut Cluster, number: u8, commands: Vec<Command>) -> Vec<Rep
     answer.lock().take().unwrap().unwrap()
 }
 
-/// Each key of it once for each of its keys would be gigabytes.
+/// Processing all keys of the command once per key would take gigabytes.
 #[test]
-fn a_command_of_very_many_keys_is_looked_at_once() {
+fn wide_command_is_processed_once() {
     let mut cluster = back_after(|_| ());
     let keys = (0..20_000).map(|number| format!("busy/{number}").into()).collect();
     assert_eq!(replies(&mut cluster, 3, vec![Command::DeleteMany { keys }]), [Reply::Integer(100)]);
@@ -38,7 +38,7 @@ fn a_command_of_very_many_keys_is_looked_at_once() {
 }
 
 #[test]
-fn fewer_batches_are_loaded_in_a_cycle_where_they_are_large() {
+fn cycle_loads_fewer_batches_when_they_are_large() {
     let put = Command::Put(Put::new(PutMode::Upsert, "hot", vec![1; 1000]));
     let mut cluster = back_after(|cluster| (0..60).for_each(|_| drop(replies(cluster, 1, vec![put.clone(); 1100]))));
     let answer = cluster.execute(3, Command::Delete { key: "hot".into(), condition: None });
@@ -55,7 +55,7 @@ fn fewer_batches_are_loaded_in_a_cycle_where_they_are_large() {
 }
 
 #[test]
-fn while_clients_wait_for_the_table_nothing_is_executed_in_order() {
+fn in_order_execution_yields_to_dependency_indexing() {
     let delete = Command::DeleteMany { keys: (0..2000).map(|number| number.to_string().into()).collect() };
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
@@ -76,7 +76,7 @@ fn while_clients_wait_for_the_table_nothing_is_executed_in_order() {
 }
 
 #[test]
-fn a_key_that_had_expired_for_a_command_that_was_executed_ahead_is_not_read() {
+fn key_expired_by_early_command_is_not_read() {
     let mut cluster = back_after(|cluster| {
         let put = Put { expiry: Expiry::InMs(1000), ..Put::new(PutMode::Upsert, "brief", "v") };
         replies(cluster, 1, vec![Command::Put(put)]);

@@ -17,7 +17,7 @@ fn lost_quorum_is_noticed_without_a_request() {
 }
 
 #[test]
-fn alarms_reach_peers_in_each_session_and_only_corruption_outlasts_it() {
+fn alarms_reach_peers_and_only_corruption_outlives_session() {
     let mut cluster = Cluster::new(3);
     let wait_for = |cluster: &mut Cluster, own: &[Alarm], seen: &[Alarm]| {
         let expected: Vec<_> = seen.iter().map(|alarm| (id(3), *alarm)).collect();
@@ -38,7 +38,7 @@ fn alarms_reach_peers_in_each_session_and_only_corruption_outlasts_it() {
 }
 
 #[test]
-fn the_ordered_time_is_ahead_until_a_majority_of_clocks_catches_up() {
+fn ordered_time_is_ahead_until_most_clocks_agree() {
     let mut cluster = Cluster::new(3);
     let is_ahead = |cluster: &mut Cluster| {
         // A clock that seems set back is believed only after a second.

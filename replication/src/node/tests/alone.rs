@@ -1,4 +1,4 @@
-//! A replica that is alone: it answers while it has old commands to execute, and then needs no questions any more.
+//! A standalone replica: it serves requests while replaying old commands, and needs no read barrier afterwards.
 
 use super::cluster::Cluster;
 use crate::node::Passes;
@@ -7,7 +7,7 @@ use skink_engine::command::{Command, Transaction};
 use std::sync::Arc;
 
 #[test]
-fn after_a_crash_it_answers_before_old_commands_are_executed_and_then_all_reads_at_once() {
+fn serves_during_replay_then_skips_read_barrier() {
     let mut cluster = Cluster::new(1);
     cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
     cluster.put(1, "quiet");
@@ -30,7 +30,7 @@ fn after_a_crash_it_answers_before_old_commands_are_executed_and_then_all_reads_
     cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
     cluster.has(1, &keys);
     let early = cluster.node(1).early_counts().commands;
-    // However much waits, from now on all is executed in order: reads go by without a question.
+    // From now on execution is in order however large the backlog, so reads need no barrier.
     let answers: Vec<_> = keys.iter().map(|key| cluster.write(1, key)).collect();
     cluster.until("all are answered", |cluster| {
         assert!(cluster.node(1).is_current_alone());
@@ -43,14 +43,14 @@ fn append(key: usize, bytes: &'static str) -> Command {
     Command::Append { key: format!("key/{key}").into(), bytes: bytes.into() }
 }
 
-/// What is executed ahead may need more old batches than memory keeps.
+/// Out-of-order execution may need more old batches than fit in memory.
 #[test]
-fn each_old_command_is_executed_once_and_in_its_place_however_little_memory_keeps() {
+fn old_commands_execute_once_with_little_memory() {
     executes_each_once(false);
 }
 
 #[test]
-fn each_old_command_is_executed_once_and_in_its_place_where_a_thread_reads_ahead() {
+fn old_commands_execute_once_with_read_ahead() {
     executes_each_once(true);
 }
 
@@ -58,7 +58,7 @@ fn executes_each_once(reads_ahead: bool) {
     const KEYS: usize = 40;
     let mut cluster = Cluster::new(1);
     cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
-    // Whoever needs the first key of ten needs all that was done with the others before.
+    // The first key of each group of ten depends on all earlier commands on the other nine.
     let old = |number: usize| {
         let (group, round) = (number % 4 * 10, number / 4);
         let last = group + 1 + round % 9;
@@ -98,9 +98,9 @@ fn executes_each_once(reads_ahead: bool) {
     }
 }
 
-/// What looks expired in an old state, the log's own sweeps have removed.
+/// Keys that look expired in an old state are removed by the sweeps already in the log.
 #[test]
-fn nothing_is_swept_while_old_commands_are_left() {
+fn no_sweep_during_replay() {
     let mut cluster = Cluster::new(1);
     cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
     super::handoff::write(&mut cluster, &super::handoff::busy(3000));
@@ -117,9 +117,9 @@ fn nothing_is_swept_while_old_commands_are_left() {
     assert_eq!(sweeps(&mut cluster), 1);
 }
 
-/// Else damage of its last write would be taken for a torn one, until somebody writes.
+/// Otherwise corruption of the last write would look like a torn write until the next write.
 #[test]
-fn the_log_that_a_start_finds_is_sealed() {
+fn startup_seals_existing_log() {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "last");
     cluster.kill(1);
@@ -129,9 +129,9 @@ fn the_log_that_a_start_finds_is_sealed() {
     assert!(cluster.node(1).log.end() > found);
 }
 
-/// No frame is of this process, and of those before it does not know where they are.
+/// This process wrote no frames, and does not know the positions of earlier ones.
 #[test]
-fn a_log_that_was_replayed_is_let_go_of_though_nothing_is_written() {
+fn replayed_log_is_truncated_without_new_writes() {
     let mut cluster = Cluster::new(1);
     cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
     let start = |cluster: &mut Cluster| cluster.node(1).engine.log_files().start().unwrap();

@@ -1,4 +1,4 @@
-//! What clients hear, and what a replica says of itself, where nothing can be ordered for them: the cause, and not that there is too much to do.
+//! Errors and status when a replica cannot order requests: they must name the cause rather than report overload.
 
 use super::cluster::{Answer, Cluster, id};
 use super::handoff::{busy, missed, slow};
@@ -9,7 +9,7 @@ use crate::status::Condition;
 use skink_engine::command::{Command, Put, PutMode};
 use std::sync::Arc;
 
-/// Three with some keys: who leads, and the two others.
+/// Returns a three-member cluster with some keys, its leader and its two followers.
 fn three() -> (Cluster, [u8; 3]) {
     let (mut cluster, _) = cluster(3);
     cluster.check_equal(&[1, 2, 3]);
@@ -37,7 +37,7 @@ fn takes_writes_again(cluster: &mut Cluster, number: u8) {
 }
 
 #[test]
-fn beside_a_replica_without_its_disk_there_is_no_majority_also_for_who_only_writes() {
+fn empty_replica_does_not_count_towards_quorum() {
     let (mut cluster, [leader, left, lost]) = three();
     cluster.kill(leader);
     cluster.start_empty(lost, left);
@@ -50,9 +50,9 @@ fn beside_a_replica_without_its_disk_there_is_no_majority_also_for_who_only_writ
     takes_writes_again(&mut cluster, left);
 }
 
-/// With one away nobody reaches all, and so could do better.
+/// With one replica down, none is connected to all others, so none takes over as a better leader.
 #[test]
-fn who_reaches_a_majority_and_not_its_leader_says_so() {
+fn reports_unreachable_leader_despite_quorum() {
     let (mut cluster, _) = cluster(5);
     cluster.check_equal(&[1, 2, 3, 4, 5]);
     let leader = cluster.leader().unwrap();
@@ -78,7 +78,7 @@ fn who_reaches_a_majority_and_not_its_leader_says_so() {
 }
 
 #[test]
-fn a_full_disk_that_is_needed_for_a_majority_is_named_and_so_is_the_loss_of_that_majority() {
+fn errors_name_full_disk_and_then_lost_quorum() {
     let (mut cluster, [leader, full, away]) = three();
     cluster.kill(away);
     cluster.leave_free(full, 0);
@@ -94,19 +94,19 @@ fn a_full_disk_that_is_needed_for_a_majority_is_named_and_so_is_the_loss_of_that
     let answer = Answer::default();
     let told = Arc::clone(&answer);
     cluster.node(leader).checkpoint(Box::new(move |result| *told.lock() = Some(result)));
-    cluster.until("who asks for a checkpoint is answered", |_| answer.lock().is_some());
+    cluster.until("the checkpoint request is answered", |_| answer.lock().is_some());
     let why = answer.lock().take().unwrap().unwrap_err();
     assert!(why.contains(&format!("the disk of replica {full} is full")), "{why}");
-    // No write is taken that could wait in vain, and so find that out.
+    // Writes are already refused, so no write timeout can reveal the lost quorum.
     cluster.kill(full);
     cluster.run(50);
-    assert!(!cluster.node(leader).is_down(), "not for a moment without a session");
+    assert!(!cluster.node(leader).is_down(), "a brief disconnect is tolerated");
     cluster.run(100);
     let refusal = refused_write(&mut cluster, leader);
     assert!(matches!(refusal, WriteError::Refused(Refusal::NoMajority(_))), "{refusal:?}");
 }
 
-/// Of four, one was away when another one was removed, and is back.
+/// Builds a cluster of four in which one replica missed the removal of another and has reconnected.
 fn missed_a_change(prepare: impl Fn(&Cluster, u8)) -> (Cluster, u8, u8) {
     let (mut cluster, _) = cluster(4);
     cluster.check_equal(&[1, 2, 3, 4]);
@@ -122,11 +122,11 @@ fn missed_a_change(prepare: impl Fn(&Cluster, u8)) -> (Cluster, u8, u8) {
 }
 
 #[test]
-fn who_has_missed_a_change_of_members_does_not_serve_and_the_next_change_waits_for_it() {
+fn missed_membership_change_blocks_serving_and_next_change() {
     let (mut cluster, leader, away) = missed_a_change(|_, _| ());
     assert_eq!((condition(&mut cluster, away), cluster.node(away).is_ready()), (Condition::CatchingUp, false));
     let added = cluster.begin_change(leader, add(5));
-    cluster.until("it has gone over", |cluster| {
+    cluster.until("it has switched configuration", |cluster| {
         assert_eq!(cluster.node(leader).configuration().id(), 2, "two of four are no majority");
         cluster.node(away).configuration().id() == 2
     });
@@ -135,7 +135,7 @@ fn who_has_missed_a_change_of_members_does_not_serve_and_the_next_change_waits_f
 }
 
 #[test]
-fn who_has_no_room_for_a_checkpoint_says_that_its_disk_is_full() {
+fn reports_disk_full_when_checkpoint_does_not_fit() {
     let (mut cluster, _, away) = missed_a_change(|cluster, away| cluster.leave_free(away, 1 << 20));
     cluster.until("it says so", |cluster| condition(cluster, away) == Condition::DiskFull);
     for _ in 0..2000 {
@@ -147,7 +147,7 @@ fn who_has_no_room_for_a_checkpoint_says_that_its_disk_is_full() {
 }
 
 #[test]
-fn a_write_that_is_in_a_checkpoint_from_elsewhere_was_executed() {
+fn write_covered_by_transferred_checkpoint_is_uncertain() {
     let (mut cluster, _) = cluster(4);
     cluster.check_equal(&[1, 2, 3, 4]);
     let leader = cluster.leader().unwrap();
@@ -164,9 +164,9 @@ fn a_write_that_is_in_a_checkpoint_from_elsewhere_was_executed() {
     assert!(matches!(&refusal, WriteError::Uncertain(_)), "{refusal:?}");
 }
 
-/// The start that is forgotten had used one id, and the write gets the same.
+/// The rolled-back start had used one batch ID, and the new write gets the same ID.
 #[test]
-fn on_an_older_copy_of_a_directory_a_write_is_not_said_to_be_executed_by_its_id_alone() {
+fn reused_batch_id_after_rollback_is_uncertain() {
     let (mut cluster, _) = cluster(4);
     cluster.check_equal(&[1, 2, 3, 4]);
     let leader = cluster.leader().unwrap();
@@ -186,9 +186,9 @@ fn on_an_older_copy_of_a_directory_a_write_is_not_said_to_be_executed_by_its_id_
     assert_eq!(cluster.node(leader).engine.revision_of(b"never"), None);
 }
 
-/// Who stops the last replica for its checkpoint must not take an old one for all that there is.
+/// An operator who stops the last replica to use its checkpoint must not assume that it is complete.
 #[test]
-fn a_stop_in_the_middle_of_a_hand_off_says_what_its_checkpoint_lacks() {
+fn shutdown_during_handoff_warns_of_incomplete_checkpoint() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     cluster.until("some is handed over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));

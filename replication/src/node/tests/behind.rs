@@ -1,4 +1,4 @@
-//! A replica that runs, has clients, and finds itself far behind.
+//! A running replica with clients that falls far behind.
 
 use super::cluster::{Answer, Cluster};
 use super::handoff::{busy, report, write};
@@ -8,7 +8,8 @@ use skink_engine::command::{Command, Reply};
 
 const MISSED: usize = 3000;
 
-/// Replica 3 was cut off, and is back: the others' logs reach back so far, and it executes one batch in a turn.
+/// Reconnects replica 3 after a partition. The others still have the log that it missed, and it executes one batch per
+/// time slice.
 fn healed(busy_keys: usize) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "gone");
@@ -29,7 +30,7 @@ fn append(cluster: &mut Cluster, key: &str) -> Answer<BatchOutcome> {
     cluster.execute(3, Command::Append { key: key.to_owned().into(), bytes: "+".into() })
 }
 
-/// Its clients write all the time, until it has caught up; each gets the reply that its place in the order gives it.
+/// Writes at replica 3 until it has caught up, and checks that each reply matches the write's position in the log.
 fn serve(cluster: &mut Cluster) {
     let mut answers = Vec::new();
     cluster.until("it has caught up", |cluster| {
@@ -44,7 +45,7 @@ fn serve(cluster: &mut Cluster) {
 }
 
 #[test]
-fn after_a_partition_it_is_handed_the_state_and_no_client_loses_its_reply() {
+fn handoff_after_partition_loses_no_replies() {
     let mut cluster = healed(usize::MAX);
     let removed = cluster.execute(3, Command::DeleteMany { keys: vec!["gone".into()] });
     cluster.until("it is answered ahead of order", |_| removed.lock().is_some());
@@ -57,14 +58,14 @@ fn after_a_partition_it_is_handed_the_state_and_no_client_loses_its_reply() {
 }
 
 #[test]
-fn clients_are_not_held_up_for_what_is_soon_executed() {
+fn small_backlog_is_replayed_without_handoff() {
     let mut cluster = healed(2 * MISSED);
     serve(&mut cluster);
     assert_eq!(cluster.node(3).handoff(), None);
 }
 
 #[test]
-fn batches_that_were_held_back_go_on_where_the_others_are_gone_again() {
+fn held_batches_resume_when_peers_disconnect() {
     let mut cluster = healed(usize::MAX);
     let mut answers = vec![append(&mut cluster, "busy/7")];
     cluster.until("it is answered ahead of order", |_| answers[0].lock().is_some());
@@ -86,7 +87,7 @@ fn batches_that_were_held_back_go_on_where_the_others_are_gone_again() {
 }
 
 #[test]
-fn a_leader_that_was_cut_off_until_it_lacks_the_log_does_not_take_the_lead_back() {
+fn outdated_former_leader_does_not_retake_leadership() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);

@@ -1,4 +1,4 @@
-//! A hand-off that names only what has changed, and where it has to name all.
+//! Incremental hand-offs, which list only changed keys, and the cases that need a full listing.
 
 use super::cluster::Cluster;
 use super::handoff::{report, write};
@@ -22,7 +22,7 @@ fn put(keys: Vec<String>, len: usize) -> impl Iterator<Item = Command> {
     keys.into_iter().map(move |key| Command::Put(Put::new(PutMode::Upsert, key, vec![1_u8; len])))
 }
 
-/// Replica 3 has a checkpoint of 1,000 keys, and has missed that 100 of them were removed and 50 others were written.
+/// Replica 3 has a checkpoint of 1,000 keys, and has missed the deletion of 100 of them and writes to 50 keys.
 fn missed() -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     execute(&mut cluster, put(keys(0..1000), 900));
@@ -55,9 +55,9 @@ fn unchanged_keys_are_not_listed() {
 }
 
 #[test]
-fn keys_whose_removal_left_no_trace_are_gone_all_the_same() {
+fn deletions_apply_after_tombstones_are_collected() {
     let mut cluster = missed();
-    // Of another length each time, or they would take the places of those before.
+    // Vary the length, or the values would be updated in place.
     for len in [908, 916] {
         execute(&mut cluster, put(keys(100..1000), len));
     }
@@ -66,13 +66,13 @@ fn keys_whose_removal_left_no_trace_are_gone_all_the_same() {
         let (engine, executed) = (Arc::clone(&cluster.node(number).engine), cluster.node(number).executed());
         while engine.maintain(&|_| ()).unwrap() {}
         let untraced = engine.pin(executed, 0).untraced(engine.hash(b"key/0").segment(2)).unwrap();
-        assert!(untraced.get() > 1000, "else nothing is shown");
+        assert!(untraced.get() > 1000, "test precondition");
     }
     come_back(&mut cluster);
 }
 
 #[test]
-fn and_so_are_those_that_were_removed_before_the_donors_started() {
+fn deletions_before_donor_restart_apply() {
     let mut cluster = missed();
     for number in [1, 2] {
         cluster.node(number).checkpoint(Box::new(|_| ()));
@@ -87,7 +87,7 @@ fn and_so_are_those_that_were_removed_before_the_donors_started() {
 }
 
 #[test]
-fn a_donor_that_removes_a_key_of_another_segment_or_too_many_is_left() {
+fn donor_sending_invalid_deletions_is_dropped() {
     for (segment, times) in [(1, 1), (0, 20_000)] {
         let mut cluster = missed();
         cluster.run(30);

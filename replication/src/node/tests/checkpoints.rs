@@ -1,4 +1,4 @@
-//! Checkpoints that take long, and those of several replicas.
+//! Slow and failed checkpoints, and checkpoint coordination between replicas.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use skink_engine::command::Command;
 use std::sync::Arc;
 
-/// Where headers take half of a log file, none gets a place before the next cut. That must not need a place.
+/// Once headers fill half a WAL file, no more are ordered until the next cut, so that cut must not need a log entry.
 #[test]
-fn writes_go_on_after_a_checkpoint_that_took_long() {
+fn writes_resume_after_slow_checkpoint() {
     for members in [1, 3] {
         let mut cluster = Cluster::new(members);
         cluster.put(1, "before");
@@ -27,16 +27,16 @@ fn writes_go_on_after_a_checkpoint_that_took_long() {
         }
         cluster.run(100);
         let answered = answers.iter().filter(|answer| answer.lock().is_some()).count();
-        assert_eq!(answered == answers.len(), members == 1, "{answered}: alone, nobody has to be brought up to date");
+        assert_eq!(answered == answers.len(), members == 1, "{answered}: a standalone replica has no peer to sync");
         cluster.speed_up();
         cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
         cluster.put(leader, "after");
     }
 }
 
-/// All replicas are there, and so are reads; only writes get no place in the order.
+/// All replicas are up and reads work; only writes cannot be ordered.
 #[test]
-fn who_waits_for_a_checkpoint_that_takes_for_ever_hears_of_overload_and_not_of_a_lost_majority() {
+fn stuck_checkpoint_reports_overload_not_lost_quorum() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     cluster.slow_down();
@@ -57,7 +57,7 @@ fn who_waits_for_a_checkpoint_that_takes_for_ever_hears_of_overload_and_not_of_a
     );
     let refused = cluster.write(leader, "more").lock().take();
     assert!(
-        matches!(&refused, Some(Err(WriteError::Refused(Refusal::CatchingUp(why)))) if why.contains("too much to do")),
+        matches!(&refused, Some(Err(WriteError::Refused(Refusal::CatchingUp(why)))) if why.contains("is overloaded")),
         "{refused:?}"
     );
     cluster.is_there(leader, &["before".to_string()]);
@@ -66,9 +66,9 @@ fn who_waits_for_a_checkpoint_that_takes_for_ever_hears_of_overload_and_not_of_a
     cluster.put(leader, "after");
 }
 
-/// A replica is slower while its disk is busy with a checkpoint: not all are at the same time.
+/// A replica is slower while it writes a checkpoint, so checkpoints are staggered.
 #[test]
-fn replicas_take_turns_and_who_asked_is_first() {
+fn checkpoints_are_staggered_with_requester_first() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
@@ -86,23 +86,23 @@ fn replicas_take_turns_and_who_asked_is_first() {
 }
 
 #[test]
-fn who_asks_for_a_checkpoint_is_told_where_no_majority_can_be_reached() {
+fn checkpoint_request_fails_without_quorum() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     [2, 3].into_iter().for_each(|number| cluster.kill(number));
     let told = Arc::new(Mutex::new(None));
     let tell = Arc::clone(&told);
     cluster.node(1).checkpoint(Box::new(move |result| *tell.lock() = Some(result)));
-    cluster.until("it is told", |_| told.lock().is_some());
+    cluster.until("it is answered", |_| told.lock().is_some());
     let why = told.lock().take().and_then(Result::err).unwrap();
     assert!(why.contains("no majority"), "{why}");
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Who was away gets all headers that the leader has in one message, and writes them as one frame.
+/// A returning replica receives all the leader's headers in one message and writes them as one frame.
 #[test]
-fn headers_that_gather_behind_slow_checkpoints_fit_a_log_file() {
+fn headers_behind_slow_checkpoints_fit_one_wal_file() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
@@ -127,7 +127,7 @@ fn headers_that_gather_behind_slow_checkpoints_fit_a_log_file() {
 }
 
 #[test]
-fn headers_of_the_process_before_count_towards_the_next_checkpoint() {
+fn headers_before_restart_count_towards_checkpoint() {
     let mut cluster = Cluster::new(3);
     (0..3).for_each(|number| cluster.put(1, &number.to_string()));
     let before = cluster.node(1).log.frame_bytes();
@@ -137,7 +137,7 @@ fn headers_of_the_process_before_count_towards_the_next_checkpoint() {
 }
 
 #[test]
-fn who_is_asked_for_a_later_checkpoint_than_it_has_takes_one() {
+fn request_for_newer_checkpoint_triggers_one() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let at_least = cluster.node(1).executed();
@@ -148,7 +148,7 @@ fn who_is_asked_for_a_later_checkpoint_than_it_has_takes_one() {
 }
 
 #[test]
-fn a_follower_that_wants_space_waits_a_while_for_the_leaders_marker() {
+fn follower_needing_space_awaits_leader_marker() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
@@ -170,9 +170,9 @@ fn a_follower_that_wants_space_waits_a_while_for_the_leaders_marker() {
     assert!(cuts_within(&mut cluster, 70), "no marker comes");
 }
 
-/// A checkpoint lets go of the log, which is all that a replay has.
+/// A checkpoint truncates the log, which the absent member needs for its replay.
 #[test]
-fn no_checkpoint_is_taken_for_the_sake_of_space_while_a_member_is_away() {
+fn no_space_checkpoint_while_member_is_down() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
@@ -193,7 +193,7 @@ fn no_checkpoint_is_taken_for_the_sake_of_space_while_a_member_is_away() {
 }
 
 #[test]
-fn ticks_free_the_entries_that_a_checkpoint_took_the_place_of() {
+fn ticks_free_entries_covered_by_checkpoint() {
     let mut cluster = Cluster::new(3);
     write(&mut cluster, &busy(2000));
     cluster.check_equal(&[1, 2, 3]);
@@ -201,7 +201,7 @@ fn ticks_free_the_entries_that_a_checkpoint_took_the_place_of() {
     assert!((1..=3).all(|number| !cluster.node(number).protocol.free_dropped(1)));
 }
 
-/// A checkpoint of something new fails, as on a disk that is full for a while. Nothing is written afterwards.
+/// Makes a checkpoint of new data fail, as on a temporarily full disk. Nothing is written afterwards.
 fn after_a_failure(members: u8) -> (Cluster, u8) {
     let mut cluster = Cluster::new(members);
     cluster.put(1, "acknowledged");
@@ -215,7 +215,7 @@ fn after_a_failure(members: u8) -> (Cluster, u8) {
 }
 
 #[test]
-fn a_stop_takes_a_checkpoint_where_the_last_one_failed() {
+fn shutdown_retries_failed_checkpoint() {
     for members in [1, 3] {
         let (mut cluster, leader) = after_a_failure(members);
         let node = cluster.node(leader);
@@ -224,7 +224,7 @@ fn a_stop_takes_a_checkpoint_where_the_last_one_failed() {
 }
 
 #[test]
-fn a_stop_does_not_count_on_a_checkpoint_that_is_under_way() {
+fn shutdown_does_not_rely_on_running_checkpoint() {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "acknowledged");
     cluster.slow_down();
@@ -240,7 +240,7 @@ fn a_stop_does_not_count_on_a_checkpoint_that_is_under_way() {
 }
 
 #[test]
-fn a_follower_whose_checkpoint_alone_failed_takes_one_by_itself() {
+fn follower_retries_its_own_failed_checkpoint() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "acknowledged");
     let leader = cluster.leader().unwrap();
@@ -255,7 +255,7 @@ fn a_follower_whose_checkpoint_alone_failed_takes_one_by_itself() {
 }
 
 #[test]
-fn a_checkpoint_that_failed_is_taken_again_after_an_interval() {
+fn failed_checkpoint_is_retried_after_interval() {
     for members in [1, 3] {
         let (mut cluster, leader) = after_a_failure(members);
         let executed = cluster.node(leader).executed();

@@ -1,4 +1,4 @@
-//! A machine that starts with a clock that is far from the others'.
+//! A machine that starts with a badly skewed clock.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
@@ -10,7 +10,7 @@ use crate::wire::WireVersion;
 const HOUR: u64 = 3_600_000;
 
 #[test]
-fn its_first_writes_do_not_move_the_time_of_the_order_also_where_one_other_is_all_that_it_hears() {
+fn skewed_clock_does_not_advance_ordered_time() {
     for is_one_away in [false, true] {
         let mut cluster = Cluster::new(3);
         cluster.put(1, "before");
@@ -28,9 +28,9 @@ fn its_first_writes_do_not_move_the_time_of_the_order_also_where_one_other_is_al
     }
 }
 
-/// Without a jump, and before any header of what it missed.
+/// Covers a hand-off without a fast-forward, before any missed header has arrived.
 #[test]
-fn a_key_that_had_expired_at_a_donors_cut_is_not_read_by_a_clock_that_is_behind() {
+fn reads_use_donor_time_when_clock_lags() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);

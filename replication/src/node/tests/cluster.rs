@@ -1,4 +1,4 @@
-//! The cluster: nodes, the sessions between them, and who is cut off or off.
+//! The test cluster: nodes, the sessions between them, partitions and crashes.
 
 mod checkpoints;
 mod clients;
@@ -27,16 +27,16 @@ const ENGINE: EngineOptions = EngineOptions {
     max_value_len: 1 << 10,
     identity: Some(Identity { cluster: 7, seed: 8 }),
 };
-/// Ticks in which those who are no members to each other any more still talk.
+/// Ticks for which a session stays open after one of its ends is removed from the cluster.
 const FAREWELL: u64 = 100;
-/// Ticks in which anything must have come about.
+/// Timeout for [`Cluster::until`], in ticks.
 const PATIENCE: usize = 3000;
 
 pub(super) type Answer<T> = Arc<Mutex<Option<T>>>;
-/// What was told of reads: which, and whether they may be answered.
+/// The read callbacks received: which reads were released, and whether they succeeded.
 pub(super) type Told = Arc<Mutex<Vec<(Passes, bool)>>>;
 
-/// A replica's machine, and its process if that runs.
+/// A replica's machine, and its node if it is running.
 pub(super) struct Machine {
     pub(super) environment: Environment,
     disk: SimDisk,
@@ -48,30 +48,30 @@ pub(super) struct Machine {
 pub(super) struct Cluster {
     pub(super) machines: BTreeMap<ReplicaId, Machine>,
     cut_off: BTreeSet<ReplicaId>,
-    /// Two that don't reach each other, the lower number first.
+    /// A pair of replicas that cannot reach each other, lower ID first.
     pub(super) apart: Option<(u8, u8)>,
-    /// Of pairs, the lower number first.
+    /// Open sessions by pair, lower ID first.
     sessions: BTreeMap<(ReplicaId, ReplicaId), SessionNumber>,
-    /// When the two of a pair were members to each other last.
+    /// The last tick at which both replicas of a pair considered each other members.
     known: BTreeMap<(ReplicaId, ReplicaId), u64>,
     last_session: u64,
     last_incarnation: u64,
     wires: BTreeMap<(ReplicaId, ReplicaId), VecDeque<(SessionNumber, Bytes)>>,
-    /// Peers that were refused for their disks.
+    /// Peers that were rejected because of a stale data directory.
     pub(super) refused: BTreeSet<ReplicaId>,
-    /// Replicas that stop with a fault, and which; it must have been expected.
+    /// Replicas that are expected to stop with a fault, and the fault once it occurs.
     pub(super) faults: BTreeMap<ReplicaId, Option<String>>,
-    /// Replicas that had to begin again from their disks.
+    /// Replicas that had to restart from their disks.
     pub(super) began_again: Vec<u8>,
     ticks: u64,
     recovery: RecoveryMode,
-    /// Checkpoints that are under way, while disks are slow.
+    /// The checkpoints in progress, while checkpoints are delayed.
     slow: Option<Vec<(ReplicaId, Cut)>>,
-    /// Replicas that cut, and how many go first.
+    /// For each cut, the replica and the number of replicas that checkpoint before it.
     pub(super) turns: Vec<(u8, u32)>,
     /// Whether a data directory was rolled back, so that logs may differ.
     pub(super) has_rollback: bool,
-    /// Which messages get lost.
+    /// A filter for messages to drop.
     pub(super) loses: Option<fn(&PeerMessage) -> bool>,
 }
 
@@ -103,17 +103,17 @@ fn options() -> NodeOptions {
 }
 
 impl Cluster {
-    /// A new cluster of the members from 1 on, whose replicas execute what they missed.
+    /// Creates a cluster with IDs from 1, whose replicas use on-demand recovery.
     pub(super) fn new(members: u8) -> Cluster {
         Cluster::of(members, RecoveryMode::OnDemand)
     }
 
-    /// One whose replicas come back in this way.
+    /// Creates a cluster with the given recovery mode.
     pub(super) fn of(members: u8, recovery: RecoveryMode) -> Cluster {
         Cluster::on(members, recovery, |_| Instance::ZERO)
     }
 
-    /// One that begins with what is put on each disk, behind the instance that this is of.
+    /// Creates a cluster on disks filled by `prepare`, which returns the instance of that initial state.
     pub(super) fn on(members: u8, recovery: RecoveryMode, prepare: impl Fn(&Environment) -> Instance) -> Cluster {
         let members: Vec<ReplicaId> = (1..=members).map(id).collect();
         let mut cluster = Cluster {
@@ -172,7 +172,7 @@ impl Cluster {
         self.machines.get(&own)?.node.as_ref().map(Node::configuration)
     }
 
-    /// Who leads, if anybody does.
+    /// Returns the leader, if there is one.
     pub(super) fn leader(&self) -> Option<u8> {
         let leads = |own: &ReplicaId| {
             let node = self.machines[own].node.as_ref().unwrap();
@@ -185,7 +185,7 @@ impl Cluster {
             .map(ReplicaId::get)
     }
 
-    /// Sessions are between members that see each other as such, or did a moment ago.
+    /// Opens and closes sessions. They exist between replicas that consider each other members, or recently did.
     fn fix_sessions(&mut self) {
         let all: Vec<ReplicaId> = self.machines.keys().copied().collect();
         for (at, a) in all.iter().copied().enumerate() {
@@ -236,7 +236,7 @@ impl Cluster {
 
     // ---- time ----
 
-    /// A tick of all, and all that follows from it.
+    /// Ticks all nodes and runs the resulting cycles.
     pub(super) fn tick(&mut self) {
         self.ticks += 1;
         self.fix_sessions();
@@ -258,7 +258,7 @@ impl Cluster {
         }
     }
 
-    /// Those who know of no leader ask others which members there are.
+    /// Lets replicas that know no leader ask their peers for the configuration.
     fn ask_around(&mut self) {
         let told: Vec<(ReplicaId, Configuration)> =
             self.running().into_iter().filter_map(|own| Some((own, self.configuration(own)?.clone()))).collect();
@@ -274,7 +274,7 @@ impl Cluster {
         }
     }
 
-    /// Takes what came; whether there was anything.
+    /// Delivers pending messages to a replica, and returns whether there were any.
     pub(super) fn receive(&mut self, own: ReplicaId) -> Result<bool, Fault> {
         let mut has_moved = false;
         for (from, wire) in
@@ -331,7 +331,7 @@ impl Cluster {
 
     fn send(&mut self, own: ReplicaId, peer: ReplicaId, session: SessionNumber, (head, body): (Vec<u8>, Bytes)) {
         let pair = (own.min(peer), own.max(peer));
-        assert_eq!(head[0], WireVersion::NEWEST.get(), "as the session's version has it");
+        assert_eq!(head[0], WireVersion::NEWEST.get(), "messages use the session's wire version");
         let body = Bytes::from([&head[..], &body[..]].concat());
         let message = || PeerMessage::decode(&body, WireVersion::NEWEST).unwrap();
         if self.sessions.get(&pair) == Some(&session) && !self.loses.is_some_and(|it| it(&message())) {
@@ -356,8 +356,8 @@ impl Cluster {
                 }
                 Output::Diverged { .. } | Output::Forgot { .. } if self.has_rollback => {}
                 Output::Diverged { peer, instance } => panic!("the logs of {own} and {peer} differ at {instance}"),
-                Output::Forgot { peer } => panic!("{own} says that {peer} has forgotten something"),
-                // It may have another disk by now.
+                Output::Forgot { peer } => panic!("{own} reports that {peer} has lost durable state"),
+                // The peer may have a new disk by now.
                 Output::RefusePeer { peer, known } if known <= self.machines[&peer].membership.incarnation => {}
                 Output::RefusePeer { peer, .. } => {
                     self.refused.insert(peer);
@@ -390,9 +390,9 @@ impl Cluster {
         (0..ticks).for_each(|_| self.tick());
     }
 
-    /// Lets time pass until something is so.
+    /// Ticks until the condition holds, and panics on timeout.
     pub(super) fn until(&mut self, what: &str, mut is_so: impl FnMut(&mut Cluster) -> bool) {
-        // Compiled once, and not for each of some hundred conditions.
+        // Use dynamic dispatch so that the loop is compiled once, not for each of hundreds of closures.
         self.tick_until(what, &mut is_so);
     }
 
@@ -404,10 +404,10 @@ impl Cluster {
             self.tick();
         }
         let stand: Vec<_> = self.running().into_iter().map(|own| self.node(own.get()).status()).collect();
-        panic!("never {what}: {stand:#?}");
+        panic!("timed out waiting for: {what}: {stand:#?}");
     }
 
-    /// A message comes, from a peer with whom there is a session; `body` gets the version that is spoken in it.
+    /// Injects a message into an open session. `body` receives the session's wire version.
     pub(super) fn say(&mut self, from: u8, to: u8, body: impl FnOnce(u8) -> Vec<u8>) {
         let (from, to) = (id(from), id(to));
         let session = self.sessions[&(from.min(to), from.max(to))];
@@ -415,13 +415,13 @@ impl Cluster {
         self.wires.entry((from, to)).or_default().push_back((session, body.into()));
     }
 
-    /// What is on its way from a replica to another one.
+    /// Returns the messages in flight from one replica to another.
     pub(super) fn on_its_way(&self, from: u8, to: u8) -> Vec<Bytes> {
         let wire = self.wires.get(&(id(from), id(to)));
         wire.into_iter().flatten().map(|(_, body)| body.clone()).collect()
     }
 
-    /// Whether a replica has all, and takes part.
+    /// Returns whether a replica is caught up, follows the leader and accepts requests.
     pub(super) fn serves(&mut self, number: u8) -> bool {
         let leader = self.leader();
         let own = self.node(number).status();
@@ -432,7 +432,7 @@ impl Cluster {
             && self.node(number).refusal().is_none()
     }
 
-    /// All members have executed the same, and their states are equal.
+    /// Waits until these members have executed the same instances, and asserts that their states are equal.
     pub(super) fn check_equal(&mut self, members: &[u8]) {
         let first = members[0];
         self.until("all serve", |cluster| members.iter().all(|number| cluster.serves(*number)));

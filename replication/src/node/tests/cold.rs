@@ -1,4 +1,4 @@
-//! A start after a reboot: whatever touches a segment waits for the disk.
+//! Startup with a cold page cache, when every segment access waits for the disk.
 
 use super::cluster::{Cluster, id};
 use super::handoff::write;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Everything takes 5 ms: so much has passed whenever somebody looks.
+/// A clock that advances 5 ms on every reading, so that all work appears slow.
 struct Dragging(Arc<dyn Clock>, AtomicU64);
 
 impl Clock for Dragging {
@@ -21,7 +21,7 @@ impl Clock for Dragging {
     }
 }
 
-/// Replica 3 has just started, with so many commands in its own log, all in one of its two segments.
+/// Restarts replica 3 with `commands` commands in its WAL, all in one of its two segments.
 fn rebooted(commands: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
     [1, 2, 3].into_iter().for_each(|number| cluster.node(number).options.checkpoint_log_bytes = 8 << 20);
@@ -38,7 +38,7 @@ fn rebooted(commands: usize) -> Cluster {
 }
 
 #[test]
-fn old_batches_leave_slow_installations_to_the_background_and_clients_are_served() {
+fn replay_leaves_slow_installs_to_background() {
     let mut cluster = rebooted(200);
     cluster.run(60);
     assert!(cluster.node(3).executed().get() < 10, "{}", cluster.node(3).executed());
@@ -50,9 +50,9 @@ fn old_batches_leave_slow_installations_to_the_background_and_clients_are_served
 }
 
 #[test]
-fn segments_are_waited_for_as_long_as_more_of_them_are_installed() {
+fn replay_waits_while_installs_make_progress() {
     let mut cluster = rebooted(200);
-    // The first is installed by the first batch, when the time for getting in touch is over.
+    // The first batch installs the first segment, once the time reserved for connecting to peers is over.
     cluster.run(110);
     assert!(!cluster.node(3).execution.are_installed);
     cluster.run(30);
@@ -61,7 +61,7 @@ fn segments_are_waited_for_as_long_as_more_of_them_are_installed() {
 }
 
 #[test]
-fn a_turn_ends_by_the_clock_too() {
+fn time_slice_is_also_bounded_by_clock() {
     let mut cluster = rebooted(200);
     cluster.run(30);
     let node = cluster.node(3);
@@ -74,7 +74,7 @@ fn a_turn_ends_by_the_clock_too() {
 }
 
 #[test]
-fn a_turn_of_old_batches_is_brief_where_there_are_clients() {
+fn replay_slice_is_short_with_clients() {
     for has_clients in [false, true] {
         let mut cluster = rebooted(200);
         cluster.run(30);
@@ -91,7 +91,7 @@ fn a_turn_of_old_batches_is_brief_where_there_are_clients() {
 }
 
 #[test]
-fn after_a_slow_turn_of_old_batches_clients_have_as_long_if_there_are_any() {
+fn replay_backs_off_after_slow_slice_with_clients() {
     for has_clients in [false, true] {
         let mut cluster = rebooted(200);
         cluster.run(30);
@@ -113,7 +113,7 @@ fn after_a_slow_turn_of_old_batches_clients_have_as_long_if_there_are_any() {
 }
 
 #[test]
-fn what_only_execution_in_order_can_serve_does_not_wait_for_all_segments() {
+fn whole_state_read_does_not_await_all_installs() {
     let mut cluster = rebooted(200);
     cluster.run(30);
     let told = cluster.ask(3, vec![Touches::Everything]);

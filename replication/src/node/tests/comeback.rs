@@ -1,4 +1,4 @@
-//! Replicas that come back together, or while others fail.
+//! Replicas that recover together, or while others fail.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
@@ -10,9 +10,9 @@ use crate::status::{Condition, ReplicaStatus};
 use skink_engine::position::Instance;
 use std::time::Duration;
 
-/// Neither knows yet what there is, and the others come later.
+/// Neither knows yet what it has missed, and the up-to-date replicas connect later.
 #[test]
-fn two_that_meet_each_other_first_are_handed_the_state_by_who_has_it() {
+fn two_recovering_replicas_choose_up_to_date_donor() {
     let mut cluster = Cluster::of(5, RecoveryMode::Handoff);
     cluster.put(1, "quiet");
     cluster.check_equal(&[1, 2, 3, 4, 5]);
@@ -34,21 +34,21 @@ fn two_that_meet_each_other_first_are_handed_the_state_by_who_has_it() {
 }
 
 #[test]
-fn what_came_from_a_donor_that_goes_need_not_come_again() {
+fn data_from_failed_donor_is_not_resent() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
     let other = 3 - report(&mut cluster, 3).donor.get();
-    // It helps with the other segment.
+    // This replica is the secondary donor for the other segment.
     cluster.node(other).options.handoff.per_tick = 16;
     cluster.until("a segment is here", |cluster| report(cluster, 3).segments.0 > 0);
     let first = report(&mut cluster, 3);
     assert!(first.versions > 200 && !first.is_done, "{first:?}");
     cluster.kill(first.donor.get());
     cluster.node(other).options.handoff.per_tick = 1 << 20;
-    // Some of what is here is written again.
+    // Overwrite some keys that have already been transferred.
     let answers: Vec<_> = (0..20).map(|number| cluster.write(other, &format!("busy/{number}"))).collect();
-    cluster.until("another one hands over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
+    cluster.until("another donor takes over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
     let last = report(&mut cluster, 3);
     assert!(last.donor.get() == other && last.versions < 550, "{first:?}, then {last:?}");
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
@@ -57,9 +57,9 @@ fn what_came_from_a_donor_that_goes_need_not_come_again() {
     cluster.has(3, &busy(500));
 }
 
-/// The whole order could be executed, which takes the longer the more there is.
+/// Replaying the whole log is possible here, but its duration grows with the log.
 #[test]
-fn an_empty_disk_takes_requests_at_once_also_where_the_others_have_the_whole_log() {
+fn empty_replica_serves_without_replaying_whole_log() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     for number in [1, 2, 3] {
         cluster.node(number).options.checkpoint_log_bytes = 1 << 30;
@@ -83,7 +83,7 @@ fn an_empty_disk_takes_requests_at_once_also_where_the_others_have_the_whole_log
         cluster.node(number).options.handoff.per_tick = 1 << 20;
     }
     cluster.check_equal(&[1, 2, 3]);
-    // Its own log has its barrier, its checkpoint has not.
+    // Its barrier is in its WAL but not in its checkpoint.
     cluster.kill(3);
     cluster.start(3);
     assert_eq!(cluster.node(3).refusal(), None);
@@ -92,7 +92,7 @@ fn an_empty_disk_takes_requests_at_once_also_where_the_others_have_the_whole_log
 }
 
 #[test]
-fn it_says_why_nobody_hands_over_a_state() {
+fn reports_fallback_reason() {
     let mut cluster = missed(&busy(50));
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(cluster.node(3).fallback(), Some(Fallback::Little));
@@ -107,7 +107,7 @@ fn it_says_why_nobody_hands_over_a_state() {
 }
 
 #[test]
-fn where_those_who_are_asked_say_nothing_what_was_missed_is_executed() {
+fn silent_donors_cause_fallback_to_replay() {
     let mut cluster = missed(&busy(900));
     cluster.loses = Some(|message| matches!(message, PeerMessage::Handoff(_)));
     cluster.check_equal(&[1, 2, 3]);
@@ -115,15 +115,15 @@ fn where_those_who_are_asked_say_nothing_what_was_missed_is_executed() {
     cluster.has(3, &busy(500));
 }
 
-/// R3. It has the highest number, which wins where two stand at the same time.
+/// R3. The recovering replica has the highest ID, which wins when two campaign at once.
 #[test]
-fn who_comes_back_does_not_lead_while_another_one_can() {
+fn recovering_replica_does_not_lead_if_another_can() {
     let mut cluster = missed(&busy(900));
     for number in [1, 2] {
         cluster.node(number).options.handoff.per_tick = 64;
     }
-    cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
-    // So long that all have said how they stand.
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    // Wait until all replicas have exchanged their status.
     cluster.run(20);
     let leader = cluster.leader().unwrap();
     assert_ne!(leader, 3);
@@ -138,9 +138,10 @@ fn who_comes_back_does_not_lead_while_another_one_can() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// It hears how the other one stands before anybody can be elected, whenever the others say it by themselves. It has the highest number.
+/// The recovering replica has the highest ID. It must learn its peer's status before any election, whatever the timing
+/// of the periodic status messages.
 #[test]
-fn who_comes_back_while_nobody_leads_leaves_it_to_who_served() {
+fn restart_during_election_defers_to_serving_replica() {
     for ticks in 0..10 {
         let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
         cluster.put(1, "quiet");
@@ -152,14 +153,15 @@ fn who_comes_back_while_nobody_leads_leaves_it_to_who_served() {
         cluster.kill(leader);
         cluster.run(3);
         cluster.start(3);
-        cluster.until("somebody leads", |cluster| cluster.leader().is_some());
+        cluster.until("a leader is elected", |cluster| cluster.leader().is_some());
         assert_eq!(cluster.leader(), Some(3 - leader), "after {ticks} ticks");
     }
 }
 
-/// The one that is left has said for long that there is no majority. That is over as soon as this one is there, before anybody leads.
+/// The survivor has long reported a lost quorum. That ends as soon as this replica connects, before a leader is
+/// elected.
 #[test]
-fn who_comes_back_to_one_that_was_alone_is_handed_the_state_and_does_not_lead() {
+fn lone_survivor_donates_and_leads() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "quiet");
     cluster.check_equal(&[1, 2, 3]);
@@ -174,9 +176,9 @@ fn who_comes_back_to_one_that_was_alone_is_handed_the_state_and_does_not_lead() 
     assert_eq!((cluster.leader(), cluster.node(3).handoff().is_some()), (Some(3 - leader), true));
 }
 
-/// Who comes back may read a long log, and do nothing else meanwhile.
+/// The recovering peer may be reading a long WAL, and do nothing else during that time.
 #[test]
-fn who_has_no_leader_as_the_other_one_is_not_there_yet_goes_on_saying_that_it_serves() {
+fn reports_serving_while_awaiting_recovering_peer() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "quiet");
     cluster.check_equal(&[1, 2, 3]);
@@ -192,9 +194,9 @@ fn who_has_no_leader_as_the_other_one_is_not_there_yet_goes_on_saying_that_it_se
     assert_eq!((node.is_looking(), node.own_status().condition), (true, Condition::Serving));
 }
 
-/// Little was written, so next to nothing is sent: it is the walk over all keys that takes the donors' time.
+/// Few keys changed, so almost nothing is sent; the donors' cost is the scan over all keys.
 #[test]
-fn keys_that_a_donor_only_looks_at_count_towards_what_it_gives_in_a_tick() {
+fn scanned_keys_count_towards_donor_rate_limit() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &(0..4000).map(|number| format!("quiet/{number}")).collect::<Vec<_>>());
     cluster.node(3).checkpoint(Box::new(|_| ()));
@@ -210,13 +212,13 @@ fn keys_that_a_donor_only_looks_at_count_towards_what_it_gives_in_a_tick() {
     cluster.check_equal(&[1, 2]);
     cluster.run(30);
     for number in [1, 2] {
-        // Keys that no image has are walked all at once.
+        // Keys that are not in an index image are scanned all at once.
         cluster.node(number).engine.refresh_images(0).unwrap();
         let options = &mut cluster.node(number).options.handoff;
         (options.part, options.per_tick) = (128 << 10, 128 << 10);
     }
     cluster.heal();
-    cluster.until("a part is here", |cluster| cluster.node(3).handoff().is_some_and(|it| it.keys > 0));
+    cluster.until("a chunk has arrived", |cluster| cluster.node(3).handoff().is_some_and(|it| it.keys > 0));
     cluster.run(4);
     let so_far = report(&mut cluster, 3);
     assert!(so_far.versions <= 1 && so_far.keys < 3000, "{so_far:?}");

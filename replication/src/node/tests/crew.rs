@@ -1,4 +1,4 @@
-//! A node whose batches are executed by a crew, and who reads meanwhile.
+//! A node that executes batches on a worker pool, and reads that run concurrently.
 
 use super::cluster::Cluster;
 use crate::batch::LocalCommand;
@@ -22,9 +22,9 @@ fn give_crew(cluster: &mut Cluster, number: u8) {
     node.set_crew(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: &[u8]| engine.hash(key))));
 }
 
-/// In the midst of a turn, commands are executed and some before them are not.
+/// During a parallel round, some commands have executed while earlier ones have not.
 #[test]
-fn while_several_keys_are_read_no_turn_of_the_crew_begins() {
+fn multi_key_read_blocks_parallel_execution() {
     let mut cluster = Cluster::new(3);
     give_crew(&mut cluster, 3);
     cluster.put(1, "a");
@@ -34,7 +34,7 @@ fn while_several_keys_are_read_no_turn_of_the_crew_begins() {
     let tell = Arc::new(move |_, result: Result<View, _>| *view.lock() = result.ok());
     let touches = vec![cluster.touches_all(&["a", "b"])];
     cluster.node(3).when_current(Question { touches, is_present: false, tell });
-    cluster.until("it is told", |_| told.lock().is_some());
+    cluster.until("it is answered", |_| told.lock().is_some());
     let held = told.lock().take();
     assert!(matches!(held, Some(View::Held(_))));
     let before = cluster.node(3).parallel_batches();
@@ -50,7 +50,7 @@ fn while_several_keys_are_read_no_turn_of_the_crew_begins() {
 }
 
 #[test]
-fn a_crew_gets_few_old_commands_at_a_time_where_there_are_clients() {
+fn workers_replay_fewer_commands_with_clients() {
     let mut cluster = Cluster::new(1);
     cluster.until("it serves", |cluster| cluster.serves(1));
     cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
@@ -73,7 +73,7 @@ fn a_crew_gets_few_old_commands_at_a_time_where_there_are_clients() {
     assert_eq!(node.execute_by_crew(&mut reader).unwrap().0, 200);
 }
 
-/// It finds no room.
+/// A worker pool that is stuck on a full disk.
 struct Stuck(usize);
 
 impl Crew for Stuck {
@@ -95,7 +95,7 @@ impl Crew for Stuck {
 }
 
 #[test]
-fn who_waits_for_what_was_begun_is_told_when_it_takes_too_long() {
+fn stuck_execution_times_out_as_uncertain() {
     for members in [1, 3] {
         let mut cluster = Cluster::new(members);
         cluster.put(1, "before");
@@ -105,7 +105,7 @@ fn who_waits_for_what_was_begun_is_told_when_it_takes_too_long() {
         let answers: Vec<_> = (0..3).map(|number| cluster.write(1, &format!("key {number}"))).collect();
         cluster.run(50);
         assert!(answers.iter().all(|answer| answer.lock().is_none()));
-        cluster.until("all are told", |_| answers.iter().all(|answer| answer.lock().is_some()));
+        cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
         for answer in answers {
             let refusal = answer.lock().take().unwrap().unwrap_err().to_string();
             assert!(refusal.contains("may have been executed") && refusal.contains("disk"), "{refusal}");
@@ -113,9 +113,9 @@ fn who_waits_for_what_was_begun_is_told_when_it_takes_too_long() {
     }
 }
 
-/// A leader sees to it that this does not happen; execution does not count on that.
+/// The leader prevents duplicates, but execution does not rely on that.
 #[test]
-fn a_batch_that_has_two_places_is_executed_once_with_a_crew_and_without() {
+fn duplicate_batch_executes_once() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "first");
     let leader = cluster.leader().unwrap();

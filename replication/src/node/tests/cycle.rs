@@ -1,11 +1,11 @@
-//! What is answered before a cycle's log write, and what after it.
+//! Which work happens before a cycle's WAL write, and which after it.
 
 use super::cluster::{Cluster, id};
 use crate::batch::LocalCommand;
 use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::env::BLOCK;
 
-/// A cluster at rest, and its leader.
+/// Returns an idle cluster and its leader.
 pub(super) fn at_rest() -> (Cluster, u8) {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
@@ -14,7 +14,7 @@ pub(super) fn at_rest() -> (Cluster, u8) {
     (cluster, leader)
 }
 
-/// What the leader has is written there and at the followers, whose votes are on their way.
+/// Runs one cycle on the leader and on each follower, leaving the followers' votes in flight.
 pub(super) fn vote(cluster: &mut Cluster, leader: u8) {
     for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
         cluster.cycle(id(number));
@@ -30,7 +30,7 @@ fn run_up_to_the_write(cluster: &mut Cluster, number: u8) {
 }
 
 #[test]
-fn a_batch_that_is_decided_does_not_wait_for_the_write_of_the_next_one() {
+fn decided_batch_does_not_await_next_write() {
     let (mut cluster, leader) = at_rest();
     let first = cluster.write(leader, "first");
     vote(&mut cluster, leader);
@@ -44,7 +44,7 @@ fn a_batch_that_is_decided_does_not_wait_for_the_write_of_the_next_one() {
 }
 
 #[test]
-fn what_nobody_here_waits_for_is_executed_after_a_short_write_and_during_a_long_one() {
+fn follower_overlaps_execution_only_with_long_write() {
     for is_long in [false, true] {
         let (mut cluster, leader) = at_rest();
         let follower = leader % 3 + 1;
@@ -59,13 +59,13 @@ fn what_nobody_here_waits_for_is_executed_after_a_short_write_and_during_a_long_
         assert_eq!(node.execution.delivered(), before.next());
         let is_begun = node.log.gathered().is_multiple_of(BLOCK);
         assert_eq!((node.executed() > before, is_begun), (is_long, is_long));
-        assert_eq!(node.protocol.durable(), before.next(), "O2: what is begun is not durable");
+        assert_eq!(node.protocol.durable(), before.next(), "O2: a write in progress is not durable");
         cluster.check_equal(&[1, 2, 3]);
     }
 }
 
 #[test]
-fn a_vote_leaves_after_the_write_and_before_what_nobody_here_waits_for_is_executed() {
+fn vote_follows_write_and_precedes_execution() {
     let (mut cluster, leader) = at_rest();
     let follower = leader % 3 + 1;
     let before = cluster.node(follower).executed();
@@ -84,9 +84,9 @@ fn a_vote_leaves_after_the_write_and_before_what_nobody_here_waits_for_is_execut
     assert_eq!(cluster.node(follower).executed(), before);
 }
 
-/// Else a follower without clients would execute half as much in a cycle as the leader orders.
+/// Otherwise a follower without clients would execute only half as much per cycle as the leader orders.
 #[test]
-fn what_is_more_than_a_turn_is_begun_before_a_short_write_too() {
+fn large_backlog_executes_before_short_write() {
     let (mut cluster, leader) = at_rest();
     let follower = leader % 3 + 1;
     cluster.node(follower).options.long_write = usize::MAX;
@@ -101,7 +101,7 @@ fn what_is_more_than_a_turn_is_begun_before_a_short_write_too() {
 }
 
 #[test]
-fn a_cut_waits_for_the_write() {
+fn cut_waits_for_wal_write() {
     let (mut cluster, leader) = at_rest();
     let before = cluster.node(leader).executed();
     cluster.node(leader).checkpoint(Box::new(|_| ()));
@@ -113,7 +113,7 @@ fn a_cut_waits_for_the_write() {
 }
 
 #[test]
-fn a_payload_that_is_older_than_the_session_is_asked_for_at_once() {
+fn payload_predating_session_is_fetched_immediately() {
     let (mut cluster, leader) = at_rest();
     let (back, gone) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(back);
@@ -127,7 +127,7 @@ fn a_payload_that_is_older_than_the_session_is_asked_for_at_once() {
 }
 
 #[test]
-fn sweeps_do_not_pile_up_at_a_leader_that_is_cut_off() {
+fn sweeps_are_bounded_at_partitioned_leader() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
@@ -137,7 +137,7 @@ fn sweeps_do_not_pile_up_at_a_leader_that_is_cut_off() {
 }
 
 #[test]
-fn where_the_order_is_full_every_replica_gets_its_turn() {
+fn full_proposal_queue_is_fair_to_replicas() {
     let (mut cluster, _) = at_rest();
     let many: Vec<_> = (0..3).flat_map(|_| 0..1000).map(|number| cluster.write(1, &format!("many/{number}"))).collect();
     let one = cluster.write(3, "one");

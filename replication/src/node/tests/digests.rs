@@ -1,4 +1,5 @@
-//! States that differ (S3): whoever is alone with its own stops, and where nobody can tell who that is, people are told.
+//! State divergence (S3). A replica that differs from a majority stops; without a majority, all continue and log an
+//! error.
 
 use super::cluster::{Cluster, id};
 use super::logged::Logged;
@@ -21,7 +22,7 @@ fn cluster(members: u8) -> Cluster {
     cluster
 }
 
-/// A record comes into a replica's state past the order.
+/// Writes a record directly into a replica's state, bypassing the replicated log.
 fn spoil(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let revision = node.executed().revision(100 + u16::from(number));
@@ -29,7 +30,7 @@ fn spoil(cluster: &mut Cluster, number: u8) {
     node.engine.execute(&Command::Put(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 }).unwrap();
 }
 
-/// Asks for a checkpoint, for which there must be something new.
+/// Writes a key, so that there is new data, and takes a checkpoint.
 fn mark(cluster: &mut Cluster, number: u8) {
     cluster.put(number, "before-the-marker");
     let before = cluster.node(number).engine.last_checkpoint();
@@ -46,11 +47,11 @@ fn assert_stopped(cluster: &mut Cluster, number: u8) {
     cluster.until("it stops", |cluster| fault(cluster, number).is_some());
     let text = fault(cluster, number).unwrap();
     assert!(text.contains("this replica's state differs from that of a majority at instance"), "{text}");
-    assert!(text.contains("start it with an empty data directory"), "{text}");
+    assert!(text.contains("Restart it with an empty data directory"), "{text}");
 }
 
 #[test]
-fn a_replica_whose_state_is_not_that_of_a_majority_stops_and_the_others_go_on() {
+fn diverged_replica_stops_and_others_continue() {
     for wrong in [1, 3] {
         let (logged, _guard) = Logged::start();
         let mut cluster = cluster(3);
@@ -67,7 +68,7 @@ fn a_replica_whose_state_is_not_that_of_a_majority_stops_and_the_others_go_on() 
 }
 
 #[test]
-fn a_replica_that_was_away_at_the_cut_is_told_when_it_is_back() {
+fn divergence_is_detected_after_reconnect() {
     let mut cluster = cluster(3);
     cluster.faults.insert(id(3), None);
     cluster.cut_off(3);
@@ -80,13 +81,13 @@ fn a_replica_that_was_away_at_the_cut_is_told_when_it_is_back() {
 }
 
 #[test]
-fn a_state_that_was_handed_over_is_compared_though_nobody_writes_any_more() {
+fn state_is_compared_after_handoff_without_writes() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "key/3");
     cluster.check_equal(&[1, 2, 3]);
     cluster.faults.insert(id(3), None);
     spoil(&mut cluster, 3);
-    // A start compares its checkpoint: this one is of an instance at which nobody else has cut.
+    // Startup compares the checkpoint, so take this one at an instance where no other replica has a cut.
     cluster.put(3, "later");
     cluster.node(3).cut_alone();
     cluster.run(5);
@@ -100,7 +101,7 @@ fn a_state_that_was_handed_over_is_compared_though_nobody_writes_any_more() {
 }
 
 #[test]
-fn states_are_compared_though_the_leader_has_cut_alone_since_the_last_write() {
+fn states_are_compared_after_leader_only_cut() {
     let mut cluster = cluster(3);
     let leader = cluster.leader().unwrap();
     let wrong = leader % 3 + 1;
@@ -113,14 +114,14 @@ fn states_are_compared_though_the_leader_has_cut_alone_since_the_last_write() {
 }
 
 #[test]
-fn a_replica_that_ended_before_it_heard_of_the_others_is_told_after_its_start() {
+fn divergence_is_detected_after_restart() {
     let mut cluster = cluster(3);
     spoil(&mut cluster, 3);
     cluster.put(1, "before-the-marker");
     cluster.until("all have it", |cluster| (2..=3).all(|it| cluster.node(it).executed() == cluster.node(1).executed()));
     cluster.cut_off(3);
     let instance = cluster.node(3).executed();
-    // As at a marker, whose digests are lost on their way.
+    // Cut as at a marker whose digest messages are lost.
     (1..=3).for_each(|number| cluster.node(number).cut(instance, Vec::new(), 0));
     cluster.until("it is durable", |cluster| cluster.node(3).engine.last_checkpoint() == instance);
     cluster.kill(3);
@@ -131,7 +132,7 @@ fn a_replica_that_ended_before_it_heard_of_the_others_is_told_after_its_start() 
 }
 
 #[test]
-fn a_replica_that_has_the_right_state_is_not_stopped_by_one_that_was_away() {
+fn returning_replica_causes_no_false_divergence() {
     let mut cluster = cluster(3);
     cluster.cut_off(3);
     mark(&mut cluster, 1);
@@ -140,7 +141,7 @@ fn a_replica_that_has_the_right_state_is_not_stopped_by_one_that_was_away() {
 }
 
 #[test]
-fn two_of_five_that_are_wrong_alike_stop_nobody_when_they_are_removed() {
+fn removed_replicas_cannot_outvote_correct_state() {
     let mut cluster = cluster(5);
     mark(&mut cluster, 1);
     cluster.check_equal(&[1, 2, 3, 4, 5]);
@@ -157,9 +158,10 @@ fn two_of_five_that_are_wrong_alike_stop_nobody_when_they_are_removed() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Two of three are right. They are no majority of four; and of two, one of them is gone.
+/// Two of three are correct. They are not a majority of the four members after an addition, and one of them is gone
+/// after a removal.
 #[test]
-fn who_differs_where_the_members_change_is_outvoted_by_those_of_before() {
+fn old_configuration_judges_divergence_at_membership_change() {
     for change in [super::members::add(4), super::members::remove(2)] {
         let mut cluster = cluster(3);
         cluster.faults.insert(id(3), None);
@@ -170,7 +172,7 @@ fn who_differs_where_the_members_change_is_outvoted_by_those_of_before() {
     }
 }
 
-/// As the digests that a message carries.
+/// Extracts the digests from encoded messages.
 fn digests(bodies: &[Bytes]) -> Vec<StateDigest> {
     let decoded = bodies.iter().filter_map(|body| PeerMessage::decode(body, WireVersion::new(body[0])).ok());
     decoded.filter_map(|message| if let PeerMessage::Digest(digest) = message { Some(digest) } else { None }).collect()
@@ -186,7 +188,7 @@ fn sent(cluster: &mut Cluster, from: u8, to: u8) -> Vec<StateDigest> {
 }
 
 #[test]
-fn who_comes_gets_the_last_digest() {
+fn new_session_receives_last_digest() {
     let mut cluster = cluster(3);
     cluster.cut_off(3);
     mark(&mut cluster, 1);
@@ -197,7 +199,7 @@ fn who_comes_gets_the_last_digest() {
 }
 
 #[test]
-fn a_digest_that_differs_is_answered_once_with_the_own_one() {
+fn differing_digest_is_answered_once() {
     let mut cluster = cluster(3);
     let instance = cluster.node(1).engine.last_checkpoint();
     let manifest = cluster.node(1).engine.newest_checkpoint().unwrap().manifest().clone();
@@ -208,25 +210,25 @@ fn a_digest_that_differs_is_answered_once_with_the_own_one() {
     };
     assert!(answers(&mut cluster, own).is_empty());
     assert_eq!(answers(&mut cluster, own ^ 1), [StateDigest { instance, digest: own }]);
-    assert!(answers(&mut cluster, own ^ 1).is_empty(), "it has been told");
+    assert!(answers(&mut cluster, own ^ 1).is_empty(), "the answer is not repeated");
 }
 
 #[test]
-fn where_nobody_can_tell_whose_state_is_right_all_go_on_and_people_are_told() {
+fn divergence_without_majority_only_logs_errors() {
     for members in [2, 3] {
         let (logged, _guard) = Logged::start();
         let mut cluster = cluster(members);
-        // Replica 1 has the right one, which does not help it.
+        // Replica 1 has the correct state, but no majority confirms it.
         (2..=members).for_each(|number| spoil(&mut cluster, number));
         mark(&mut cluster, 1);
         cluster.run(100);
         for number in 1..=members {
             cluster.put(number, "after");
         }
-        let words = ["ERROR", "none is that of a majority", "`skink verify`", "restore a backup"];
+        let words = ["ERROR", "no state has a majority", "`skink verify`", "restore a backup"];
         let pairs = usize::from(members * (members - 1));
-        assert_eq!(logged.count(&words), pairs, "of each by each, once: {:?}", logged.lines());
-        // They answered each other, and came to an end.
+        assert_eq!(logged.count(&words), pairs, "once per pair: {:?}", logged.lines());
+        // The exchange of digests has terminated.
         assert!((2..=members).all(|number| digests(&cluster.on_its_way(1, number)).is_empty()));
     }
 }

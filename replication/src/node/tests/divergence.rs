@@ -68,7 +68,7 @@ fn replica_that_differs_from_the_majority_stops() {
 }
 
 #[test]
-fn divergence_is_found_after_the_logs_have_ceased_to_overlap() {
+fn divergence_is_found_without_log_overlap() {
     let (mut cluster, roles) = roll_back(RecoveryMode::Handoff, 3, true);
     (0..1100).for_each(|number| cluster.put(roles.absent, &format!("new/{}", number % 10)));
     cluster.check_equal(&[roles.rolled_back, roles.absent]);

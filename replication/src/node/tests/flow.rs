@@ -1,4 +1,4 @@
-//! More writes than the slowest replica executes.
+//! Flow control when clients write faster than the slowest replica executes.
 
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::{at_rest, vote};
@@ -7,12 +7,13 @@ use crate::status::{Condition, ReplicaStatus};
 use skink_engine::position::Instance;
 use std::time::Duration;
 
-/// Batches that a replica may be behind, by either bound.
+/// Maximum lag in batches, under either bound.
 const BOUND: u64 = 100;
-/// Clients, each of which has a write under way. A replica with bursts of one batch executes fewer in a tick, but more than half as many.
+/// Number of clients, each with one write in flight. A replica with a burst of one batch executes fewer per tick, but
+/// more than half as many.
 const CLIENTS: usize = 24;
 
-/// Which bound is in reach.
+/// The flow control bound that a test can reach.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bound {
     Window,
@@ -30,7 +31,7 @@ fn cluster(bound: Bound) -> (Cluster, u8) {
     (cluster, leader)
 }
 
-/// Lets clients write at a replica for so many ticks, in which these replicas run; answers with the number of replies.
+/// Writes at replica `at` for `ticks` ticks, running only the given replicas. Returns the number of replies.
 fn overload(cluster: &mut Cluster, at: u8, ticks: usize, running: &[u8]) -> usize {
     let (mut waiting, mut replies): (Vec<Answer<BatchOutcome>>, _) = (Vec::new(), 0);
     for _ in 0..ticks {
@@ -43,14 +44,15 @@ fn overload(cluster: &mut Cluster, at: u8, ticks: usize, running: &[u8]) -> usiz
     replies
 }
 
-/// How far a slow replica is behind the leader's log after clients have written at another one for long enough to make up for what is tolerated at first.
+/// Returns a slow replica's lag behind the leader's log, after enough writes at another replica to use up the initial
+/// tolerance.
 fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
     let (mut cluster, leader) = cluster(bound);
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let slow = if is_leader_slow { leader } else { one };
     cluster.node(slow).options.burst = 1;
     let replies = overload(&mut cluster, other, 450, &[1, 2, 3]);
-    assert!(replies > 450 * CLIENTS / 2, "{replies}: they go on at its pace");
+    assert!(replies > 450 * CLIENTS / 2, "{replies}: writes continue at the slow replica's pace");
     assert_eq!(cluster.node(leader).flow_control_ticks() > 0, bound != Bound::Neither);
     let lag = cluster.node(leader).protocol.accepted().get() - cluster.node(slow).executed().get();
     cluster.check_equal(&[1, 2, 3]);
@@ -58,7 +60,7 @@ fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
 }
 
 #[test]
-fn the_slowest_replica_stays_within_bounds_be_it_the_leader_or_a_follower() {
+fn slowest_replica_lag_is_bounded() {
     for is_leader_slow in [true, false] {
         let lags = [Bound::Window, Bound::Backlog, Bound::Neither].map(|bound| lag(bound, is_leader_slow));
         assert!(lags[0] < 2 * BOUND && lags[1] < 2 * BOUND && lags[2] > 5 * BOUND, "{lags:?}");
@@ -66,7 +68,7 @@ fn the_slowest_replica_stays_within_bounds_be_it_the_leader_or_a_follower() {
 }
 
 #[test]
-fn one_that_has_come_back_takes_its_time_for_half_a_minute_and_has_to_gain_then() {
+fn recovering_replica_gets_thirty_second_grace() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     (1..=3).for_each(|number| {
@@ -90,7 +92,7 @@ fn one_that_has_come_back_takes_its_time_for_half_a_minute_and_has_to_gain_then(
 }
 
 #[test]
-fn one_that_has_come_back_is_waited_for_at_once_where_it_takes_in_too_little() {
+fn recovering_replica_with_slow_intake_throttles_leader() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let mut status = ReplicaStatus { condition: Condition::CatchingUp, ..cluster.node(late).own_status() };
@@ -105,7 +107,7 @@ fn one_that_has_come_back_is_waited_for_at_once_where_it_takes_in_too_little() {
 }
 
 #[test]
-fn a_follower_that_has_told_of_a_backlog_tells_of_its_end_without_a_tick() {
+fn follower_reports_drained_backlog_without_tick() {
     let (mut cluster, leader) = cluster(Bound::Backlog);
     let slow = leader % 3 + 1;
     cluster.node(slow).options.burst = 1;
@@ -120,7 +122,7 @@ fn a_follower_that_has_told_of_a_backlog_tells_of_its_end_without_a_tick() {
 }
 
 #[test]
-fn a_follower_that_is_gone_or_hangs_with_its_sessions_open_is_not_waited_for() {
+fn dead_or_hung_follower_does_not_throttle() {
     for is_gone in [true, false] {
         let (mut cluster, leader) = cluster(Bound::Window);
         let (well, ill) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -132,8 +134,8 @@ fn a_follower_that_is_gone_or_hangs_with_its_sessions_open_is_not_waited_for() {
     }
 }
 
-/// Lets clients write at the leader for so many times five ticks. A follower does not run, but says each time that it is in this condition and has
-/// executed so many batches more. Answers with the ticks in which proposals were held.
+/// Writes at the leader for `times` rounds of five ticks. One follower does not run, but each round reports `condition`
+/// and `batches` more executed batches. Returns the ticks in which proposals were throttled.
 fn beside_one_that_says(cluster: &mut Cluster, leader: u8, condition: Condition, batches: u64, times: usize) -> u64 {
     let (well, slow) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let before = cluster.node(leader).flow_control_ticks();
@@ -148,7 +150,7 @@ fn beside_one_that_says(cluster: &mut Cluster, leader: u8, condition: Condition,
 }
 
 #[test]
-fn a_follower_with_a_full_disk_is_not_waited_for() {
+fn follower_with_full_disk_does_not_throttle() {
     let held = [Condition::Serving, Condition::DiskFull].map(|condition| {
         let (mut cluster, leader) = cluster(Bound::Window);
         beside_one_that_says(&mut cluster, leader, condition, 4 * CLIENTS as u64, 30)
@@ -157,14 +159,14 @@ fn a_follower_with_a_full_disk_is_not_waited_for() {
 }
 
 #[test]
-fn a_follower_that_leaves_the_leader_idle_is_given_up() {
+fn follower_that_idles_leader_is_eventually_ignored() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let held = [70, 30].map(|times| beside_one_that_says(&mut cluster, leader, Condition::Serving, 1, times));
     assert!(held[0] >= 100 && held[1] == 0, "{held:?}");
 }
 
 #[test]
-fn a_leader_that_replays_does_not_wait_for_itself() {
+fn replaying_leader_does_not_throttle_itself() {
     let (mut cluster, leader) = cluster(Bound::Neither);
     for number in 1..=3 {
         let options = &mut cluster.node(number).options;
@@ -176,7 +178,7 @@ fn a_leader_that_replays_does_not_wait_for_itself() {
     cluster.until("a leader", |cluster| cluster.leader().is_some());
     let leader = cluster.leader().unwrap();
     cluster.node(leader).options.burst = 1;
-    // The others decide far more in a tick than it executes.
+    // The cluster decides far more per tick than the leader executes.
     for _ in 0..100 {
         (0..CLIENTS).for_each(|client| _ = cluster.write(leader, &format!("new/{client}")));
         for number in 1..=3 {

@@ -1,4 +1,4 @@
-//! What an admin asks for while one replica of three executes nothing, as its disk is full.
+//! Administrative requests while one of three replicas cannot execute because its disk is full.
 
 use super::cluster::{Answer, Cluster, id};
 use super::members::{add, cluster, remove};
@@ -6,7 +6,7 @@ use crate::paxos::MembershipChange;
 use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
 
-/// The leader, and the one whose execution waits for room.
+/// Returns the cluster, its leader, and the follower whose execution is waiting for disk space.
 fn with_one_full() -> (Cluster, u8, u8) {
     let (mut cluster, _) = cluster(3);
     let leader = cluster.leader().unwrap();
@@ -14,7 +14,7 @@ fn with_one_full() -> (Cluster, u8, u8) {
     cluster.leave_free(full, 0);
     for number in 0..500 {
         if !cluster.node(full).is_full() {
-            // It takes little of the log.
+            // These values compress well, so they use little WAL space.
             let entries = (0..50).map(|key| (format!("{number}/{key}").into(), vec![0; 1000].into())).collect();
             cluster.execute(leader, Command::PutMany { entries, only_if_none_exists: false });
             cluster.run(1);
@@ -25,9 +25,10 @@ fn with_one_full() -> (Cluster, u8, u8) {
     (cluster, leader, full)
 }
 
-/// Three of four would be needed, of which the new one has no vote, and the full one does not get to the change.
+/// The new quorum would be three of four, but the new member cannot vote yet and the full one cannot execute the
+/// change.
 #[test]
-fn nobody_is_added_where_that_would_stop_all() {
+fn addition_that_would_lose_quorum_is_refused() {
     let (mut cluster, leader, full) = with_one_full();
     let error = cluster.change(leader, add(4)).unwrap_err();
     assert!(error.contains("have the whole state"), "{error}");
@@ -38,7 +39,7 @@ fn nobody_is_added_where_that_would_stop_all() {
 }
 
 #[test]
-fn who_asks_for_a_checkpoint_there_hears_of_the_disk() {
+fn checkpoint_request_reports_full_disk() {
     let (mut cluster, _, full) = with_one_full();
     let answer = Answer::default();
     let told = answer.clone();
@@ -49,21 +50,21 @@ fn who_asks_for_a_checkpoint_there_hears_of_the_disk() {
 }
 
 #[test]
-fn who_knows_of_later_members_does_not_judge_a_change_by_its_own() {
+fn replica_with_outdated_configuration_refuses_changes() {
     let (mut cluster, _) = cluster(3);
     cluster.node(2).heard_of(id(1), 2);
     let error = cluster.change(2, remove(4)).unwrap_err();
-    assert!(error.contains("use another one"), "{error}");
+    assert!(error.contains("use another replica"), "{error}");
 }
 
 #[test]
-fn of_two_additions_of_one_replica_only_that_with_its_address_is_made() {
+fn conflicting_addition_with_other_address_fails() {
     let (mut cluster, _) = cluster(3);
     cluster.run(30);
     let leader = cluster.leader().unwrap();
     let first = cluster.begin_change(leader, add(4));
     let other = MembershipChange::Add { replica: id(4), address: "elsewhere:1".into() };
-    // Its question reaches the leader when that has gone over.
+    // This follower's request reaches the leader after it has switched configuration.
     let late = leader % 3 + 1;
     for number in [leader, late, 6 - leader - late].repeat(20) {
         if first.lock().is_none() {
@@ -74,9 +75,9 @@ fn of_two_additions_of_one_replica_only_that_with_its_address_is_made() {
     assert!(error.contains("127.0.0.1:4"), "{error}");
 }
 
-/// It counts its start in the catalog, which is a new file each time.
+/// The replica stores its incarnation in the catalog, which needs a new file each time.
 #[test]
-fn who_comes_with_an_empty_disk_that_gets_full_takes_requests_when_there_is_room() {
+fn new_replica_serves_once_disk_has_space() {
     for mode in [RecoveryMode::Handoff, RecoveryMode::Classic] {
         let mut cluster = Cluster::of(3, mode);
         cluster.put(1, "before");
@@ -90,9 +91,10 @@ fn who_comes_with_an_empty_disk_that_gets_full_takes_requests_when_there_is_room
     }
 }
 
-/// The full one votes, so that two of three go on. It would not get to the change, and be needed behind it.
+/// The full replica still votes, so two of three make progress. It could not execute the change, yet would be needed
+/// after it.
 #[test]
-fn nobody_is_removed_where_that_would_stop_all() {
+fn removal_that_would_lose_quorum_is_refused() {
     let (mut cluster, leader, full) = with_one_full();
     let dead = 6 - leader - full;
     cluster.kill(dead);

@@ -1,4 +1,4 @@
-//! Peers that are who they say, and send what makes no sense.
+//! Authenticated peers that send invalid messages.
 
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report, slow};
@@ -10,11 +10,11 @@ use crate::wire::WireVersion;
 use skink_engine::engine::Version;
 
 #[test]
-fn garbage_ends_the_session_is_told_of_once_and_others_go_on() {
+fn invalid_message_ends_session_and_logs_once() {
     let (logged, _guard) = Logged::start();
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
-    let said = |logged: &Logged| logged.count(&["ERROR", "a message of another replica is wrong"]);
+    let said = |logged: &Logged| logged.count(&["ERROR", "invalid message from peer"]);
     for round in 0..5 {
         cluster.say(3, 1, |version| vec![version, 99, 1, 2, 3]);
         cluster.put(1 + round % 3, &format!("round/{round}"));
@@ -27,13 +27,13 @@ fn garbage_ends_the_session_is_told_of_once_and_others_go_on() {
     assert_eq!(logged.count(&["peer=3", "unknown kind 99"]), 1, "{:?}", logged.lines());
     cluster.say(2, 1, |_| Vec::new());
     cluster.run(3);
-    assert_eq!(logged.count(&["peer=2", "it is cut off"]), 1, "{:?}", logged.lines());
+    assert_eq!(logged.count(&["peer=2", "truncated"]), 1, "{:?}", logged.lines());
     cluster.check_equal(&[1, 2, 3]);
 }
 
 #[test]
-fn what_a_donor_was_not_asked_for_is_not_taken_and_the_state_comes_all_the_same() {
-    // The key that it says was asked for, the one that it gives, and whether that is of an instance behind its cut.
+fn unsolicited_donor_data_is_rejected() {
+    // Each case: the key that the donor claims was requested, the key it sends, and whether that is newer than its cut.
     for (asked, given, is_later) in
         [("busy/7", "forged", false), ("busy/7", "busy/7", true), ("forged", "forged", false)]
     {
@@ -58,7 +58,7 @@ fn what_a_donor_was_not_asked_for_is_not_taken_and_the_state_comes_all_the_same(
             [&[version], &head[1..], &body[..]].concat()
         });
         cluster.run(1);
-        assert_eq!(logged.count(&["ERROR", "hands over what nobody asked for"]), 1, "{:?}", logged.lines());
+        assert_eq!(logged.count(&["ERROR", "donor sent unexpected data"]), 1, "{:?}", logged.lines());
         let engine = &cluster.node(3).engine;
         assert!(!engine.read(given.as_bytes(), 0, |stored| stored.is_some_and(|it| it.value == b"forged")).unwrap());
         cluster.check_equal(&[1, 2, 3]);

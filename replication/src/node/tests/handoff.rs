@@ -1,4 +1,4 @@
-//! A replica that comes back, and another one that hands over its state.
+//! Hand-off: a recovering replica receives the state from a donor.
 
 use super::cluster::{Cluster, id};
 use crate::node::{HandoffReport, Passes, Touches};
@@ -6,7 +6,7 @@ use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
 use skink_engine::position::Instance;
 
-/// A cluster of which replica 3 missed a write of each of these keys, and is back.
+/// Builds a cluster in which replica 3 missed a write to each of these keys and has just restarted.
 pub(super) fn missed(keys: &[String]) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "quiet");
@@ -14,7 +14,7 @@ pub(super) fn missed(keys: &[String]) -> Cluster {
     cluster.kill(3);
     write(&mut cluster, keys);
     cluster.check_equal(&[1, 2]);
-    // So long that both have said how they stand.
+    // Wait until both replicas have exchanged their status.
     cluster.run(30);
     cluster.heal();
     cluster
@@ -33,7 +33,7 @@ fn append(key: &str) -> Command {
     Command::Append { key: key.to_string().into(), bytes: "more".into() }
 }
 
-/// A part has one key.
+/// Limits hand-off chunks to one key.
 pub(super) fn slow(cluster: &mut Cluster) {
     for number in [1, 2] {
         cluster.node(number).options.handoff.part = 1;
@@ -45,31 +45,31 @@ pub(super) fn report(cluster: &mut Cluster, number: u8) -> HandoffReport {
 }
 
 #[test]
-fn what_was_missed_is_handed_over_and_nothing_of_it_is_executed() {
+fn handoff_replaces_replay() {
     let mut cluster = missed(&busy(1000));
     cluster.until("it is handed over", |cluster| cluster.node(3).handoff().is_some_and(|report| report.is_done));
     cluster.check_equal(&[1, 2, 3]);
     let report = report(&mut cluster, 3);
-    assert_eq!((report.segments, report.versions), ((2, 2), 500), "of each key the last version");
+    assert_eq!((report.segments, report.versions), ((2, 2), 500), "only the last version of each key");
     let (commands, ..) = cluster.node(3).counts();
     assert!(commands < 100, "{commands} commands were executed");
     cluster.has(3, &busy(500));
 }
 
-/// Headers that are in the order's memory, or were since the last checkpoint.
+/// Returns the number of headers that the Paxos log holds in memory or has held since the last checkpoint.
 fn headers(cluster: &mut Cluster, number: u8) -> usize {
     cluster.node(number).protocol.ids_after(Instance::ZERO).len()
 }
 
 #[test]
-fn what_was_missed_is_left_out_of_the_log() {
+fn handoff_skips_missed_log_entries() {
     let mut cluster = missed(&busy(1000));
     let touches = vec![cluster.touches("busy/7"), cluster.touches("quiet")];
     let told = cluster.ask(3, touches);
     cluster.until("reads are answered", |_| !told.lock().is_empty());
     assert!(headers(&mut cluster, 3) < 100, "{} headers came", headers(&mut cluster, 3));
     cluster.check_equal(&[1, 2, 3]);
-    // Its checkpoint has what its log has not.
+    // Its checkpoint covers the entries that its WAL lacks.
     cluster.power_cut(3);
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
@@ -77,7 +77,7 @@ fn what_was_missed_is_left_out_of_the_log() {
 }
 
 #[test]
-fn a_replica_keeps_its_log_where_nobody_but_the_donor_has_all() {
+fn no_log_skip_when_only_donor_is_complete() {
     let mut cluster = missed(&[]);
     cluster.kill(3);
     write(&mut cluster, &busy(1000));
@@ -90,10 +90,10 @@ fn a_replica_keeps_its_log_where_nobody_but_the_donor_has_all() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Two come back, one after the other, and what was handed over to them is in memory when the power goes and the third one's
-/// disk is lost. Each of their logs has what the other one missed.
+/// Two replicas recover one after the other. Their handed-off state is only in memory when the power fails and the
+/// third replica loses its disk. Each one's WAL has what the other missed.
 #[test]
-fn a_disk_and_then_the_power_may_go_right_after_two_came_back() {
+fn survives_disk_and_power_loss_after_two_handoffs() {
     for donor_is_third in [false, true] {
         let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
         cluster.put(1, "quiet");
@@ -120,7 +120,7 @@ fn a_disk_and_then_the_power_may_go_right_after_two_came_back() {
         }
         for back in [1, 2] {
             let (handed_over, node) = (report(&mut cluster, back).instance, cluster.node(back));
-            assert!(node.engine.last_checkpoint() < handed_over, "else nothing is shown");
+            assert!(node.engine.last_checkpoint() < handed_over, "test precondition");
         }
         (1..=3).for_each(|number| cluster.power_cut(number));
         [1, 2].into_iter().for_each(|number| cluster.start(number));
@@ -138,7 +138,7 @@ fn few_missed_batches_are_executed() {
 }
 
 #[test]
-fn what_somebody_waits_for_comes_first() {
+fn requested_keys_are_transferred_first() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     let touches =
@@ -161,19 +161,19 @@ fn what_somebody_waits_for_comes_first() {
 }
 
 #[test]
-fn before_the_first_answer_nothing_comes_but_what_somebody_waits_for() {
+fn only_requested_keys_transfer_before_first_answer() {
     let mut cluster = missed(&busy(900));
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
-    assert!(cluster.node(3).execution.plan.entered().is_none(), "what is up to the cut is nobody's business");
+    assert!(cluster.node(3).execution.plan.entered().is_none(), "entries up to the cut need no indexing");
     cluster.run(3);
     assert_eq!(report(&mut cluster, 3).versions, 0);
-    // Nobody asks: it begins all the same.
+    // Without any request, the transfer still starts eventually.
     cluster.until("it is handed over", |cluster| cluster.node(3).handoff().is_some_and(|report| report.is_done));
     cluster.check_equal(&[1, 2, 3]);
 }
 
 #[test]
-fn what_is_written_over_need_not_come_first() {
+fn blind_writes_do_not_pull_keys() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
@@ -181,7 +181,7 @@ fn what_is_written_over_need_not_come_first() {
     cluster.until("writes are answered", |_| written.iter().all(|answer| answer.lock().is_some()));
     let before = report(&mut cluster, 3);
     assert!(before.pulled_keys == 0 && !before.is_done, "{before:?}");
-    // What adds to what there is needs it.
+    // An append needs the existing value.
     let appended: Vec<_> = ["busy/9", "busy/10"].iter().map(|key| cluster.execute(3, append(key))).collect();
     cluster.until("appends are answered", |_| appended.iter().all(|answer| answer.lock().is_some()));
     let after = report(&mut cluster, 3);
@@ -190,19 +190,19 @@ fn what_is_written_over_need_not_come_first() {
     cluster.has(3, &busy(500));
 }
 
-/// Else all of it would be executed at the end, in one go.
+/// Otherwise all new commands would be executed in one burst at the end.
 #[test]
-fn what_is_decided_meanwhile_is_executed_at_once_where_it_waits_for_nothing() {
+fn independent_new_commands_execute_during_handoff() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
-    cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
-    // Some are behind what waits for the old value, in the same batch or a later one.
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    // Some writes follow an append that is waiting for the old value, in the same batch or a later one.
     let mut answers: Vec<_> = (400..440).map(|number| cluster.execute(1, append(&format!("busy/{number}")))).collect();
     answers.extend(busy(460).iter().skip(400).chain(&busy(60)).map(|key| cluster.write(1, key)));
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.until("all are tried", |cluster| cluster.node(3).execution.early.commands >= 80);
     cluster.run(2);
-    assert!(!report(&mut cluster, 3).is_done, "else nothing is shown");
+    assert!(!report(&mut cluster, 3).is_done, "test precondition");
     let node = cluster.node(3);
     let ahead = node.execution.early.commands;
     assert!((80..=90).contains(&ahead), "{ahead} were executed ahead");
@@ -213,7 +213,7 @@ fn what_is_decided_meanwhile_is_executed_at_once_where_it_waits_for_nothing() {
 }
 
 #[test]
-fn keys_that_are_gone_are_gone_and_those_that_came_again_are_there() {
+fn handoff_applies_deletions_and_recreations() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &busy(500));
     cluster.check_equal(&[1, 2, 3]);
@@ -224,7 +224,7 @@ fn keys_that_are_gone_are_gone_and_those_that_came_again_are_there() {
     write(&mut cluster, &busy(10));
     cluster.check_equal(&[1, 2]);
     cluster.heal();
-    // One that was removed is read, and one is written, before their segments are here.
+    // Read one deleted key and write another before their segments arrive.
     let (gone, back) = (cluster.touches("busy/200"), cluster.write(3, "busy/100"));
     let told = cluster.ask(3, vec![gone]);
     cluster.until("both are answered", |_| back.lock().is_some() && !told.lock().is_empty());
@@ -238,20 +238,20 @@ fn keys_that_are_gone_are_gone_and_those_that_came_again_are_there() {
 }
 
 #[test]
-fn where_a_donor_goes_another_one_goes_on_and_nothing_is_executed_twice() {
+fn donor_failover_executes_nothing_twice() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
-    cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     let first = report(&mut cluster, 3);
     let other = 3 - first.donor.get();
     let add = |number: usize| Command::Increment { key: format!("count/{}", number % 7).into(), by: 1 };
     let ahead: Vec<_> = (0..20).map(|number| cluster.execute(3, add(number))).collect();
     cluster.until("some are answered", |_| ahead.iter().any(|answer| answer.lock().is_some()));
-    // Written over before they come, and in the next donor's cut.
+    // These keys are overwritten before they arrive, and those writes are in the next donor's cut.
     write_at(&mut cluster, 3, &(400..460).map(|number| format!("busy/{number}")).collect::<Vec<_>>());
     cluster.kill(first.donor.get());
     write_at(&mut cluster, other, &busy(100));
-    cluster.until("another one hands over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
+    cluster.until("another donor takes over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
     let second = report(&mut cluster, 3);
     assert!(second.donor.get() == other && second.pulled_keys < 30, "no more than were waited for: {second:?}");
     cluster.heal();
@@ -259,12 +259,12 @@ fn where_a_donor_goes_another_one_goes_on_and_nothing_is_executed_twice() {
 }
 
 #[test]
-fn where_a_peer_can_not_give_the_other_one_is_asked() {
+fn refusing_donor_is_replaced_by_other_peer() {
     for (first, other) in [(1, 2), (2, 1)] {
         let mut cluster = missed(&busy(900));
         cluster.kill(3);
         cluster.node(first).options.early_lag = 0;
-        // A session with that one is open first.
+        // Make the session with the refusing peer open first.
         cluster.cut_off(other);
         cluster.start(3);
         cluster.run(2);
@@ -275,10 +275,10 @@ fn where_a_peer_can_not_give_the_other_one_is_asked() {
     }
 }
 
-/// Two of three come back at once, and the third one, which has all, goes while it hands over: neither can give to the other
-/// one, and together they have everything.
+/// Two of three replicas recover at once, and their donor fails mid-transfer. Neither can be the other's donor, but
+/// together they have all the data.
 #[test]
-fn where_nobody_can_hand_over_the_rest_replicas_begin_again_from_their_own_checkpoints() {
+fn replicas_restart_from_own_checkpoints_without_donor() {
     let mut cluster = missed(&busy(900));
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
@@ -292,7 +292,7 @@ fn where_nobody_can_hand_over_the_rest_replicas_begin_again_from_their_own_check
     cluster.kill(1);
     write_at(&mut cluster, 2, &busy(20));
     cluster.check_equal(&[2, 3]);
-    assert!(!cluster.began_again.is_empty(), "else nothing is shown");
+    assert!(!cluster.began_again.is_empty(), "test precondition");
     cluster.has(3, &busy(500));
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
@@ -304,23 +304,23 @@ fn write_at(cluster: &mut Cluster, number: u8, keys: &[String]) {
 }
 
 #[test]
-fn a_stop_before_all_is_here_begins_again_from_the_checkpoint() {
+fn crash_during_handoff_restarts_from_checkpoint() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     for _ in 0..5 {
-        cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+        cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
         cluster.power_cut(3);
         cluster.heal();
     }
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done);
-    // The next start has a checkpoint of it.
+    // The next start has a checkpoint of the transferred state.
     cluster.put(1, "after");
     cluster.check_equal(&[1, 2, 3]);
 }
 
 #[test]
-fn who_is_handed_something_gives_nothing_to_others() {
+fn recovering_replica_is_not_a_donor() {
     let mut cluster = Cluster::of(5, RecoveryMode::Handoff);
     cluster.put(1, "quiet");
     cluster.check_equal(&[1, 2, 3, 4, 5]);
@@ -337,7 +337,7 @@ fn who_is_handed_something_gives_nothing_to_others() {
 }
 
 #[test]
-fn a_replica_with_an_empty_disk_is_handed_the_state_and_answers_meanwhile() {
+fn empty_replica_serves_during_handoff() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &busy(500));
     cluster.check_equal(&[1, 2, 3]);
@@ -351,7 +351,7 @@ fn a_replica_with_an_empty_disk_is_handed_the_state_and_answers_meanwhile() {
     let key = "busy/7".to_owned();
     cluster.until("it is admitted", |cluster| cluster.node(3).refusal().is_none());
     let node = cluster.node(3);
-    assert!(node.batches.incarnation() > Some(node.incarnation), "no process on the old disk can have been counted so");
+    assert!(node.batches.incarnation() > Some(node.incarnation), "must exceed every incarnation of the old disk");
     let touches = vec![cluster.touches(&key)];
     let told = cluster.ask(3, touches);
     cluster.until("a read is answered", |_| told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new())));
@@ -366,24 +366,24 @@ fn a_replica_with_an_empty_disk_is_handed_the_state_and_answers_meanwhile() {
     cluster.has(3, &busy(500));
 }
 
-/// What two replicas have decided is on the disks of both, and the third one is behind: neither may give up its log.
+/// Entries decided by two replicas are on only their disks while the third lags, so neither may discard its log.
 #[test]
-fn a_replica_keeps_its_log_where_the_third_one_has_not_got_so_far() {
+fn no_log_skip_while_third_replica_lags() {
     let mut cluster = missed(&busy(10));
     cluster.check_equal(&[1, 2, 3]);
-    // So long that all have said how they stand.
+    // Wait until all replicas have exchanged their status.
     cluster.run(30);
     let end = cluster.node(1).executed();
     let may_jump = |cluster: &mut Cluster, log_end: Instance| cluster.node(1).jump_for(id(3), log_end).is_some();
     assert!(may_jump(&mut cluster, end));
-    assert!(!may_jump(&mut cluster, end.next()), "nobody has said that it has that");
+    assert!(!may_jump(&mut cluster, end.next()), "no replica has reported that entry");
     cluster.cut_off(2);
     cluster.run(2);
-    assert!(!may_jump(&mut cluster, end), "nobody knows what the other one has");
+    assert!(!may_jump(&mut cluster, end), "the third replica's progress is unknown");
 }
 
 #[test]
-fn a_donor_gives_no_more_in_a_tick_than_it_may() {
+fn donor_respects_rate_limit() {
     const PER_TICK: u64 = 2 << 10;
     let mut cluster = missed(&busy(900));
     for number in [1, 2] {
@@ -396,16 +396,16 @@ fn a_donor_gives_no_more_in_a_tick_than_it_may() {
         cluster.tick();
         given = bytes(&mut cluster);
         ticks += u64::from(given > 0);
-        // Of a part the last version may go beyond.
+        // The last version in a chunk may exceed the limit.
         assert!(given <= (ticks + 1) * PER_TICK + 2 * part, "{given} bytes in {ticks} ticks");
     }
-    assert!(given > 4 * PER_TICK, "{given} bytes say nothing");
+    assert!(given > 4 * PER_TICK, "{given} bytes are too few to test the limit");
 }
 
 #[test]
-fn while_a_donor_is_asked_for_the_order_is_shown_no_session_and_then_all_of_them() {
+fn sessions_are_hidden_from_paxos_during_donor_search() {
     let mut cluster = missed(&busy(900));
-    // Nobody can give at once: each has more to execute than is allowed, and says so late.
+    // Neither peer can be a donor now: each has too large a backlog, and refuses only after a delay.
     for number in [1, 2] {
         cluster.node(number).options.early_lag = 0;
     }
@@ -413,20 +413,20 @@ fn while_a_donor_is_asked_for_the_order_is_shown_no_session_and_then_all_of_them
     assert!(cluster.node(3).handoffs.is_asking_first());
     assert_eq!(cluster.node(3).handoffs.held_sessions(), 2);
     let known = cluster.node(3).executed();
-    assert!(headers(&mut cluster, 3) < 100, "the order has been shown something");
-    // One of them goes meanwhile: it is not shown when it is too late.
+    assert!(headers(&mut cluster, 3) < 100, "Paxos has already seen a session");
+    // One peer fails during the search, so its session must not be passed to Paxos later.
     cluster.kill(2);
     cluster.until("it goes on without", |cluster| !cluster.node(3).handoffs.is_asking());
     assert_eq!(cluster.node(3).handoffs.held_sessions(), 0);
     cluster.until("it executes", |cluster| cluster.node(3).executed() > known);
-    assert!(cluster.node(3).handoff().is_none(), "nobody could give");
+    assert!(cluster.node(3).handoff().is_none(), "no donor was available");
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// A power cut between the two things that a jump makes durable.
+/// Simulates a power cut between the two durable writes of a fast-forward.
 #[test]
-fn a_jump_whose_frame_is_not_in_the_log_is_made_all_the_same() {
+fn interrupted_fast_forward_completes_after_restart() {
     let mut cluster = missed(&[]);
     cluster.kill(3);
     write(&mut cluster, &busy(500));
@@ -447,28 +447,28 @@ fn a_jump_whose_frame_is_not_in_the_log_is_made_all_the_same() {
     cluster.has(3, &busy(500));
 }
 
-/// What comes in while a state is handed over may be as much as what that was begun for.
+/// The backlog that builds up during a hand-off can be as large as the one that triggered it.
 #[test]
-fn what_is_left_after_a_hand_off_is_executed_and_not_handed_over_again() {
+fn backlog_after_handoff_is_replayed() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
-    cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     let first = report(&mut cluster, 3);
     cluster.node(3).options.burst = 1;
     let mut answers = Vec::new();
     while !report(&mut cluster, 3).is_done {
-        // What adds to what there is can't be executed meanwhile.
+        // Appends need the existing value, so they cannot execute during the hand-off.
         answers.extend(busy(60).iter().map(|key| cluster.execute(1, append(key))));
         cluster.tick();
     }
-    assert!(cluster.node(3).execution.delivered.len() >= cluster.node(3).options.handoff.lag, "else nothing is shown");
+    assert!(cluster.node(3).execution.delivered.len() >= cluster.node(3).options.handoff.lag, "test precondition");
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(report(&mut cluster, 3).instance, first.instance, "it was handed over once");
 }
 
-/// Keys that the other one has cost their hashes alone, so that a part has many of them.
+/// Keys that the recovering replica already has cost only their hashes, so many fit in one chunk.
 #[test]
-fn a_part_has_more_keys_where_little_has_changed() {
+fn chunks_cover_more_keys_when_little_changed() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &(0..2000).map(|number| format!("old/{number}")).collect::<Vec<_>>());
     cluster.check_equal(&[1, 2, 3]);
@@ -478,7 +478,7 @@ fn a_part_has_more_keys_where_little_has_changed() {
     slow(&mut cluster);
     cluster.run(30);
     cluster.heal();
-    cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some());
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some());
     let mut ticks = 0;
     while !report(&mut cluster, 3).is_done {
         cluster.tick();

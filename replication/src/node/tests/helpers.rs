@@ -1,4 +1,4 @@
-//! Others that help the donor to hand over its state.
+//! Secondary donors, which share the transfer with the primary donor.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
@@ -12,36 +12,36 @@ fn is_helped(cluster: &mut Cluster) -> bool {
 }
 
 #[test]
-fn both_others_give_and_what_changes_between_their_cuts_comes_as_the_donor_has_it() {
+fn two_donors_with_different_cuts_give_consistent_state() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
     let donor = report(&mut cluster, 3).donor.get();
-    // They reach the helper before it is asked, or not: either way counts are added to once.
+    // These may reach the secondary donor before or after its cut; either way each increment applies once.
     let add = |number: usize| Command::Increment { key: format!("count/{}", number % 7).into(), by: 1 };
     let added: Vec<_> = (0..60).map(|number| cluster.execute(donor, add(number))).collect();
     let removed: Vec<_> = (0..40)
         .map(|number| cluster.execute(donor, Command::DeleteMany { keys: vec![format!("busy/{number}").into()] }))
         .collect();
-    cluster.until("another one gives, too", is_helped);
+    cluster.until("a secondary donor sends", is_helped);
     cluster.until("all is answered", |_| added.iter().chain(&removed).all(|answer| answer.lock().is_some()));
     cluster.check_equal(&[1, 2, 3]);
     let report = report(&mut cluster, 3);
     assert!(report.is_done && report.helped_bytes < report.bytes, "{report:?}");
 }
 
-/// A command that was decided before a key was removed sees the key, at a replica that executes it later, too.
+/// A command decided before a key's deletion must see the key, even on a replica that executes it later.
 #[test]
-fn a_helper_whose_removals_left_no_trace_gives_nothing() {
+fn secondary_donor_without_tombstones_sends_nothing() {
     let mut cluster = missed(&busy(900));
     for number in [1, 2] {
         let options = &mut cluster.node(number).options.handoff;
         (options.part, options.per_tick) = (1, 1);
     }
-    cluster.until("both give", is_helped);
+    cluster.until("both donors send", is_helped);
     let before = report(&mut cluster, 3);
     let (donor, helper) = (before.donor.get(), 3 - before.donor.get());
-    // The last one of its segment: it does not come for long.
+    // Pick the last key of its segment, which is transferred late.
     let engine = Arc::clone(&cluster.node(helper).engine);
     let hash = |key: &str| engine.hash(key.as_bytes());
     let last = busy(500).into_iter().max_by_key(|key| hash(key).digest()).unwrap();
@@ -53,10 +53,10 @@ fn a_helper_whose_removals_left_no_trace_gives_nothing() {
     });
     let mut answers = vec![cluster.execute(donor, if_it_is_gone)];
     answers.push(cluster.execute(donor, Command::DeleteMany { keys: vec![last.clone().into()] }));
-    // So much that is dead that the helper compacts the segment.
+    // Create enough garbage for the secondary donor to compact the segment.
     let large = (0..).map(|number| format!("large/{number}")).find(|key| hash(key).segment(2) == segment).unwrap();
     for number in 0..400 {
-        // Of another length each time, or it would take the place of the one before.
+        // Vary the length, or the value would be updated in place.
         let value = vec![1_u8; 900 + 8 * (number % 2)];
         answers.push(cluster.execute(donor, Command::Put(Put::new(PutMode::Upsert, large.clone(), value))));
     }
@@ -64,7 +64,7 @@ fn a_helper_whose_removals_left_no_trace_gives_nothing() {
     cluster.until("the helper has it", |cluster| cluster.node(helper).executed() == cluster.node(donor).executed());
     while engine.maintain(&|_| ()).unwrap() {}
     let untraced = engine.pin(before.instance, 0).untraced(segment).unwrap();
-    assert!(untraced > before.instance, "else nothing is shown");
+    assert!(untraced > before.instance, "test precondition");
     cluster.node(helper).options.handoff.per_tick = 1 << 20;
     cluster.node(3).ask_help_of(id(helper));
     cluster.run(30);
@@ -74,16 +74,16 @@ fn a_helper_whose_removals_left_no_trace_gives_nothing() {
     assert_eq!(report(&mut cluster, 3).instance, before.instance, "it is the same hand-off");
 }
 
-/// Where nothing was written meanwhile, the cuts of both have one number, and letting go of one would be letting go of both.
+/// Without intervening writes both cuts have the same instance, so releasing one would release both.
 #[test]
-fn a_helper_that_is_asked_to_be_the_donor_is_not_told_to_let_go() {
+fn promoted_secondary_donor_keeps_its_cut() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
-    cluster.until("another one gives, too", is_helped);
+    cluster.until("a secondary donor sends", is_helped);
     let before = report(&mut cluster, 3);
     let helper = 3 - before.donor.get();
     let executed = cluster.node(helper).executed();
-    // What it says to a question of before comes late.
+    // Its answer to an earlier request arrives late.
     let late = |cluster: &mut Cluster, floor: Instance| {
         let helps = Handoff::Helps { floor, instance: executed };
         cluster.node(3).handoff_arrived(id(helper), helps).unwrap();
@@ -100,10 +100,10 @@ fn a_helper_that_is_asked_to_be_the_donor_is_not_told_to_let_go() {
 }
 
 #[test]
-fn where_a_helper_goes_the_donor_gives_the_rest() {
+fn donor_takes_over_from_failed_secondary() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
-    cluster.until("another one gives, too", is_helped);
+    cluster.until("a secondary donor sends", is_helped);
     let before = report(&mut cluster, 3);
     cluster.kill(3 - before.donor.get());
     cluster.until("it is handed over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));

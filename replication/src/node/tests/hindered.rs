@@ -1,4 +1,4 @@
-//! Hand-offs with something in the way.
+//! Hand-offs under adverse conditions.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
@@ -9,7 +9,7 @@ use crate::read_ahead::ReadAhead;
 use skink_engine::command::{Command, Put, PutMode, Transaction};
 use std::sync::Arc;
 
-/// One that has begun, and is slow.
+/// Returns a cluster with a slow hand-off in progress.
 pub(super) fn begun() -> Cluster {
     begin(missed(&busy(900)))
 }
@@ -19,11 +19,11 @@ fn begin(mut cluster: Cluster) -> Cluster {
     for number in [1, 2] {
         cluster.node(number).options.handoff.per_tick = 64;
     }
-    cluster.until("it has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     cluster
 }
 
-/// A write and a read of one key at the replica that comes back are answered, before all is there.
+/// Asserts that the recovering replica answers a write and a single-key read before the hand-off completes.
 pub(super) fn serves(cluster: &mut Cluster, written: &str, read: &str) {
     let answer = cluster.write(3, written);
     let touches = cluster.touches(read);
@@ -31,12 +31,12 @@ pub(super) fn serves(cluster: &mut Cluster, written: &str, read: &str) {
     let is_read = |told: &[(Passes, bool)]| told.iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
     cluster.until("both are answered", |_| answer.lock().is_some() && is_read(&told.lock()));
     assert!(answer.lock().take().unwrap().is_ok());
-    assert!(!report(cluster, 3).is_done, "not before all is there");
+    assert!(!report(cluster, 3).is_done, "both must be answered before the hand-off completes");
 }
 
-/// As clients send it that have one connection for all.
+/// Clients that multiplex all requests over one connection send such batches.
 #[test]
-fn a_read_of_several_keys_behind_a_write_holds_up_nobody() {
+fn multi_key_read_after_write_blocks_nothing() {
     let mut cluster = begun();
     let put = Command::Put(Put::new(PutMode::Upsert, "new", "new"));
     let keys = ["busy/7", "quiet"].map(Into::into).to_vec();
@@ -50,9 +50,9 @@ fn a_read_of_several_keys_behind_a_write_holds_up_nobody() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Who fills a cache again writes what has just expired.
+/// A client that refills a cache writes exactly the keys that have just expired.
 #[test]
-fn a_sweep_of_many_keys_holds_up_none_of_them() {
+fn wide_sweep_does_not_block_its_keys() {
     let mut cluster = begun();
     let leader = cluster.leader().unwrap();
     cluster.node(leader).sweep(busy(500).into_iter().map(Into::into).collect());
@@ -62,7 +62,7 @@ fn a_sweep_of_many_keys_holds_up_none_of_them() {
 }
 
 #[test]
-fn who_answers_nothing_before_all_is_here_is_not_ready() {
+fn not_ready_while_blocked_on_whole_state() {
     let mut cluster = begun();
     cluster.until("it is ready", |cluster| cluster.node(3).is_ready());
     cluster.execute(1, Command::Flush);
@@ -73,7 +73,7 @@ fn who_answers_nothing_before_all_is_here_is_not_ready() {
 }
 
 #[test]
-fn nothing_is_read_ahead_while_nothing_is_executed_in_order() {
+fn no_read_ahead_during_handoff() {
     let mut cluster = begun();
     let files = Arc::clone(cluster.node(3).engine.log_files());
     cluster.node(3).set_read_ahead(ReadAhead::new(files));
@@ -85,7 +85,7 @@ fn nothing_is_read_ahead_while_nothing_is_executed_in_order() {
 }
 
 #[test]
-fn checkpoints_of_the_others_hold_up_nobody() {
+fn peer_checkpoints_do_not_block_requests() {
     let mut cluster = begun();
     for _ in 0..8 {
         cluster.node(1).checkpoint(Box::new(drop));
@@ -96,7 +96,7 @@ fn checkpoints_of_the_others_hold_up_nobody() {
 }
 
 #[test]
-fn a_checkpoint_that_was_asked_for_meanwhile_is_not_proposed_for_ever() {
+fn checkpoint_requested_during_handoff_is_not_reproposed_forever() {
     let mut cluster = missed(&busy(900));
     cluster.until("a donor is asked for", |cluster| cluster.node(3).handoffs.is_asking());
     cluster.node(3).checkpoint(Box::new(drop));
@@ -105,17 +105,17 @@ fn a_checkpoint_that_was_asked_for_meanwhile_is_not_proposed_for_ever() {
     assert_eq!(cluster.node(3).batches.len(), 1, "it is behind the cut");
     let donor = report(&mut cluster, 3).donor.get();
     cluster.kill(donor);
-    // It is in the next donor's cut.
-    cluster.until("another one hands over", |cluster| report(cluster, 3).donor != id(donor));
+    // The checkpoint marker is covered by the next donor's cut.
+    cluster.until("another donor takes over", |cluster| report(cluster, 3).donor != id(donor));
     cluster.node(3 - donor).options.handoff.per_tick = 1 << 20;
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(cluster.node(3).batches.len(), 0);
 }
 
-/// The headers behind the cut are gone everywhere, and so is the donor's pin.
+/// No replica still has the headers after the cut, and the donor has released its pin.
 #[test]
-fn who_stops_in_the_middle_and_misses_a_checkpoint_is_handed_a_later_state_and_answers_meanwhile() {
+fn interrupted_handoff_resumes_from_later_cut() {
     let mut cluster = begun();
     cluster.power_cut(3);
     for _ in 0..2 {
@@ -143,14 +143,14 @@ fn who_stops_in_the_middle_and_misses_a_checkpoint_is_handed_a_later_state_and_a
     cluster.has(3, &busy(500));
 }
 
-/// It is needed as long as another one has not got everything.
+/// The corrupt donor is needed until the recovering replica has the whole state.
 #[test]
-fn a_donor_whose_state_is_damaged_leaves_it_to_another_one_and_stops_when_it_is_not_needed() {
+fn corrupt_donor_is_replaced_and_stops_when_safe() {
     let mut cluster = begun();
     let donor = report(&mut cluster, 3).donor.get();
     cluster.faults.insert(id(donor), None);
     cluster.damage(donor);
-    cluster.until("another one hands over", |cluster| {
+    cluster.until("another donor takes over", |cluster| {
         assert!(cluster.runs(donor), "it stops too early: {:?}", cluster.faults);
         report(cluster, 3).donor != id(donor)
     });
@@ -162,9 +162,9 @@ fn a_donor_whose_state_is_damaged_leaves_it_to_another_one_and_stops_when_it_is_
     cluster.check_equal(&[3 - donor, 3]);
 }
 
-/// Both have waited for the third one for longer than they give way to each other.
+/// Both have waited for the third replica for longer than the delay by which they defer to each other.
 #[test]
-fn of_two_that_are_damaged_one_stays() {
+fn only_one_of_two_corrupt_replicas_stops() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);
@@ -174,7 +174,7 @@ fn of_two_that_are_damaged_one_stays() {
     }
     cluster.run(500);
     let serving = cluster.node(1).own_status();
-    // Neither hears that the other one goes.
+    // Neither learns that the other is stopping.
     let leaves = [1, 2].map(|number| {
         let node = cluster.node(number);
         node.status_heard(id(3), serving, node.machine_ms());
@@ -183,9 +183,9 @@ fn of_two_that_are_damaged_one_stays() {
     assert_eq!(leaves, [true, false]);
 }
 
-/// Without sessions nothing more would be handed over, and nothing else makes room.
+/// Without sessions the hand-off would stop, and nothing else frees disk space.
 #[test]
-fn a_full_disk_does_not_end_the_sessions_that_hand_over_the_state() {
+fn full_disk_keeps_handoff_sessions_open() {
     let mut cluster = begun();
     let node = cluster.node(3);
     let mut instance = node.execution.delivered();
@@ -201,9 +201,9 @@ fn a_full_disk_does_not_end_the_sessions_that_hand_over_the_state() {
     assert!(node.execution.is_stalled());
 }
 
-/// What was executed of a key is in the next donor's cut.
+/// The commands already executed on the key are also in the next donor's cut.
 #[test]
-fn commands_on_a_key_of_many_are_executed_once_also_where_a_donor_goes() {
+fn hot_key_commands_execute_once_across_donor_failover() {
     let mut cluster = begun();
     let increment = |key: String| Command::Increment { key: key.into(), by: 1 };
     let both = |number: usize| {
@@ -220,13 +220,13 @@ fn commands_on_a_key_of_many_are_executed_once_also_where_a_donor_goes() {
         let answers: Vec<_> = numbers.map(|number| cluster.execute(other, both(number))).collect();
         cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     };
-    // Of each, the key beside it is not here.
+    // Each transaction's second key has not been transferred yet.
     write(&mut cluster, 0..400);
     cluster.run(5);
     let first = cluster.ask(3, vec![touches.clone()]);
     cluster.until("it waits", |cluster| cluster.node(3).early_counts().parked_reads == 1);
     cluster.kill(donor);
-    cluster.until("another one hands over", |cluster| report(cluster, 3).donor == id(other));
+    cluster.until("another donor takes over", |cluster| report(cluster, 3).donor == id(other));
     write(&mut cluster, 400..410);
     let second = cluster.ask(3, vec![touches]);
     cluster.until("both are answered", |_| is_read(&first.lock()) && is_read(&second.lock()));
@@ -236,7 +236,7 @@ fn commands_on_a_key_of_many_are_executed_once_also_where_a_donor_goes() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// A cluster in which one replica has some batches in its log alone, and the others; and these batches' keys.
+/// Returns a cluster that takes no size-triggered checkpoints, its leader and followers, and some keys to write.
 fn with_a_log() -> (Cluster, [u8; 3], Vec<String>) {
     let mut cluster = Cluster::new(3);
     (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
@@ -248,10 +248,10 @@ fn with_a_log() -> (Cluster, [u8; 3], Vec<String>) {
 }
 
 #[test]
-fn a_batch_that_is_damaged_in_the_log_comes_from_the_others() {
+fn corrupt_wal_batch_is_fetched_from_peers() {
     let (mut cluster, [leader, other, _], keys) = with_a_log();
     keys.iter().for_each(|key| cluster.put(leader, key));
-    // What was written last could be torn, and not damaged.
+    // Corruption in the last write would look like a torn write, so let another one follow.
     cluster.run(20);
     cluster.damage_log(other);
     cluster.kill(other);
@@ -262,7 +262,7 @@ fn a_batch_that_is_damaged_in_the_log_comes_from_the_others() {
 }
 
 #[test]
-fn a_batch_that_is_damaged_where_it_was_executed_holds_up_nobody_who_asks_for_it() {
+fn corrupt_batch_at_peer_does_not_block_recovery() {
     let (mut cluster, [leader, other, gone], keys) = with_a_log();
     cluster.kill(other);
     keys.iter().for_each(|key| cluster.put(leader, key));
@@ -274,13 +274,13 @@ fn a_batch_that_is_damaged_where_it_was_executed_holds_up_nobody_who_asks_for_it
 }
 
 #[test]
-fn cuts_are_let_go_of_when_who_takes_them_is_killed_or_says_nothing_any_more() {
+fn cuts_are_released_when_recipient_dies_or_hangs() {
     for is_killed in [true, false] {
         let mut cluster = missed(&busy(1000));
         (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
         let cuts =
             |cluster: &mut Cluster| (1..=2).map(|number| cluster.node(number).handoffs.donor.cuts()).sum::<usize>();
-        cluster.until("a donor and a helper give", |cluster| cuts(cluster) == 2);
+        cluster.until("both donors hold a cut", |cluster| cuts(cluster) == 2);
         if is_killed {
             cluster.kill(3);
         }

@@ -1,4 +1,4 @@
-//! A jump gives up the replica's own votes: the donor must have looked at all of them.
+//! A fast-forward discards the replica's own votes, so the donor must have accounted for all of them.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, write};
@@ -8,14 +8,14 @@ use crate::node::message::Transfer;
 use crate::recovery::RecoveryMode;
 
 #[test]
-fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
+fn late_answer_cannot_skip_newly_accepted_entries() {
     for has_accepted_more in [false, true] {
         let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
         cluster.put(1, "before");
         cluster.run(30);
         let leader = cluster.leader().unwrap();
         let back = leader % 3 + 1;
-        // At its start it asks for a donor, in the session that goes on.
+        // On startup the replica asks for a donor, in the session that stays open.
         cluster.kill(back);
         cluster.heal();
         cluster.run(50);
@@ -29,7 +29,7 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
         for _ in 0..3 {
             (1..=3).filter(|number| *number != back).for_each(|number| _ = cluster.cycle(id(number)));
         }
-        // The third one has not said yet that it has more.
+        // The third replica has not reported its new entries yet.
         let jump = cluster.node(donor).jump_for(id(back), skink_engine::position::Instance::ZERO).unwrap();
         assert!(jump.instance > asked_with);
         let (instance, node) = (jump.instance, cluster.node(back));
@@ -49,7 +49,7 @@ fn a_late_answer_allows_no_jump_over_what_was_accepted_since_its_question() {
 }
 
 #[test]
-fn who_comes_with_an_empty_disk_jumps_before_it_is_sent_any_headers() {
+fn empty_replica_fast_forwards_before_receiving_headers() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "before");
     cluster.kill(3);
@@ -63,7 +63,7 @@ fn who_comes_with_an_empty_disk_jumps_before_it_is_sent_any_headers() {
 }
 
 #[test]
-fn a_checkpoint_that_the_process_before_asked_for_is_not_taken_while_sessions_are_held_back() {
+fn stale_checkpoint_is_ignored_during_donor_search() {
     let mut cluster = missed(&busy(300));
     let manifest = cluster.node(1).engine.newest_checkpoint().unwrap().manifest().encode().into();
     cluster.node(3).transfer_arrived(id(1), Transfer::Begin { manifest }).unwrap();
@@ -72,7 +72,7 @@ fn a_checkpoint_that_the_process_before_asked_for_is_not_taken_while_sessions_ar
 }
 
 #[test]
-fn nothing_is_handed_over_while_a_read_of_several_keys_holds_its_view() {
+fn held_read_view_delays_handoff() {
     use super::handoff::{busy, write};
     let mut cluster = super::cluster::Cluster::of(3, crate::recovery::RecoveryMode::Handoff);
     cluster.put(1, "before");
@@ -89,7 +89,7 @@ fn nothing_is_handed_over_while_a_read_of_several_keys_holds_its_view() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Of five, the last one has jumped to the end of what the others have written, and is being handed the state slowly.
+/// Builds a cluster of five in which replica 5 has fast-forwarded to the end of the log and is in a slow hand-off.
 fn five_with_one_that_has_jumped() -> Cluster {
     let mut cluster = Cluster::of(5, RecoveryMode::Handoff);
     cluster.put(1, "quiet");
@@ -97,7 +97,7 @@ fn five_with_one_that_has_jumped() -> Cluster {
     cluster.kill(5);
     write(&mut cluster, &busy(300));
     cluster.check_equal(&[1, 2, 3, 4]);
-    // No later entry brings a frame that says that this is decided.
+    // No later entry writes a frame that marks this one as decided.
     cluster.put(1, "last");
     cluster.run(30);
     for number in 1..=4 {
@@ -110,13 +110,13 @@ fn five_with_one_that_has_jumped() -> Cluster {
 }
 
 #[test]
-fn those_who_have_the_cut_know_after_a_crash_that_it_is_decided() {
+fn fast_forward_target_stays_decided_after_crash() {
     let mut cluster = five_with_one_that_has_jumped();
     let leader = cluster.leader().unwrap();
     let crashed = [leader, leader % 4 + 1];
     let lost: Vec<u8> = (1..=4).filter(|number| !crashed.contains(number)).collect();
     crashed.iter().for_each(|number| cluster.kill(*number));
-    // With the vote of the one that has jumped, in a new round.
+    // This write needs the vote of the fast-forwarded replica, in a new round.
     cluster.put(lost[0], "after");
     assert!(cluster.node(5).handoffs.is_open());
     lost.iter().for_each(|number| cluster.start_empty(*number, 5));
@@ -126,14 +126,14 @@ fn those_who_have_the_cut_know_after_a_crash_that_it_is_decided() {
 }
 
 #[test]
-fn two_that_were_left_behind_at_one_place_do_not_count_for_each_others_jumps() {
+fn lagging_replicas_cannot_justify_mutual_fast_forward() {
     let mut cluster = five_with_one_that_has_jumped();
     cluster.run(30);
     let leader = cluster.leader().unwrap();
     let away: Vec<u8> = (1..=4).filter(|number| *number != leader).take(2).collect();
     let log_end = cluster.node(away[0]).protocol.accepted();
     assert!(cluster.node(leader).jump_for(id(away[0]), log_end).is_some(), "three others have all of it");
-    // They stand still, and their sessions go on.
+    // These two stall while their sessions stay open.
     cluster.write(leader, "later");
     for number in (0..15).flat_map(|_| 1..=5).filter(|number| !away.contains(number)) {
         cluster.node(number).tick().unwrap();

@@ -1,9 +1,9 @@
-//! A replica that catches up: what it answers before its own disk has it, and when it writes.
+//! A recovering replica as a learner: what it answers before its own WAL has it, and when it writes.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, slow};
 
-/// Replica 3 is in the middle of a hand-off that takes long.
+/// Returns a cluster with replica 3 in the middle of a slow hand-off.
 fn catching_up() -> Cluster {
     let mut cluster = missed(&busy(1000));
     slow(&mut cluster);
@@ -20,7 +20,7 @@ fn cycles_without_a_tick(cluster: &mut Cluster, replicas: &[u8]) {
 }
 
 #[test]
-fn what_the_others_decide_is_answered_before_it_is_written_here_and_survives_a_power_cut_of_all() {
+fn answer_before_local_write_survives_power_loss() {
     let mut cluster = catching_up();
     let durable = cluster.node(3).protocol.durable();
     let answer = cluster.write(3, "new");
@@ -35,19 +35,19 @@ fn what_the_others_decide_is_answered_before_it_is_written_here_and_survives_a_p
 }
 
 #[test]
-fn its_vote_comes_with_the_next_tick_where_another_one_hangs() {
+fn votes_on_next_tick_when_peer_hangs() {
     let mut cluster = catching_up();
     let leader = cluster.leader().unwrap();
     let answer = cluster.write(leader, "new");
     cycles_without_a_tick(&mut cluster, &[leader, 3]);
-    assert!(answer.lock().is_none(), "O1: what has only gathered counts for nothing");
+    assert!(answer.lock().is_none(), "O1: buffered entries do not count as accepted");
     cluster.node(3).tick().unwrap();
     cycles_without_a_tick(&mut cluster, &[leader, 3]);
     assert!(matches!(*answer.lock(), Some(Ok(_))));
 }
 
 #[test]
-fn its_vote_comes_at_once_where_another_one_is_gone() {
+fn votes_immediately_when_peer_is_down() {
     let mut cluster = catching_up();
     let leader = cluster.leader().unwrap();
     cluster.kill(3 - leader);
@@ -57,7 +57,7 @@ fn its_vote_comes_at_once_where_another_one_is_gone() {
 }
 
 #[test]
-fn nothing_is_executed_in_order_before_it_is_written_here() {
+fn in_order_execution_waits_for_local_write() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     cluster.run(150);

@@ -1,4 +1,4 @@
-//! What a test makes nodes log, warnings and errors: people learn some things from nowhere else.
+//! Captures the warnings and errors that nodes log. For some conditions the log is the operator's only signal.
 
 use parking_lot::Mutex;
 use std::fmt::{self, Write};
@@ -13,9 +13,10 @@ use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 pub(in crate::node) struct Logged(Arc<Mutex<Vec<String>>>);
 
 impl Logged {
-    /// From now on, until the guard goes.
+    /// Captures this thread's log lines until the guard is dropped.
     pub(in crate::node) fn start() -> (Logged, DefaultGuard) {
-        // Where there is a single subscriber, the first thread that comes to a line decides for all whether it is logged: also one without any.
+        // With a single subscriber, the first thread to reach a call site decides for all threads whether it is
+        // enabled, even if that thread has no subscriber. A second subscriber prevents this.
         static SECOND: OnceLock<Dispatch> = OnceLock::new();
         SECOND.get_or_init(|| Dispatch::new(Logged::default()));
         let logged = Logged::default();
@@ -27,7 +28,7 @@ impl Logged {
         self.0.lock().clone()
     }
 
-    /// How many lines have all these words.
+    /// Returns the number of lines that contain all these words.
     pub(in crate::node) fn count(&self, words: &[&str]) -> usize {
         self.0.lock().iter().filter(|line| words.iter().all(|word| line.contains(word))).count()
     }

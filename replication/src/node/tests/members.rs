@@ -1,4 +1,4 @@
-//! Members come and go (rule 15).
+//! Membership changes (rule 15).
 
 use super::cluster::{Cluster, id};
 use crate::header::BatchId;
@@ -20,14 +20,14 @@ pub(super) fn remove(number: u8) -> MembershipChange {
 /// A cluster that has a leader, and some keys.
 pub(super) fn cluster(members: u8) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::new(members);
-    cluster.until("somebody leads", |cluster| cluster.leader().is_some());
+    cluster.until("a leader is elected", |cluster| cluster.leader().is_some());
     let keys: Vec<String> = (0..20).map(|number| format!("first-{number}")).collect();
     keys.iter().for_each(|key| cluster.put(1, key));
     (cluster, keys)
 }
 
 #[test]
-fn replicas_come_in_and_go_while_others_write() {
+fn membership_changes_under_writes() {
     let (mut cluster, mut keys) = cluster(3);
     for number in [4, 5] {
         let asked = number - 2;
@@ -44,7 +44,7 @@ fn replicas_come_in_and_go_while_others_write() {
     }
     cluster.check_equal(&[1, 2, 3, 4, 5]);
     assert_eq!(cluster.node(2).configuration().id(), 3);
-    // The leader goes, by its own hand.
+    // The leader removes itself.
     let leader = cluster.leader().unwrap();
     assert_eq!(cluster.change(leader, remove(leader)), Ok(()));
     let own = cluster.node(leader).status();
@@ -62,52 +62,49 @@ fn replicas_come_in_and_go_while_others_write() {
 }
 
 #[test]
-fn what_a_change_needs_is_said() {
+fn invalid_changes_are_refused_with_reason() {
     let (mut cluster, _) = cluster(3);
     let refused = |cluster: &mut Cluster, change| cluster.change(2, change).unwrap_err();
-    assert!(refused(&mut cluster, add(3)).contains("a member already"));
-    assert!(refused(&mut cluster, remove(9)).contains("no member"));
+    assert!(refused(&mut cluster, add(3)).contains("already a member"));
+    assert!(refused(&mut cluster, remove(9)).contains("not a member"));
     let leader = cluster.leader().unwrap();
     let away = (1..=3).find(|number| ![leader, 2].contains(number)).unwrap_or(3);
     cluster.cut_off(away);
     cluster.run(5);
     let error = cluster.change(2, add(4)).unwrap_err();
-    assert!(
-        error.contains("2 of the replicas that would be left to agree can be reached, and 3 are needed"),
-        "{error}"
-    );
+    assert!(error.contains("2 of the remaining replicas can be reached, and a quorum needs 3"), "{error}");
     assert_eq!(cluster.change(2, remove(away)), Ok(()), "the one that is away can go");
     assert!(cluster.change(2, remove(2)).unwrap_err().contains("at least two"));
     let first = cluster.begin_change(2, add(5));
     let second = cluster.begin_change(2, add(6));
-    assert!(second.lock().take().unwrap().unwrap_err().contains("under way"));
+    assert!(second.lock().take().unwrap().unwrap_err().contains("in progress"));
     cluster.until("the first is answered", |_| first.lock().is_some());
     assert_eq!(first.lock().take(), Some(Ok(())));
 }
 
 #[test]
-fn who_was_cut_off_meanwhile_gets_the_state_from_others() {
+fn replica_that_missed_change_catches_up() {
     let (mut cluster, mut keys) = cluster(5);
     cluster.cut_off(5);
-    cluster.until("somebody else leads", |cluster| cluster.leader().is_some());
+    cluster.until("a new leader is elected", |cluster| cluster.leader().is_some());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     keys.push("meanwhile".into());
     cluster.put(1, "meanwhile");
     cluster.heal();
-    cluster.until("it has gone over", |cluster| cluster.node(5).configuration().id() == 2);
+    cluster.until("it has switched configuration", |cluster| cluster.node(5).configuration().id() == 2);
     cluster.check_equal(&[1, 2, 3, 5]);
     cluster.is_there(5, &keys);
 }
 
 #[test]
-fn one_of_two_that_missed_the_end_is_not_left_behind() {
-    // Nothing can be decided before it has gone over, too: the checkpoint at the stop sign is all there is.
+fn remaining_replica_recovers_missed_stop_sign() {
+    // Nothing can be decided until this replica switches too, so only the checkpoint at the stop sign can help it.
     let (mut cluster, keys) = cluster(3);
     let leader = cluster.leader().unwrap();
     let others: Vec<u8> = (1..=3).filter(|number| *number != leader).collect();
     let change = cluster.begin_change(leader, remove(others[0]));
-    cluster.until("the leader has gone over", |cluster| cluster.node(leader).configuration().id() == 2);
-    // Whatever the other one has heard of it, it forgets what was not durable.
+    cluster.until("the leader has switched", |cluster| cluster.node(leader).configuration().id() == 2);
+    // The other remaining replica loses whatever it knew of the change that was not durable.
     cluster.power_cut(others[1]);
     cluster.cut_off(others[0]);
     cluster.start(others[1]);
@@ -117,10 +114,10 @@ fn one_of_two_that_missed_the_end_is_not_left_behind() {
 }
 
 #[test]
-fn who_was_removed_while_it_was_away_hears_of_it() {
+fn partitioned_replica_learns_of_its_removal() {
     let (mut cluster, _) = cluster(4);
     cluster.cut_off(4);
-    cluster.until("somebody else leads", |cluster| cluster.leader().is_some());
+    cluster.until("a new leader is elected", |cluster| cluster.leader().is_some());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     cluster.heal();
     cluster.until("it knows", |cluster| cluster.node(4).is_removed());
@@ -130,9 +127,9 @@ fn who_was_removed_while_it_was_away_hears_of_it() {
     cluster.until("it knows again", |cluster| cluster.node(4).is_removed());
 }
 
-/// One of those that stay is away for longer than those who are no members to each other talk.
+/// One remaining member is away for longer than sessions with removed members normally last.
 #[test]
-fn who_goes_by_its_own_hand_waits_for_those_who_stay() {
+fn self_removal_waits_for_remaining_members() {
     let (mut cluster, _) = cluster(3);
     cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
     let leader = cluster.leader().unwrap();
@@ -143,17 +140,17 @@ fn who_goes_by_its_own_hand_waits_for_those_who_stay() {
     cluster.run(300);
     assert_eq!(*answer.lock(), None, "without it, the other one has no majority");
     cluster.heal();
-    cluster.until("it is told", |_| answer.lock().is_some());
+    cluster.until("it is answered", |_| answer.lock().is_some());
     assert_eq!(*answer.lock(), Some(Ok(())));
     cluster.kill(leader);
     cluster.check_equal(&[next, late]);
 }
 
 #[test]
-fn who_comes_again_comes_with_another_disk() {
+fn readded_replica_needs_new_disk() {
     let (mut cluster, mut keys) = cluster(4);
     cluster.kill(4);
-    cluster.until("somebody leads", |cluster| cluster.leader().is_some());
+    cluster.until("a leader is elected", |cluster| cluster.leader().is_some());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     assert_eq!(cluster.change(2, add(4)), Ok(()));
     cluster.start(4);
@@ -165,7 +162,7 @@ fn who_comes_again_comes_with_another_disk() {
     cluster.until("it serves", |cluster| cluster.serves(4));
     cluster.is_there(4, &keys);
     cluster.check_equal(&[1, 2, 3, 4]);
-    // One that heard that it was removed does not come back either.
+    // A replica that has learned of its removal does not rejoin either.
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     cluster.until("it knows", |cluster| cluster.node(4).is_removed());
     assert_eq!(cluster.change(1, add(4)), Ok(()));
@@ -176,7 +173,7 @@ fn who_comes_again_comes_with_another_disk() {
 }
 
 #[test]
-fn power_cuts_of_all_lose_nothing_on_either_side_of_a_stop_sign() {
+fn power_loss_around_stop_sign_loses_nothing() {
     for ticks in 0..12 {
         let (mut cluster, mut keys) = cluster(3);
         let before = cluster.begin_change(2, add(4));
@@ -184,7 +181,7 @@ fn power_cuts_of_all_lose_nothing_on_either_side_of_a_stop_sign() {
         let is_told = before.lock().take();
         (1..=3).for_each(|number| cluster.power_cut(number));
         (1..=3).for_each(|number| cluster.start(number));
-        cluster.until("somebody leads", |cluster| cluster.leader().is_some());
+        cluster.until("a leader is elected", |cluster| cluster.leader().is_some());
         keys.push("after".into());
         cluster.put(1, "after");
         cluster.run(50);
@@ -196,9 +193,9 @@ fn power_cuts_of_all_lose_nothing_on_either_side_of_a_stop_sign() {
     }
 }
 
-/// No frame that it reads has an entry, so that the checkpoint alone says where the stop sign is.
+/// None of the frames read at startup has an entry, so only the checkpoint determines the stop sign's instance.
 #[test]
-fn a_start_finds_a_stop_sign_that_is_right_behind_its_checkpoint() {
+fn startup_finds_stop_sign_directly_after_checkpoint() {
     let (mut cluster, keys) = cluster(4);
     // The last frames before the cuts are promises.
     cluster.node(2).protocol.campaign();
@@ -214,9 +211,9 @@ fn a_start_finds_a_stop_sign_that_is_right_behind_its_checkpoint() {
     cluster.is_there(1, &[keys, vec!["after".into()]].concat());
 }
 
-/// Its log has batches from before the change, which its checkpoint does not know.
+/// The leader's WAL has batches from before the change that its checkpoint does not cover.
 #[test]
-fn who_leads_after_a_start_takes_what_comes_next_also_across_a_change() {
+fn restarted_leader_accepts_next_batch_across_change() {
     let (mut cluster, _) = cluster(3);
     cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
     let leader = cluster.leader().unwrap();
@@ -229,14 +226,15 @@ fn who_leads_after_a_start_takes_what_comes_next_also_across_a_change() {
     cluster.kill(leader);
     cluster.run(300);
     cluster.start(leader);
-    cluster.until("somebody leads", |cluster| cluster.leader().is_some());
+    cluster.until("a leader is elected", |cluster| cluster.leader().is_some());
     cluster.put(other, "after");
     cluster.put(leader, "after-that");
 }
 
-/// Clients write at all replicas; replicas crash, lose power, are cut off, come and go. Then all is well.
+/// Clients write at all replicas while replicas crash, lose power, are partitioned, added and removed. Then all faults
+/// heal.
 #[test]
-fn nothing_acknowledged_is_lost_whatever_comes_and_goes() {
+fn nothing_acknowledged_is_lost_under_membership_churn() {
     let seeds = std::env::var("SKINK_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(12);
     let first = std::env::var("SKINK_SIM_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     for seed in first..first + seeds {
@@ -268,7 +266,7 @@ fn come_and_go(seed: u64) {
             }
             54..58 if is_member(&mut cluster, number) && number > 3 => {
                 let leader = cluster.leader().unwrap();
-                // Who lost a disk may come back; who has one keeps it.
+                // A replica without a usable disk rejoins empty; a running member keeps its disk.
                 if !cluster.runs(number) || cluster.node(number).is_removed() {
                     cluster.start_empty(number, leader);
                 }
@@ -283,12 +281,12 @@ fn come_and_go(seed: u64) {
         cluster.run(ticks);
     }
     cluster.heal();
-    cluster.until("somebody leads", |cluster| cluster.leader().is_some());
+    cluster.until("a leader is elected", |cluster| cluster.leader().is_some());
     cluster.run(300);
     let leader = cluster.leader().unwrap();
     let members: Vec<u8> = cluster.node(leader).configuration().members().iter().map(|member| member.get()).collect();
     for number in &members {
-        // One that was removed and added again, or never began, comes with an empty disk.
+        // A replica that was removed and added again, or never started, gets an empty disk.
         if !cluster.runs(*number) || cluster.node(*number).is_removed() || cluster.refused.contains(&id(*number)) {
             cluster.start_empty(*number, leader);
         }
@@ -301,9 +299,9 @@ fn come_and_go(seed: u64) {
     members.iter().for_each(|number| cluster.is_there(*number, &keys));
 }
 
-/// One that does not know yet that it was removed may have let it in.
+/// It may have been admitted by a peer that does not know of its removal yet.
 #[test]
-fn a_replica_with_a_new_disk_waits_to_be_added_again() {
+fn empty_replica_waits_to_be_readded() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "k");
     cluster.start_empty(3, 1);
@@ -316,7 +314,7 @@ fn a_replica_with_a_new_disk_waits_to_be_added_again() {
 }
 
 #[test]
-fn a_removal_waits_a_moment_for_those_who_stay_to_have_the_state_and_no_longer() {
+fn removal_waits_briefly_for_remaining_members() {
     for comes_to_serve in [true, false] {
         let (mut cluster, _) = cluster(3);
         cluster.run(100);
@@ -340,10 +338,10 @@ fn a_removal_waits_a_moment_for_those_who_stay_to_have_the_state_and_no_longer()
     }
 }
 
-/// A donor may answer in a new session what the replica had asked for with its old disk. The promise in that checkpoint would pass for
-/// one that a leader has given after a barrier.
+/// In a new session, a donor may answer a request that the replica made with its old disk. The promise in that
+/// checkpoint could be mistaken for one that a leader gave after a barrier.
 #[test]
-fn a_checkpoint_gives_no_vote_to_who_has_lost_its_disk() {
+fn checkpoint_gives_no_vote_after_disk_loss() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);
@@ -359,9 +357,9 @@ fn a_checkpoint_gives_no_vote_to_who_has_lost_its_disk() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// As after a crash between getting the state and counting the start.
+/// Simulates a crash between receiving the state and persisting the incarnation.
 #[test]
-fn a_new_disk_without_a_count_gives_no_ids_that_the_old_one_may_have_given() {
+fn new_disk_never_reuses_old_batch_ids() {
     let mut cluster = Cluster::new(3);
     cluster.put(3, "before");
     cluster.start_empty(3, 1);
@@ -375,7 +373,7 @@ fn a_new_disk_without_a_count_gives_no_ids_that_the_old_one_may_have_given() {
 }
 
 #[test]
-fn an_empty_disk_is_handed_the_state_also_when_members_have_changed() {
+fn empty_replica_gets_handoff_after_membership_change() {
     for stops_in_the_middle in [false, true] {
         let (mut cluster, keys) = cluster(3);
         assert_eq!(cluster.change(1, add(4)), Ok(()));
@@ -399,9 +397,9 @@ fn an_empty_disk_is_handed_the_state_also_when_members_have_changed() {
     }
 }
 
-/// The last that it wrote has no promise, and no checkpoint says that it ever had one.
+/// The replica's last WAL write has no promise, and no checkpoint shows that it ever had one.
 #[test]
-fn who_was_added_keeps_its_vote_where_it_is_killed_right_behind_the_next_change() {
+fn added_replica_keeps_vote_after_crash_at_change() {
     let mut cluster = Cluster::of(3, RecoveryMode::Classic);
     cluster.put(1, "k");
     assert_eq!(cluster.change(1, add(4)), Ok(()));
@@ -424,7 +422,7 @@ fn who_was_added_keeps_its_vote_where_it_is_killed_right_behind_the_next_change(
     cluster.kill(4);
     cluster.run(20);
     cluster.speed_up();
-    // Of five, one was never there and one is gone.
+    // Of the five members, one never started and one is killed here.
     cluster.heal();
     cluster.kill(leader);
     cluster.until("three serve", |cluster| (1..=4).all(|number| number == leader || cluster.serves(number)));

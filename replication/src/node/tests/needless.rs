@@ -1,4 +1,4 @@
-//! What is fetched, kept or asked for on the way back, and is of no use.
+//! Recovery must not fetch, keep or request data that it does not need.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, write};
@@ -24,9 +24,9 @@ fn one_of_four_missed_much() -> Cluster {
     cluster
 }
 
-/// The checkpoint was let in for the room that there was, and nothing is compacted during a hand-off.
+/// The checkpoint was admitted based on the free space at the time, and nothing is compacted during a hand-off.
 #[test]
-fn a_hand_off_whose_headers_are_gone_leaves_the_room_to_the_checkpoint() {
+fn obsolete_handoff_leaves_disk_space_to_checkpoint() {
     let mut cluster = missed(&[]);
     cluster.kill(3);
     for _ in 0..2 {
@@ -54,7 +54,7 @@ fn a_hand_off_whose_headers_are_gone_leaves_the_room_to_the_checkpoint() {
 }
 
 #[test]
-fn a_checkpoint_is_given_up_when_its_state_was_reached_in_another_way() {
+fn redundant_checkpoint_transfer_is_abandoned() {
     let mut cluster = one_of_four_missed_much();
     let allow = |cluster: &mut Cluster, bytes: usize| {
         for number in [1, 2, 4] {
@@ -65,25 +65,25 @@ fn a_checkpoint_is_given_up_when_its_state_was_reached_in_another_way() {
     allow(&mut cluster, 1);
     cluster.loses = Some(lose_parts);
     cluster.heal();
-    cluster.until("it has begun", |cluster| cluster.node(3).handoffs.is_open());
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoffs.is_open());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     let at_least = cluster.node(1).configuration().start();
     cluster.until("there is a checkpoint", |cluster| cluster.node(1).engine.last_checkpoint() >= at_least);
-    // As it does where it was without a donor for a moment.
+    // Request a checkpoint, as the replica does when it briefly has no donor.
     cluster.node(3).send(id(1), Channel::Control, &PeerMessage::Ask(Request::Checkpoint { at_least }));
     cluster.until("a checkpoint comes", |cluster| cluster.node(3).transfers.is_receiving());
     allow(&mut cluster, 1 << 20);
-    cluster.until("it has gone over", |cluster| cluster.node(3).configuration().id() == 2);
+    cluster.until("it has switched configuration", |cluster| cluster.node(3).configuration().id() == 2);
     cluster.run(5);
     assert!(report(&mut cluster, 3).is_done && !cluster.node(3).transfers.is_receiving());
 }
 
 #[test]
-fn who_has_no_room_for_what_is_handed_over_makes_no_donor_keep_a_new_cut() {
+fn full_recipient_pins_no_new_donor_cut() {
     let mut cluster = begun();
     cluster.leave_free(3, 0);
     cluster.node(3).execution.note_room(Some("no room"));
-    // As one does whose own disk is full.
+    // Release the cuts, as a donor with a full disk does.
     (1..=2).for_each(|number| cluster.node(number).handoffs.donor.let_go(id(3)));
     for _ in 0..200 {
         cluster.run(1);
@@ -96,9 +96,9 @@ fn who_has_no_room_for_what_is_handed_over_makes_no_donor_keep_a_new_cut() {
 }
 
 #[test]
-fn no_payload_is_asked_for_that_a_checkpoint_at_the_stop_sign_has() {
+fn payloads_covered_by_checkpoint_are_not_fetched() {
     let mut cluster = one_of_four_missed_much();
-    // With too few others that have all, it keeps the headers, without their payloads.
+    // With too few up-to-date peers, the replica keeps the headers but not their payloads.
     [2, 4].into_iter().for_each(|number| cluster.cut_off(number));
     cluster.slow_down();
     cluster.start(3);
@@ -109,13 +109,13 @@ fn no_payload_is_asked_for_that_a_checkpoint_at_the_stop_sign_has() {
     cluster.slow_down();
     cluster.node(3).options.handoff.cut_after = u64::MAX / 2;
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
-    cluster.until("it has gone over", |cluster| cluster.node(3).configuration().id() == 2);
+    cluster.until("it has switched configuration", |cluster| cluster.node(3).configuration().id() == 2);
     cluster.run(5);
     cluster.kill(3);
     cluster.speed_up();
     cluster.start(3);
-    assert!(cluster.node(3).protocol.missing_payloads() > 100, "else nothing is shown");
-    // As where the others have let go of those.
+    assert!(cluster.node(3).protocol.missing_payloads() > 100, "test precondition");
+    // Simulate peers that have already discarded those payloads.
     cluster.loses = Some(|message| matches!(message, PeerMessage::Payload { .. }));
     cluster.run(30);
     cluster.node(1).begin_donation(id(3)).unwrap();

@@ -1,4 +1,4 @@
-//! Changes of the members while a replica has yet to get the state, or has just stopped saying anything.
+//! Membership changes while a replica is still receiving the state, or has just gone silent.
 
 use super::cluster::{Cluster, id};
 use super::members::{add, cluster, remove};
@@ -6,9 +6,9 @@ use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
 use crate::status::Condition;
 
-/// Its sessions are still there, and the last that it said is that it serves.
+/// The hung replica's sessions are still open, and its last status says that it is serving.
 #[test]
-fn nobody_is_added_beside_one_that_hangs() {
+fn addition_is_refused_while_member_hangs() {
     let (mut cluster, _) = cluster(3);
     cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
     cluster.run(30);
@@ -23,9 +23,9 @@ fn nobody_is_added_beside_one_that_hangs() {
     assert_eq!(cluster.change(leader, add(4)), Ok(()));
 }
 
-/// Three of four are needed to elect somebody.
+/// An election needs three of the four members.
 #[test]
-fn who_has_its_vote_and_not_the_state_helps_to_elect_a_leader() {
+fn new_member_votes_before_it_has_state() {
     let mut cluster = Cluster::of(3, RecoveryMode::Classic);
     cluster.put(1, "before");
     assert_eq!(cluster.change(1, add(4)), Ok(()));
@@ -42,7 +42,7 @@ fn who_has_its_vote_and_not_the_state_helps_to_elect_a_leader() {
     cluster.check_equal(&[1, 2, 3, 4]);
 }
 
-/// Lets the first three give so many bytes in a tick.
+/// Limits the first three replicas to donating `bytes` per tick.
 fn give(cluster: &mut Cluster, bytes: usize) {
     for number in 1..=3 {
         let options = &mut cluster.node(number).options.handoff;
@@ -51,7 +51,7 @@ fn give(cluster: &mut Cluster, bytes: usize) {
 }
 
 #[test]
-fn who_is_handed_the_state_asks_for_no_checkpoint_because_the_members_change() {
+fn membership_change_during_handoff_needs_no_checkpoint() {
     let (mut cluster, mut keys) = cluster(3);
     keys.extend((0..300).map(|number| format!("more/{number}")));
     super::handoff::write(&mut cluster, &keys);
@@ -60,7 +60,7 @@ fn who_is_handed_the_state_asks_for_no_checkpoint_because_the_members_change() {
     cluster.start_empty(4, 1);
     cluster.until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_ready());
     let error = cluster.change(4, add(5)).unwrap_err();
-    assert!(error.contains("use another one"), "it would not hear of it in time: {error}");
+    assert!(error.contains("use another replica"), "it would not hear of it in time: {error}");
     assert_eq!(cluster.change(1, add(5)), Ok(()));
     cluster.run(200);
     assert_eq!(cluster.node(4).transfer(), None);
@@ -71,9 +71,9 @@ fn who_is_handed_the_state_asks_for_no_checkpoint_because_the_members_change() {
     cluster.is_there(4, &keys);
 }
 
-/// `skink replica add` waits until it is told that the new one serves.
+/// `skink replica add` waits until the new replica is reported as serving.
 #[test]
-fn what_a_replica_said_before_its_removal_does_not_count_when_it_is_added_again() {
+fn status_before_removal_is_discarded() {
     let (mut cluster, _) = cluster(4);
     cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
     cluster.run(30);

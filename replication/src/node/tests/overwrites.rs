@@ -1,4 +1,5 @@
-//! Overwrites need no order among each other: new ones pass old ones, a read needs the last one alone, and what was missed is executed from its end.
+//! Blind overwrites need no mutual order: new ones overtake old ones, a read needs only the last one, and missed
+//! commands can be replayed newest first.
 
 use super::cluster::Cluster;
 use crate::batch::LocalCommand;
@@ -23,12 +24,12 @@ fn increment(key: &str) -> Command {
     Command::Increment { key: key.to_owned().into(), by: 1 }
 }
 
-/// Each of a few keys gets the number of the command, again and again.
+/// Generates writes that cycle over a few keys, each storing its command number.
 fn overwrites(numbers: std::ops::Range<usize>) -> impl Iterator<Item = Command> {
     numbers.map(|number| set(&format!("key/{}", number % KEYS), number))
 }
 
-/// Replica 3 is off, and has missed a batch of each of these commands. Its replay gets a payload in a tick.
+/// Stops replica 3 and executes each command in its own batch. The replica's replay will get one payload per tick.
 fn missed(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cluster {
     let mut cluster = Cluster::of(3, mode);
     cluster.check_equal(&[1, 2, 3]);
@@ -60,7 +61,7 @@ fn value(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     cluster.node(3).engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).unwrap()
 }
 
-/// What a client of replica 3 reads.
+/// Reads a key as a client of replica 3.
 fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     let (touches, engine, key) = (vec![cluster.touches(key)], Arc::clone(&cluster.node(3).engine), key.to_owned());
     let seen = Arc::new(Mutex::new(None));
@@ -75,7 +76,7 @@ fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     seen.lock().take().unwrap()
 }
 
-/// What a client of replica 3 hears.
+/// Executes a batch as a client of replica 3 and returns the replies.
 fn replies(cluster: &mut Cluster, commands: Vec<LocalCommand>) -> Vec<Reply> {
     let answer = cluster.submit(3, commands);
     cluster.until("it is answered", |_| answer.lock().is_some());
@@ -87,7 +88,7 @@ fn reply(cluster: &mut Cluster, command: Command) -> Reply {
 }
 
 #[test]
-fn a_new_overwrite_needs_no_old_one_and_a_read_the_last_one_alone() {
+fn overwrites_skip_old_writes_and_reads_need_last() {
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
     reply(&mut cluster, set("key/1", "new"));
     assert_eq!(read(&mut cluster, "key/1").unwrap(), "new");
@@ -99,7 +100,7 @@ fn a_new_overwrite_needs_no_old_one_and_a_read_the_last_one_alone() {
 }
 
 #[test]
-fn what_does_more_than_overwrite_waits_for_all_before_it_and_is_waited_for() {
+fn non_blind_commands_are_ordered_with_overwrites() {
     let witness = Command::PutMany {
         entries: vec![("key/1".into(), "0".into()), ("witness".into(), "1".into())],
         only_if_none_exists: true,
@@ -107,12 +108,12 @@ fn what_does_more_than_overwrite_waits_for_all_before_it_and_is_waited_for() {
     let gone = Command::Delete { key: "key/1".into(), condition: None };
     let mut cluster =
         back(RecoveryMode::Speedy, overwrites(0..OLD - 50).chain([gone, witness]).chain(overwrites(OLD - 50..OLD)));
-    // Executed before the old ones, it would keep the witness from being written.
+    // If this ran before the old commands, it would prevent the witness from being written.
     reply(&mut cluster, set("key/1", "new"));
     assert_eq!(read(&mut cluster, "witness").unwrap(), "1");
     assert_eq!(read(&mut cluster, "key/2").unwrap(), "592");
     assert_eq!(reply(&mut cluster, increment("key/2")), Reply::Integer(593));
-    // Nothing old comes back.
+    // An old overwrite must not resurrect a deleted key.
     assert_eq!(read(&mut cluster, "key/3").unwrap(), "593");
     reply(&mut cluster, Command::Delete { key: "key/3".into(), condition: None });
     let (digest, all) = (KeyHash::of(b"key/3", 8).digest(), cluster.node(3).execution.delivered());
@@ -123,7 +124,7 @@ fn what_does_more_than_overwrite_waits_for_all_before_it_and_is_waited_for() {
 }
 
 #[test]
-fn a_delete_that_is_needed_for_another_key_comes_behind_all_overwrites() {
+fn multi_key_delete_follows_all_earlier_overwrites() {
     let both = Command::DeleteMany { keys: vec!["key/3".into(), "other".into()] };
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD).chain([both]));
     assert_eq!(read(&mut cluster, "other"), None);
@@ -132,7 +133,7 @@ fn a_delete_that_is_needed_for_another_key_comes_behind_all_overwrites() {
 }
 
 #[test]
-fn a_read_in_a_batch_of_overwrites_waits_for_what_is_before_it() {
+fn read_in_overwrite_batch_sees_earlier_writes() {
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
     let local = LocalCommand { command: Command::Read { key: "key/4".into() }, is_ordered: false };
     let replies = replies(&mut cluster, vec![LocalCommand { command: set("key/5", 1), is_ordered: true }, local]);
@@ -140,7 +141,7 @@ fn a_read_in_a_batch_of_overwrites_waits_for_what_is_before_it() {
 }
 
 #[test]
-fn a_read_looks_further_where_the_last_overwrite_was_of_another_key_or_failed() {
+fn read_skips_colliding_or_failed_overwrite() {
     let mut seen = HashMap::new();
     let twins = (0_u32..).map(|number| number.to_string());
     let [one, other] = twins
@@ -156,7 +157,7 @@ fn a_read_looks_further_where_the_last_overwrite_was_of_another_key_or_failed() 
 }
 
 #[test]
-fn what_was_missed_is_executed_from_its_end_and_nobody_can_tell() {
+fn newest_first_replay_is_not_observable() {
     for mode in [RecoveryMode::Classic, RecoveryMode::Speedy, RecoveryMode::OnDemand] {
         let commands = overwrites(0..OLD / 2).chain([increment("key/1")]).chain(overwrites(OLD / 2..OLD));
         let mut cluster = back(mode, commands);
@@ -173,7 +174,7 @@ fn what_was_missed_is_executed_from_its_end_and_nobody_can_tell() {
 }
 
 #[test]
-fn nothing_is_executed_from_the_end_behind_a_flush_or_on_a_disk_that_is_nearly_full() {
+fn flush_or_low_disk_disables_newest_first_replay() {
     let mut cluster =
         back(RecoveryMode::OnDemand, overwrites(0..OLD / 2).chain([Command::Flush]).chain(overwrites(0..5)));
     cluster.run(100);
@@ -204,7 +205,7 @@ fn nothing_is_executed_from_the_end_behind_a_flush_or_on_a_disk_that_is_nearly_f
 }
 
 #[test]
-fn a_crash_in_the_middle_or_logs_that_go_meanwhile_lose_nothing() {
+fn newest_first_replay_survives_crash_and_truncation() {
     for crashes in [true, false] {
         let mut cluster = back(RecoveryMode::OnDemand, overwrites(0..OLD));
         cluster.until("some are executed", |cluster| cluster.node(3).executed_backwards() > 100);

@@ -1,4 +1,4 @@
-//! Donors whose parts of segments are read by another thread, which goes on only when the test lets it.
+//! Donors that read hand-off chunks on a separate thread, which the test controls.
 
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use skink_engine::position::Instance;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Gives a donor a thread that stands still behind each part, until that is received here twice.
+/// Gives a donor a reader thread that blocks after each chunk until the test receives twice from the returned channel.
 fn with_thread(cluster: &mut Cluster, number: u8) -> Receiver<()> {
     let (wakes, woken) = sync_channel(0);
     let wakes = Mutex::new(wakes);
@@ -18,7 +18,7 @@ fn with_thread(cluster: &mut Cluster, number: u8) -> Receiver<()> {
     woken
 }
 
-/// Waits for the threads, which go on for good by now, between two ticks.
+/// Completes the hand-off, waiting between ticks for the reader threads, which are no longer blocked.
 fn finish(cluster: &mut Cluster) {
     cluster.until("it is handed over", |cluster| {
         for number in [1, 2] {
@@ -34,13 +34,13 @@ fn finish(cluster: &mut Cluster) {
 }
 
 #[test]
-fn clients_and_keys_are_served_while_a_part_is_being_read() {
+fn donor_serves_while_chunk_is_being_read() {
     let mut cluster = missed(&busy(1000));
     let threads = [1, 2].map(|number| with_thread(&mut cluster, number));
     cluster.run(40);
     let donor = report(&mut cluster, 3).donor.get();
-    assert!(cluster.node(donor).parts_under_way() > 0 && !cluster.node(donor).gives(), "nobody spins meanwhile");
-    // Whatever is asked for, and however much.
+    assert!(cluster.node(donor).parts_under_way() > 0 && !cluster.node(donor).gives(), "the donor must not spin");
+    // The number of chunks in flight stays bounded however many are requested.
     let instance = report(&mut cluster, 3).instance;
     for from in 1..9 {
         let pull = PeerMessage::Handoff(Handoff::PullRange { instance, base: Instance::MAX, segment: 0, from });
@@ -57,9 +57,9 @@ fn clients_and_keys_are_served_while_a_part_is_being_read() {
     finish(&mut cluster);
 }
 
-/// The next donor would begin with the first segment again, and may have such a disk, too.
+/// The next donor would restart from the first segment, and its disk may be just as slow.
 #[test]
-fn a_donor_whose_disk_takes_seconds_for_a_part_is_waited_for_and_one_whose_disk_hangs_is_not() {
+fn slow_donor_is_kept_and_hung_donor_dropped() {
     let mut cluster = missed(&busy(1000));
     let threads = [1, 2].map(|number| with_thread(&mut cluster, number));
     cluster.run(40);
@@ -78,12 +78,12 @@ fn a_donor_whose_disk_takes_seconds_for_a_part_is_waited_for_and_one_whose_disk_
 }
 
 #[test]
-fn a_part_that_is_read_for_a_replica_that_went_meanwhile_is_nobodys() {
+fn chunk_for_departed_replica_is_discarded() {
     let mut cluster = missed(&busy(1000));
     let threads = [1, 2].map(|number| with_thread(&mut cluster, number));
     cluster.run(40);
     let donor = report(&mut cluster, 3).donor.get();
-    // The first part is read by now, and the thread does not get to the next one.
+    // The first chunk has been read, and the thread is blocked before the next one.
     threads[usize::from(donor) - 1].recv().unwrap();
     cluster.run(5);
     cluster.kill(3);
@@ -94,14 +94,14 @@ fn a_part_that_is_read_for_a_replica_that_went_meanwhile_is_nobodys() {
     let node = cluster.node(donor);
     let begun = node.parts_under_way();
     assert!(begun > 0);
-    // Nothing more is begun, and what was is read.
+    // Exhaust the throttle so that no new chunk starts, and let the started ones finish.
     node.courtesy.give(usize::MAX / 2);
     drop(threads);
     while node.parts_under_way() > 0 {
         std::thread::yield_now();
         node.give().unwrap();
     }
-    // One may be of the new cut.
+    // One chunk may belong to the new cut.
     assert!(node.outputs.len() < begun, "{} of {begun} are sent", node.outputs.len());
     finish(&mut cluster);
 }

@@ -1,15 +1,15 @@
-//! Which Decides wait for another message, and that no client waits with them.
+//! Decide messages are piggybacked on later messages, but never at the cost of a waiting client.
 
 use super::cluster::{Cluster, id};
 use super::cycle::{at_rest, vote};
 use crate::paxos::MembershipChange;
 
-/// All that happens without a tick.
+/// Runs cycles without advancing time.
 fn settle(cluster: &mut Cluster, leader: u8) {
     (0..10).for_each(|_| vote(cluster, leader));
 }
 
-/// A cluster whose leader has answered a write, that leader, and a follower that does not know of the decision.
+/// Returns a cluster whose leader has answered a write, that leader, and a follower that does not know of the decision.
 fn untold() -> (Cluster, u8, u8) {
     let (mut cluster, leader) = at_rest();
     let follower = leader % 3 + 1;
@@ -21,7 +21,7 @@ fn untold() -> (Cluster, u8, u8) {
 }
 
 #[test]
-fn a_decision_comes_with_the_next_batch_or_tick_or_at_a_stop() {
+fn decision_is_sent_with_batch_tick_or_shutdown() {
     let reasons: [fn(&mut Cluster, u8); 3] = [
         |cluster, leader| drop(cluster.write(leader, "next")),
         |cluster, leader| cluster.node(leader).tick().unwrap(),
@@ -37,7 +37,7 @@ fn a_decision_comes_with_the_next_batch_or_tick_or_at_a_stop() {
 }
 
 #[test]
-fn a_write_at_a_follower_waits_for_no_tick() {
+fn follower_write_needs_no_tick() {
     let (mut cluster, leader, follower) = untold();
     let answers = [follower, leader, follower, leader].map(|number| {
         let answer = cluster.write(number, "key");
@@ -52,7 +52,7 @@ fn a_write_at_a_follower_waits_for_no_tick() {
 }
 
 #[test]
-fn a_read_at_a_follower_waits_for_no_tick() {
+fn follower_read_needs_no_tick() {
     let (mut cluster, leader, follower) = untold();
     let touches = cluster.touches("key");
     let told = cluster.ask(follower, vec![touches]);
@@ -62,7 +62,7 @@ fn a_read_at_a_follower_waits_for_no_tick() {
 }
 
 #[test]
-fn a_marker_and_a_stop_sign_wait_for_no_tick() {
+fn marker_and_stop_sign_need_no_tick() {
     let (mut cluster, leader, follower) = untold();
     cluster.node(leader).checkpoint(Box::new(drop));
     settle(&mut cluster, leader);
@@ -73,14 +73,14 @@ fn a_marker_and_a_stop_sign_wait_for_no_tick() {
 }
 
 #[test]
-fn what_only_the_leader_knew_to_be_decided_outlives_it() {
+fn unannounced_decision_survives_leader_crash() {
     let (mut cluster, leader, follower) = untold();
     cluster.power_cut(leader);
     cluster.is_there(follower, &["key".into()]);
 }
 
 #[test]
-fn who_may_be_asked_for_its_state_is_told_at_once() {
+fn potential_donor_learns_decisions_immediately() {
     let (mut cluster, leader, follower) = untold();
     cluster.cut_off(follower % 3 + 1);
     cluster.write(leader, "missed");

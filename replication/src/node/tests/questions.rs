@@ -1,4 +1,4 @@
-//! How often what is missing is asked for, and how fast it is given (R4).
+//! How often missing data is requested, and how fast donors serve it (R4).
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
@@ -17,7 +17,7 @@ use skink_engine::position::Instance;
 use std::path::Path;
 use std::time::Duration;
 
-/// A leader has a header whose payload does not come: how often it asks for it in 30 ticks of five cycles each.
+/// Counts how often a leader requests a payload that never arrives, over 30 ticks of five cycles each.
 fn questions(is_line_busy: bool) -> usize {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
@@ -27,7 +27,7 @@ fn questions(is_line_busy: bool) -> usize {
     let batch = BatchId { proxy: u32::from(proxy) << 16 | 9, incarnation: 1, sequence: 1 };
     cluster.node(leader).proposed(vec![Header { id: batch, time_ms: 0, content }.into()]);
     for _ in 0..30 {
-        // The order's own time stands still: it would miss the others.
+        // Advance only the node's time; Paxos would otherwise time out on its peers.
         cluster.node(leader).now += 1;
         if is_line_busy {
             cluster.node(leader).line_is_busy();
@@ -45,12 +45,12 @@ pub(super) fn asked(cluster: &mut Cluster, from: u8, to: u8) -> usize {
 }
 
 #[test]
-fn a_late_payload_is_asked_for_now_and_then_and_not_while_the_line_is_busy() {
+fn late_payload_is_refetched_unless_link_is_busy() {
     assert_eq!((questions(false), questions(true)), (9, 0));
 }
 
 #[test]
-fn a_question_that_is_repeated_goes_to_another_one() {
+fn repeated_fetch_goes_to_another_peer() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     let request = Request::Payload { id: BatchId { proxy: 9, incarnation: 1, sequence: 1 }, instance: Instance::ZERO };
@@ -62,7 +62,7 @@ fn a_question_that_is_repeated_goes_to_another_one() {
     assert_eq!([1, 2].map(|to| asked(&mut cluster, 3, to)), [2, 1]);
 }
 
-/// Replica 3 has missed 500 batches, and the others have room for a byte in a tick.
+/// Replica 3 has missed 500 batches, and its peers are throttled to one byte per tick.
 fn stingy(mode: RecoveryMode) -> Cluster {
     let mut cluster = Cluster::of(3, mode);
     cluster.check_equal(&[1, 2, 3]);
@@ -77,7 +77,7 @@ fn allow(cluster: &mut Cluster, bytes: usize) {
 }
 
 #[test]
-fn a_replay_gets_what_a_tick_has_room_for_and_a_client_what_it_waits_for() {
+fn replay_is_throttled_but_client_fetches_are_not() {
     let mut cluster = stingy(RecoveryMode::Speedy);
     cluster.heal();
     cluster.run(30);
@@ -88,7 +88,8 @@ fn a_replay_gets_what_a_tick_has_room_for_and_a_client_what_it_waits_for() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Old batches that a replay gets in 20 ticks, while a client writes at the leader, which gives them, at the other one, or nowhere.
+/// Counts the old batches replayed in 20 ticks while a client writes at the leader (the donor), at the other peer, or
+/// nowhere.
 fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
     let mut cluster = Cluster::of(3, RecoveryMode::Classic);
     cluster.check_equal(&[1, 2, 3]);
@@ -116,7 +117,7 @@ fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
 }
 
 #[test]
-fn a_replay_is_gentle_wherever_clients_write_until_a_checkpoint_is_due() {
+fn replay_yields_to_clients_until_checkpoint_is_due() {
     let without_clients = replayed(None, false);
     for is_at_leader in [true, false] {
         let [gentle, hurried] = [false, true].map(|is_due| replayed(Some(is_at_leader), is_due));
@@ -128,10 +129,10 @@ fn a_replay_is_gentle_wherever_clients_write_until_a_checkpoint_is_due() {
 }
 
 #[test]
-fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
+fn checkpoint_transfer_is_throttled_and_reports_progress() {
     let mut cluster = far_behind();
     cluster.heal();
-    cluster.until("a part is here", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
+    cluster.until("a chunk has arrived", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
     cluster.run(2);
     let (here, all) = cluster.node(3).transfer().unwrap().bytes;
     assert!(here < all);
@@ -141,10 +142,10 @@ fn a_checkpoint_comes_as_ticks_have_room_and_it_is_told_how_far() {
 }
 
 #[test]
-fn a_checkpoint_is_not_given_up_behind_a_long_value_on_a_slow_line_but_in_the_end() {
+fn transfer_on_slow_link_times_out_only_eventually() {
     let mut cluster = far_behind();
     cluster.heal();
-    cluster.until("a part is here", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
+    cluster.until("a chunk has arrived", |cluster| cluster.node(3).transfer().is_some_and(|it| it.bytes.0 > 0));
     let node = cluster.node(3);
     let donor = node.transfer().unwrap().donor;
     let waits = |_: &u64| {
@@ -157,7 +158,7 @@ fn a_checkpoint_is_not_given_up_behind_a_long_value_on_a_slow_line_but_in_the_en
 }
 
 #[test]
-fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
+fn checkpoint_retries_back_off_on_full_disk() {
     let (logged, _guard) = super::logged::Logged::start();
     let mut cluster = far_behind();
     allow(&mut cluster, 1 << 20);
@@ -165,14 +166,14 @@ fn who_has_no_room_for_a_checkpoint_is_sent_it_seldom() {
     cluster.leave_free(3, 1 << 20);
     cluster.turns.clear();
     cluster.run(600);
-    assert_eq!(cluster.turns, [], "nobody takes that for damage, and cuts anew");
-    let sent = logged.count(&["a checkpoint from another replica can't be taken"]);
+    assert_eq!(cluster.turns, [], "no donor mistakes it for corruption and cuts again");
+    let sent = logged.count(&["cannot accept checkpoint from another replica"]);
     assert!((3..30).contains(&sent), "{sent}");
     cluster.leave_free(3, 1 << 30);
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Replica 3 needs a whole checkpoint, which the others give slowly.
+/// Replica 3 needs a whole checkpoint, which its peers serve slowly.
 fn far_behind() -> Cluster {
     let mut cluster = stingy(RecoveryMode::Classic);
     write(&mut cluster, &busy(1500));
@@ -185,7 +186,7 @@ fn donors(cluster: &mut Cluster) -> Vec<u8> {
 }
 
 #[test]
-fn no_more_is_sent_of_a_checkpoint_that_has_no_room_or_comes_from_another_one() {
+fn unwanted_checkpoint_transfer_is_cancelled() {
     let mut cluster = far_behind();
     cluster.heal();
     cluster.leave_free(3, 1 << 20);
@@ -204,7 +205,7 @@ fn no_more_is_sent_of_a_checkpoint_that_has_no_room_or_comes_from_another_one() 
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Cuts off those files of a replica's checkpoint whose names end so. The state's own files keep their length.
+/// Truncates the checkpoint files whose names end in `end`. The live state's files are unaffected.
 fn spoil_checkpoint(cluster: &mut Cluster, number: u8, end: &str) {
     change_checkpoint(cluster, number, end, |bytes| *bytes = b"short".to_vec());
 }
@@ -222,7 +223,7 @@ fn change_checkpoint(cluster: &mut Cluster, number: u8, end: &str, change: fn(&m
 }
 
 #[test]
-fn who_finds_its_checkpoint_damaged_leaves_it_to_another_one_and_stops_when_it_is_not_needed() {
+fn donor_with_corrupt_checkpoint_stops_when_safe() {
     for damaged in [1, 2] {
         let mut cluster = far_behind();
         spoil_checkpoint(&mut cluster, damaged, ".seg");
@@ -236,7 +237,7 @@ fn who_finds_its_checkpoint_damaged_leaves_it_to_another_one_and_stops_when_it_i
 }
 
 #[test]
-fn the_only_donor_takes_a_new_checkpoint_where_its_manifest_is_damaged_or_gone() {
+fn sole_donor_replaces_checkpoint_with_bad_manifest() {
     for is_gone in [false, true] {
         let mut cluster = far_behind();
         spoil_checkpoint(&mut cluster, 1, "MANIFEST");
@@ -247,16 +248,16 @@ fn the_only_donor_takes_a_new_checkpoint_where_its_manifest_is_damaged_or_gone()
         }
         cluster.cut_off(2);
         cluster.start(3);
-        cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+        cluster.until("it is done", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
         cluster.heal();
         cluster.run(1000);
         cluster.check_equal(&[1, 2, 3]);
     }
 }
 
-/// As where compaction has replaced the damaged file since. A flipped bit is seen by who gets it alone.
+/// Simulates compaction having replaced the corrupt file since. Only the recipient detects a flipped bit.
 #[test]
-fn the_only_donor_takes_a_new_checkpoint_where_segment_files_of_its_last_one_are_damaged() {
+fn sole_donor_replaces_checkpoint_with_corrupt_segments() {
     let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(5), |bytes| bytes[4200] ^= 1];
     for change in changes {
         let mut cluster = far_behind();
@@ -265,13 +266,13 @@ fn the_only_donor_takes_a_new_checkpoint_where_segment_files_of_its_last_one_are
         allow(&mut cluster, 1 << 20);
         cluster.cut_off(2);
         cluster.start(3);
-        cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+        cluster.until("it is done", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
         cluster.has(3, &busy(500));
     }
 }
 
 #[test]
-fn a_checkpoint_that_was_sent_in_vain_is_not_sent_again_while_the_new_one_is_made() {
+fn rejected_checkpoint_is_not_resent() {
     let (logged, _guard) = super::logged::Logged::start();
     let mut cluster = far_behind();
     change_checkpoint(&mut cluster, 1, ".seg", |bytes| bytes[4200] ^= 1);
@@ -280,14 +281,14 @@ fn a_checkpoint_that_was_sent_in_vain_is_not_sent_again_while_the_new_one_is_mad
     cluster.slow_down();
     cluster.start(3);
     cluster.run(400);
-    assert_eq!(logged.count(&["a checkpoint from another replica can't be taken"]), 1);
+    assert_eq!(logged.count(&["cannot accept checkpoint from another replica"]), 1);
     cluster.speed_up();
     cluster.check_equal(&[1, 3]);
 }
 
-/// The others have the headers of what was missed, and not their payloads.
+/// The peers have the headers of the missed batches, but not their payloads.
 #[test]
-fn a_checkpoint_comes_from_one_replica_and_not_from_all() {
+fn checkpoint_comes_from_one_donor_only() {
     let mut cluster = stingy(RecoveryMode::Classic);
     let mut random = StdRng::seed_from_u64(1);
     for _ in 0..4 {
@@ -313,11 +314,11 @@ fn a_checkpoint_comes_from_one_replica_and_not_from_all() {
 }
 
 #[test]
-fn the_segments_of_a_checkpoint_that_has_come_are_left_to_the_background() {
+fn transferred_segments_are_installed_in_background() {
     let mut cluster = far_behind();
     write(&mut cluster, &busy(10));
     cluster.heal();
-    cluster.until("it has come", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
+    cluster.until("it is done", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
     cluster.run(20);
     assert_eq!((cluster.node(3).engine.installed_count(), cluster.node(3).lag()), (0, 10));
     cluster.node(3).engine.install_all().unwrap();
@@ -325,7 +326,7 @@ fn the_segments_of_a_checkpoint_that_has_come_are_left_to_the_background() {
     assert_eq!(cluster.node(3).lag(), 0);
 }
 
-/// Replica 3 replays, and does not get on. So many intervals have passed without a checkpoint.
+/// Replica 3 is stuck in a slow replay, and `intervals` checkpoint intervals have passed without a checkpoint.
 fn with_a_replay(intervals: f64) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
     cluster.check_equal(&[1, 2, 3]);
@@ -347,7 +348,7 @@ fn with_a_replay(intervals: f64) -> Cluster {
 }
 
 #[test]
-fn a_checkpoint_waits_for_a_replay_but_not_for_a_second_interval() {
+fn replay_delays_checkpoint_by_one_interval_at_most() {
     let mut cluster = with_a_replay(2.0);
     cluster.run(5);
     assert_ne!(cluster.turns, []);
@@ -357,5 +358,5 @@ fn a_checkpoint_waits_for_a_replay_but_not_for_a_second_interval() {
     assert_eq!(cluster.turns, []);
     cluster.kill(3);
     cluster.run(5);
-    assert_ne!(cluster.turns, [], "nobody is waited for who is gone");
+    assert_ne!(cluster.turns, [], "a dead replica does not delay the checkpoint");
 }

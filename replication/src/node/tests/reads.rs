@@ -1,4 +1,4 @@
-//! A replica that comes back, while it has old commands to execute: what its clients need is executed first.
+//! Requests at a recovering replica that still has old commands: the commands that clients need are executed first.
 
 use super::cluster::{Cluster, id};
 use crate::batch::{LocalCommand, Refusal, WriteError};
@@ -11,7 +11,7 @@ use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Replica 3 is away while these keys are read and written, each in a batch of its own; then it is back.
+/// Stops replica 3, updates each key in its own batch, and restarts the replica.
 fn missed(cluster: &mut Cluster, keys: &[String]) {
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
@@ -25,7 +25,7 @@ fn busy(count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_read_waits_for_the_old_commands_on_its_keys_alone_and_they_are_executed_first() {
+fn read_waits_only_for_its_own_keys() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "quiet");
     let keys = busy(1000);
@@ -48,7 +48,7 @@ fn a_read_waits_for_the_old_commands_on_its_keys_alone_and_they_are_executed_fir
 }
 
 #[test]
-fn a_write_is_answered_before_old_ones_that_are_not_on_its_key() {
+fn write_overtakes_old_commands_on_other_keys() {
     let mut cluster = Cluster::new(3);
     let keys = busy(1000);
     missed(&mut cluster, &keys);
@@ -64,13 +64,13 @@ fn a_write_is_answered_before_old_ones_that_are_not_on_its_key() {
     assert_eq!(cluster.node(3).early_counts().parked_batches, 0);
 }
 
-/// As behind a write of its connection, `MULTI` and `EXEC` with nothing on keys between them.
+/// An example is an empty `MULTI`/`EXEC` behind a write on the same connection.
 #[test]
-fn a_command_without_keys_does_not_make_its_batch_wait_for_old_ones() {
+fn keyless_command_does_not_await_old_commands() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &busy(400));
     cluster.check_equal(&[1, 2, 3]);
-    // It falls behind while it runs.
+    // Make the replica fall behind while it is running.
     cluster.node(3).options.burst = 0;
     let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
@@ -86,9 +86,9 @@ fn a_command_without_keys_does_not_make_its_batch_wait_for_old_ones() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// A replica that is removed gives up its clients, and goes on executing what is decided.
+/// A removed replica abandons its clients but continues to execute decided batches.
 #[test]
-fn a_batch_that_was_begun_is_not_executed_twice_when_its_clients_are_given_up() {
+fn partial_batch_executes_once_after_abandoning_clients() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     cluster.node(3).options.burst = 0;
@@ -113,9 +113,10 @@ fn a_batch_that_was_begun_is_not_executed_twice_when_its_clients_are_given_up() 
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Whoever sees a write sees all that was acknowledged before it was sent, also where it was executed ahead.
+/// A read that sees a write must see everything acknowledged before that write was sent, even if it executed out of
+/// order.
 #[test]
-fn a_read_of_much_sees_all_that_is_before_what_it_sees() {
+fn whole_state_read_sees_consistent_prefix() {
     let mut cluster = Cluster::new(3);
     let keys = busy(3000);
     missed(&mut cluster, &keys);
@@ -130,9 +131,9 @@ fn a_read_of_much_sees_all_that_is_before_what_it_sees() {
         }
     });
     cluster.node(3).when_current(Question { touches: vec![Touches::Everything], is_present: false, tell });
-    // It gets its index.
+    // The read gets its read index.
     cluster.run(3);
-    // One after the other: each is sent when the one before is acknowledged.
+    // The later write is sent only after these are acknowledged.
     let earlier: Vec<_> = (0..200).map(|number| cluster.write(1, &format!("earlier/{number}"))).collect();
     cluster.until("the first are acknowledged", |_| earlier.iter().all(|answer| answer.lock().is_some()));
     assert!(seen.lock().is_none(), "there is something left to execute");
@@ -143,16 +144,16 @@ fn a_read_of_much_sees_all_that_is_before_what_it_sees() {
     assert_ne!(seen, Some((true, false)));
 }
 
-/// The same where both may be answered in one cycle, and only the later one needs something to be executed ahead.
+/// The same guarantee when two reads can be answered in one cycle and only the later one needs out-of-order execution.
 #[test]
-fn what_one_read_waits_for_is_not_seen_by_another_one_of_before() {
+fn earlier_read_does_not_see_later_reads_dependencies() {
     let mut cluster = Cluster::new(3);
     let mut keys = busy(200);
     keys.extend(["x", "y"].map(String::from));
     keys.extend(busy(100));
     missed(&mut cluster, &keys);
     let node = cluster.node(3);
-    // Nothing is executed, neither in order nor ahead.
+    // Disable both in-order and out-of-order execution.
     let (burst, early_lag) = (node.options.burst, node.options.early_lag);
     (node.options.burst, node.options.early_lag) = (0, usize::MAX);
     let engine = Arc::clone(&node.engine);
@@ -171,7 +172,7 @@ fn what_one_read_waits_for_is_not_seen_by_another_one_of_before() {
         cluster.until("it waits", |cluster| cluster.node(3).early_counts().parked_reads > parked);
     };
     read(&mut cluster, both);
-    // One after the other: y is acknowledged when x is sent.
+    // y is acknowledged before x is sent.
     cluster.put(1, "y");
     cluster.put(1, "x");
     let single = cluster.touches("x");
@@ -187,9 +188,9 @@ fn what_one_read_waits_for_is_not_seen_by_another_one_of_before() {
     assert!(!seen.iter().take(1).any(|at| at.0 == x && at.1 != y), "{seen:?}: the first has the new x and the old y");
 }
 
-/// It has so many old commands that what is left of them is not looked for each time.
+/// The key has so many old commands that the remaining ones are not searched for on every attempt.
 #[test]
-fn a_read_of_a_key_that_all_old_commands_touch_is_answered() {
+fn read_of_hot_key_is_answered() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &vec!["one".to_owned(); 1500]);
     // Nothing is executed in order.
@@ -208,9 +209,9 @@ fn a_read_of_a_key_that_all_old_commands_touch_is_answered() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Something may be executed ahead of order as soon as the next cycle, so that later states are no good for several keys.
+/// Out-of-order execution can resume in the next cycle, so a later state is not valid for a multi-key read.
 #[test]
-fn from_when_on_reads_may_be_executed_is_told_with_them() {
+fn read_callback_provides_suitable_view() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "quiet");
     let keys = busy(3000);
@@ -225,7 +226,7 @@ fn from_when_on_reads_may_be_executed_is_told_with_them() {
             }
         });
         cluster.node(3).when_current(Question { touches: vec![touches], is_present: false, tell });
-        cluster.until("it is told", |_| view.lock().is_some());
+        cluster.until("it is answered", |_| view.lock().is_some());
         view.lock().take().unwrap()
     };
     let wide = several(&mut cluster);
@@ -235,7 +236,7 @@ fn from_when_on_reads_may_be_executed_is_told_with_them() {
     cluster.check_equal(&[1, 2, 3]);
     let held = view(&mut cluster, wide);
     assert!(matches!(held, View::Held(_)));
-    // While somebody reads, nothing is executed ahead; afterwards it is again.
+    // Out-of-order execution pauses while a view is held, and resumes afterwards.
     let keys = busy(500);
     let missing = |cluster: &mut Cluster| {
         cluster.cut_off(3);
@@ -252,9 +253,9 @@ fn from_when_on_reads_may_be_executed_is_told_with_them() {
     assert!(missing(&mut cluster) > before);
 }
 
-/// The command behind all others has its place: nobody doubts the majority.
+/// The write has been ordered, so the error must not blame a lost quorum.
 #[test]
-fn a_write_that_waits_too_long_for_old_commands_is_said_to_be_late() {
+fn write_timeout_during_replay_reports_catching_up() {
     let mut cluster = Cluster::new(3);
     let keys = busy(400);
     missed(&mut cluster, &keys);
@@ -271,7 +272,7 @@ fn a_write_that_waits_too_long_for_old_commands_is_said_to_be_late() {
 }
 
 #[test]
-fn a_read_that_waits_too_long_for_old_commands_is_told_to_try_again() {
+fn read_timeout_during_replay_is_retryable() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &busy(400));
     cluster.node(3).options.burst = 0;
@@ -285,17 +286,17 @@ fn a_read_that_waits_too_long_for_old_commands_is_told_to_try_again() {
     assert_eq!(cluster.node(3).early_counts().parked_reads, 0);
 }
 
-/// What was told of a read, and whether the state had it then.
+/// The view given to a read, and whether the state had its key at that moment.
 type Seen = Option<(Option<View>, bool)>;
 
-/// Replica 3 has the headers of what it missed, executes none of it in order, and gets a checkpoint of a part of it.
+/// Replica 3 has the missed headers, executes none in order, and receives a checkpoint that covers some of them.
 struct Overtaken {
     cluster: Cluster,
 }
 
 impl Overtaken {
     fn new() -> Overtaken {
-        // On demand, it would ask for segments in place of a checkpoint.
+        // With on-demand recovery it would request segments instead of a checkpoint.
         let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
         cluster.put(1, "quiet");
         cluster.check_equal(&[1, 2, 3]);
@@ -316,7 +317,7 @@ impl Overtaken {
         Overtaken { cluster }
     }
 
-    /// The checkpoint comes.
+    /// Requests the checkpoint.
     fn overtake(&mut self) {
         let request = Request::Checkpoint { at_least: Instance::ZERO };
         self.cluster.node(3).ask(id(1), request).unwrap();
@@ -328,7 +329,7 @@ impl Overtaken {
         self.cluster.until("the checkpoint is there", |_| engine.last_checkpoint() >= checkpoint);
     }
 
-    /// Asks for a read of what was written last. Gives what is told, and whether the state has it then.
+    /// Submits a read of the last key written, and returns where its result is recorded.
     fn read(&mut self) -> Arc<Mutex<Seen>> {
         let touches = vec![self.cluster.touches("later")];
         let seen: Arc<Mutex<Seen>> = Arc::default();
@@ -346,7 +347,7 @@ impl Overtaken {
 }
 
 #[test]
-fn a_read_that_waits_goes_on_waiting_when_a_checkpoint_takes_the_place_of_the_state() {
+fn parked_read_keeps_waiting_across_checkpoint_install() {
     let mut overtaken = Overtaken::new();
     overtaken.cluster.node(3).options.early_lag = usize::MAX;
     let seen = overtaken.read();
@@ -361,7 +362,7 @@ fn a_read_that_waits_goes_on_waiting_when_a_checkpoint_takes_the_place_of_the_st
 }
 
 #[test]
-fn a_read_of_what_was_executed_ahead_is_answered_before_an_older_checkpoint_takes_its_place() {
+fn early_read_is_answered_before_older_checkpoint_installs() {
     let mut overtaken = Overtaken::new();
     let seen = overtaken.read();
     overtaken.cluster.until("the read is answered", |_| seen.lock().is_some());
@@ -369,7 +370,7 @@ fn a_read_of_what_was_executed_ahead_is_answered_before_an_older_checkpoint_take
     assert!(matches!(*seen.lock(), Some((Some(View::Now), true))), "{seen:?}");
     overtaken.overtake();
     overtaken.until_overtaken();
-    // Whoever asks now is told when what is behind it is executed, too.
+    // A new read is released only once the write after the checkpoint has been executed again.
     let next = overtaken.read();
     overtaken.cluster.until("the next read is answered", |_| next.lock().is_some());
     assert!(matches!(*next.lock(), Some((Some(_), true))), "{next:?}");
@@ -377,9 +378,9 @@ fn a_read_of_what_was_executed_ahead_is_answered_before_an_older_checkpoint_take
     overtaken.cluster.check_equal(&[1, 2, 3]);
 }
 
-/// The first commands install segments, each of which takes as long as many commands: the others must get in touch meanwhile.
+/// The first commands install segments, which is slow, and peers must be able to connect during that time.
 #[test]
-fn until_all_segments_are_installed_a_turn_executes_one_batch() {
+fn one_batch_per_slice_until_segments_are_installed() {
     let mut cluster = Cluster::new(3);
     for number in [1, 2, 3] {
         cluster.node(number).options.checkpoint_log_bytes = 8 << 20;
@@ -387,7 +388,7 @@ fn until_all_segments_are_installed_a_turn_executes_one_batch() {
     let keys: Vec<String> = (0..60).map(|_| "one".to_owned()).collect();
     let answers: Vec<_> = keys.iter().map(|key| cluster.write(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    // Its log says that one is decided when it has the next.
+    // The WAL marks an entry as decided only when the next one is written.
     for _ in 0..2 {
         cluster.put(1, "one");
         let end = cluster.node(1).executed();
@@ -396,7 +397,7 @@ fn until_all_segments_are_installed_a_turn_executes_one_batch() {
     cluster.kill(3);
     cluster.start(3);
     let node = cluster.node(3);
-    // Too little for anything else than to execute it in order.
+    // Make the backlog too small to trigger out-of-order execution.
     node.options.early_lag = 32 * 1000;
     assert_eq!(node.engine.installed_count(), 0);
     let mut turns = 0;
@@ -418,26 +419,26 @@ fn until_all_segments_are_installed_a_turn_executes_one_batch() {
 }
 
 #[test]
-fn a_majority_that_comes_back_is_noticed_however_many_have_waited_for_it() {
+fn restored_quorum_is_noticed_after_many_reads() {
     let mut cluster = Cluster::new(3);
     cluster.put(3, "one");
     cluster.node(3).options.request_timeout *= 2;
     cluster.cut_off(3);
     let touches = cluster.touches("one");
-    // Each in a cycle of its own, and more than the order remembers.
+    // Submit each read in its own cycle, and more of them than Paxos keeps track of.
     for _ in 0..1100 {
         cluster.ask(3, vec![touches.clone()]);
         cluster.tick();
     }
     cluster.until("it refuses", |cluster| cluster.node(3).is_down());
     cluster.heal();
-    cluster.until("it does no longer", |cluster| !cluster.node(3).is_down());
+    cluster.until("it accepts requests", |cluster| !cluster.node(3).is_down());
     cluster.put(3, "two");
 }
 
-/// It frees the files of the state before, and nothing may follow it that would find the room.
+/// Installing frees the previous state's files, and no later command may come to notice the free space.
 #[test]
-fn a_checkpoint_that_is_installed_ends_the_wait_for_room() {
+fn checkpoint_install_ends_wait_for_disk_space() {
     let mut overtaken = Overtaken::new();
     overtaken.cluster.node(3).execution.note_room(Some("the disk is full"));
     overtaken.overtake();

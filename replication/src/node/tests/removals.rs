@@ -1,10 +1,11 @@
-//! Removals that not all have heard of (rule 15).
+//! Removals that not every replica has learned of (rule 15).
 
 use super::cluster::{Answer, Cluster, id};
 use super::members::{cluster, remove};
 
-/// Of four, the leader alone learns that the removal of another one is decided; with `goes_over`, that one does, too.
-/// Answers with the leader, who goes, and the two that are left behind, which are cut off.
+/// In a cluster of four, decides a removal that only the leader learns of, and the removed replica too if `goes_over`.
+/// Returns the leader, the removed replica, the two partitioned replicas that missed the change, and the pending
+/// answer.
 fn removal_that_two_miss(cluster: &mut Cluster, goes_over: bool) -> (u8, u8, [u8; 2], Answer<Result<(), String>>) {
     cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
     let leader = cluster.leader().unwrap();
@@ -22,14 +23,14 @@ fn removal_that_two_miss(cluster: &mut Cluster, goes_over: bool) -> (u8, u8, [u8
     (leader, goes, late, answer)
 }
 
-/// Who is told stops the one that went. The leader would then be the only one with which the others can go on.
+/// The requester then stops the removed replica. If answered earlier, the others could continue only with the leader.
 #[test]
-fn a_removal_is_answered_when_a_majority_of_those_who_stay_know_of_it() {
+fn removal_is_acknowledged_once_remaining_quorum_knows() {
     let (mut cluster, keys) = cluster(4);
     let (leader, goes, late, answer) = removal_that_two_miss(&mut cluster, false);
     assert_eq!(*answer.lock(), None);
     cluster.heal();
-    cluster.until("it is told", |_| answer.lock().is_some());
+    cluster.until("it is answered", |_| answer.lock().is_some());
     assert_eq!(*answer.lock(), Some(Ok(())));
     cluster.kill(goes);
     cluster.kill(leader);
@@ -37,23 +38,23 @@ fn a_removal_is_answered_when_a_majority_of_those_who_stay_know_of_it() {
     cluster.is_there(late[0], &keys);
 }
 
-/// Two of four are no majority of the members that they know.
+/// The two are not a quorum of the four members that they know of.
 #[test]
-fn who_was_removed_brings_over_those_who_missed_it_when_nobody_else_can() {
+fn removed_replica_helps_lagging_members_switch() {
     let (mut cluster, keys) = cluster(4);
     let (leader, goes, late, _) = removal_that_two_miss(&mut cluster, true);
     cluster.heal();
     cluster.kill(leader);
     cluster
-        .until("they have gone over", |cluster| late.iter().all(|late| cluster.node(*late).configuration().id() == 2));
+        .until("they have switched", |cluster| late.iter().all(|late| cluster.node(*late).configuration().id() == 2));
     cluster.check_equal(&late);
     cluster.is_there(late[0], &keys);
-    cluster.until("it has nobody to wait for", |cluster| cluster.node(goes).awaited().is_empty());
+    cluster.until("it awaits no peer", |cluster| cluster.node(goes).awaited().is_empty());
 }
 
-/// They have promised to follow it, and it talks to them: that is no sign that they are led.
+/// They have promised to follow it and it still talks to them, but that does not mean that they have a leader.
 #[test]
-fn a_leader_that_was_removed_brings_over_those_who_missed_it() {
+fn removed_leader_helps_lagging_members_switch() {
     let (mut cluster, _) = cluster(4);
     cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
     let leader = cluster.leader().unwrap();
@@ -70,9 +71,9 @@ fn a_leader_that_was_removed_brings_over_those_who_missed_it() {
     cluster.check_equal(&late);
 }
 
-/// It has not executed the stop sign, so that it has no checkpoint for the others: its vote is all that can help them.
+/// The removed replica has not executed the stop sign and so has no checkpoint to offer; only its vote can help.
 #[test]
-fn who_hears_of_its_removal_keeps_its_vote_until_a_majority_know() {
+fn removed_replica_votes_until_quorum_knows() {
     let (mut cluster, _) = cluster(4);
     let (leader, goes, late, _) = removal_that_two_miss(&mut cluster, false);
     let next = cluster.node(leader).configuration().clone();
@@ -84,7 +85,7 @@ fn who_hears_of_its_removal_keeps_its_vote_until_a_majority_know() {
 }
 
 #[test]
-fn who_was_removed_and_starts_again_waits_for_nobody_who_knows() {
+fn restarted_removed_replica_awaits_no_informed_peer() {
     let (mut cluster, _) = cluster(4);
     cluster.until("all serve", |cluster| (1..=4).all(|number| cluster.serves(number)));
     assert_eq!(cluster.change(4, remove(4)), Ok(()));
@@ -92,16 +93,16 @@ fn who_was_removed_and_starts_again_waits_for_nobody_who_knows() {
     cluster.run(300);
     cluster.start(4);
     cluster.until("it is no member", |cluster| cluster.node(4).is_removed());
-    cluster.until("it has nobody to wait for", |cluster| cluster.node(4).awaited().is_empty());
+    cluster.until("it awaits no peer", |cluster| cluster.node(4).awaited().is_empty());
 }
 
-/// It may have been handed in once more just before it was in force.
+/// The request may have been resubmitted just before it took effect.
 #[test]
-fn a_removal_that_is_in_force_is_not_refused() {
+fn effective_removal_is_not_refused() {
     let (mut cluster, _) = cluster(4);
     let (leader, _, _, answer) = removal_that_two_miss(&mut cluster, false);
     cluster.node(leader).change_refused(2, "it is no member".into());
     cluster.heal();
-    cluster.until("it is told", |_| answer.lock().is_some());
+    cluster.until("it is answered", |_| answer.lock().is_some());
     assert_eq!(*answer.lock(), Some(Ok(())));
 }

@@ -1,4 +1,5 @@
-//! The paper's two techniques, where no hand-off is asked for: new commands beside old ones, and segments from a donor.
+//! The paper's two techniques, outside hand-off mode: executing new commands alongside old ones, and fetching segments
+//! from a donor.
 
 use super::cluster::{Cluster, Told, id};
 use super::handoff::{busy, report, write};
@@ -17,7 +18,7 @@ fn away(missed: usize) -> Cluster {
 }
 
 #[test]
-fn new_commands_of_others_are_executed_beside_old_ones_unless_they_depend_on_them() {
+fn independent_new_commands_execute_during_replay() {
     let mut cluster = away(500);
     (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
     cluster.heal();
@@ -34,7 +35,7 @@ fn new_commands_of_others_are_executed_beside_old_ones_unless_they_depend_on_the
 }
 
 #[test]
-fn the_first_answer_comes_before_the_headers_are_written_and_survives_a_power_cut_of_all() {
+fn answer_before_header_write_survives_power_loss() {
     let mut cluster = away(500);
     cluster.heal();
     let mut answer = None;
@@ -53,7 +54,7 @@ fn the_first_answer_comes_before_the_headers_are_written_and_survives_a_power_cu
 }
 
 #[test]
-fn where_the_own_checkpoint_is_of_no_use_segments_come_from_a_donor() {
+fn segments_come_from_donor_when_checkpoint_is_unusable() {
     for loses_disk in [false, true] {
         let mut cluster = away(2000);
         cluster.check_equal(&[1, 2]);
@@ -71,7 +72,7 @@ fn where_the_own_checkpoint_is_of_no_use_segments_come_from_a_donor() {
 }
 
 #[test]
-fn with_an_empty_disk_speedy_answers_before_the_old_commands_are_executed() {
+fn speedy_empty_replica_answers_before_replay_ends() {
     let mut cluster = Cluster::of(3, RecoveryMode::Speedy);
     cluster.put(3, "of the old disk");
     cluster.kill(3);
@@ -90,7 +91,7 @@ fn with_an_empty_disk_speedy_answers_before_the_old_commands_are_executed() {
 }
 
 #[test]
-fn until_all_segments_are_installed_nothing_is_executed_in_order_while_a_client_waits_for_a_payload() {
+fn cold_replay_pauses_while_client_awaits_payload() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     write(&mut cluster, &vec!["in its own log".into(); 50]);
@@ -116,7 +117,7 @@ fn until_all_segments_are_installed_nothing_is_executed_in_order_while_a_client_
 }
 
 #[test]
-fn behind_the_first_answer_the_headers_wait_a_little_for_a_payload_that_a_client_needs() {
+fn header_write_briefly_yields_to_client_payload() {
     let mut cluster = away(500);
     cluster.heal();
     let touches = cluster.touches("busy/499");
@@ -135,7 +136,7 @@ fn behind_the_first_answer_the_headers_wait_a_little_for_a_payload_that_a_client
     assert_eq!(are_due, [false, false, false, true]);
 }
 
-/// Replica 3 comes back, and what nobody waits for comes one payload in a tick.
+/// Restarts replica 3, with payloads that no client needs throttled to one per tick.
 fn back_slowly(cluster: &mut Cluster) {
     (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
     cluster.heal();
@@ -157,7 +158,7 @@ fn execute(cluster: &mut Cluster, command: Command) {
 }
 
 #[test]
-fn a_key_of_a_wide_command_or_of_a_sweep_is_read_ahead_of_the_rest() {
+fn key_of_wide_command_is_read_early() {
     let mut cluster = away(500);
     let entries = (0..300).map(|number| (format!("wide/{number}").into(), "v".into())).collect();
     execute(&mut cluster, Command::PutMany { entries, only_if_none_exists: false });
@@ -172,12 +173,12 @@ fn a_key_of_a_wide_command_or_of_a_sweep_is_read_ahead_of_the_rest() {
     }
 }
 
-/// It needs more batches at once than memory keeps.
+/// The read needs more batches at once than fit in memory.
 #[test]
-fn a_read_that_can_not_be_served_ahead_is_not_tried_in_every_cycle() {
+fn unservable_early_read_is_not_retried_every_cycle() {
     let mut cluster = away(500);
     let keys: Vec<String> = (0..120).map(|number| format!("deleted/{number}")).collect();
-    // No overwrites, which would be executed from the end.
+    // Avoid blind overwrites, which would be replayed newest first.
     keys.iter().for_each(|key| drop(cluster.update(1, key)));
     execute(&mut cluster, Command::DeleteMany { keys: keys.iter().cloned().map(Into::into).collect() });
     execute(&mut cluster, Command::Increment { key: "last".into(), by: 1 });
@@ -191,7 +192,7 @@ fn a_read_that_can_not_be_served_ahead_is_not_tried_in_every_cycle() {
 }
 
 #[test]
-fn the_payloads_for_a_read_of_many_keys_are_asked_for_at_once() {
+fn wide_read_requests_payloads_together() {
     let mut cluster = away(500);
     back_slowly(&mut cluster);
     cluster.run(30);
@@ -206,7 +207,7 @@ fn the_payloads_for_a_read_of_many_keys_are_asked_for_at_once() {
 }
 
 #[test]
-fn few_batches_of_many_bytes_are_as_much_to_make_up_for_as_many() {
+fn few_large_batches_count_as_backlog() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     let node = cluster.node(3);

@@ -1,4 +1,4 @@
-//! A cluster whose segments are still in the backup that it is restored from.
+//! A lazily restored cluster, whose segments are still read from the backup.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
@@ -9,7 +9,8 @@ use skink_engine::engine::{Engine, RestoreOptions};
 use skink_engine::env::{Environment, Open};
 use std::path::Path;
 
-/// Of what replicas have after these keys were written, on demand. Nothing is copied before a checkpoint is made, and none is yet.
+/// Restores a cluster on demand from a backup with these keys. Segments are copied only by a checkpoint, and
+/// checkpoints are delayed.
 fn restored(keys: &[String], recovery: RecoveryMode) -> Cluster {
     let backup = Path::new("/backup");
     let mut before = Cluster::new(3);
@@ -51,7 +52,7 @@ fn check_end(cluster: &mut Cluster) {
 }
 
 #[test]
-fn it_serves_and_bears_power_cuts_before_anything_is_copied() {
+fn serves_and_survives_power_loss_before_copying() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = restored(&old_keys(), recovery);
         cluster.is_there(2, &old_keys());
@@ -70,9 +71,9 @@ fn it_serves_and_bears_power_cuts_before_anything_is_copied() {
     }
 }
 
-/// The state of the backup is from before the last members that the log has.
+/// The backup's state predates the latest configuration in the log.
 #[test]
-fn members_may_change_before_anything_is_copied() {
+fn membership_can_change_before_copying() {
     let mut cluster = restored(&old_keys(), RecoveryMode::Handoff);
     write(&mut cluster, &busy(900));
     assert_eq!(cluster.change(1, remove(3)), Ok(()));
@@ -92,7 +93,7 @@ fn members_may_change_before_anything_is_copied() {
 
 /// R3.
 #[test]
-fn nothing_is_given_of_what_is_still_in_a_backup() {
+fn segments_in_backup_are_not_donated() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = restored(&old_keys(), recovery);
         write(&mut cluster, &busy(900));
@@ -110,7 +111,7 @@ fn nothing_is_given_of_what_is_still_in_a_backup() {
 }
 
 #[test]
-fn who_is_left_behind_takes_another_state_when_it_has_all_of_its_own() {
+fn lagging_replica_finishes_restore_before_transfer() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = restored(&old_keys(), recovery);
         cluster.kill(3);

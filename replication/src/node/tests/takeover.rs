@@ -1,4 +1,4 @@
-//! Who leads where not all reach each other, and where one can't.
+//! Leader election under partial connectivity, and with a candidate that cannot lead.
 
 use super::cluster::Cluster;
 use super::handoff::{busy, write};
@@ -8,7 +8,7 @@ use crate::paxos::Message;
 use crate::recovery::RecoveryMode;
 use crate::status::Condition;
 
-/// How often another ballot was promised in so many ticks, in which a replica writes now and then.
+/// Counts the ballot changes in `ticks` ticks, during which `writer` writes occasionally.
 fn ballots(cluster: &mut Cluster, writer: u8, ticks: usize) -> usize {
     let mut promises = vec![cluster.node(writer).protocol.promise()];
     for tick in 0..ticks {
@@ -23,14 +23,14 @@ fn ballots(cluster: &mut Cluster, writer: u8, ticks: usize) -> usize {
 }
 
 #[test]
-fn who_reaches_all_takes_over_once_from_a_leader_that_does_not() {
+fn fully_connected_replica_takes_over_once() {
     for members in [3, 5] {
         let (mut cluster, _) = cluster(members);
         let all: Vec<u8> = (1..=members).collect();
         cluster.check_equal(&all);
         let leader = cluster.leader().unwrap();
         let (apart, third) = (leader % members + 1, (leader + 1) % members + 1);
-        assert_eq!(ballots(&mut cluster, third, 400), 0, "where all is well");
+        assert_eq!(ballots(&mut cluster, third, 400), 0, "with full connectivity");
         cluster.apart = Some((leader.min(apart), leader.max(apart)));
         assert_eq!(ballots(&mut cluster, third, 1500), 1);
         all.iter().for_each(|number| cluster.put(*number, "at each"));
@@ -38,9 +38,9 @@ fn who_reaches_all_takes_over_once_from_a_leader_that_does_not() {
     }
 }
 
-/// It hears of no higher ballot, and would go on to say that it leads.
+/// The old leader hears of no higher ballot, and would otherwise keep claiming to lead.
 #[test]
-fn a_leader_of_before_that_reaches_only_a_follower_is_brought_back() {
+fn old_leader_reaching_only_follower_rejoins() {
     let (mut cluster, _) = cluster(3);
     cluster.check_equal(&[1, 2, 3]);
     let old = cluster.leader().unwrap();
@@ -54,7 +54,7 @@ fn a_leader_of_before_that_reaches_only_a_follower_is_brought_back() {
     assert_eq!(cluster.leader(), Some(6 - old - new));
 }
 
-/// Five, who leads, and who is cut off, and has been for long.
+/// Returns a cluster of five, its leader, and a replica that has been partitioned long enough to need a checkpoint.
 fn one_needs_a_checkpoint() -> (Cluster, u8, u8) {
     let mut cluster = Cluster::of(5, RecoveryMode::Classic);
     cluster.check_equal(&[1, 2, 3, 4, 5]);
@@ -70,13 +70,13 @@ fn one_needs_a_checkpoint() -> (Cluster, u8, u8) {
     (cluster, leader, behind)
 }
 
-/// What the others promise it is of no use before it has that checkpoint.
+/// The peers' promises are useless to the candidate until it has that checkpoint.
 #[test]
-fn who_has_no_room_for_the_checkpoint_that_it_needs_keeps_no_majority_from_leading() {
+fn candidate_with_full_disk_does_not_block_election() {
     let (mut cluster, leader, behind) = one_needs_a_checkpoint();
     cluster.leave_free(behind, 1 << 20);
     cluster.heal();
-    cluster.until("it has no room", |cluster| cluster.node(behind).own_status().condition == Condition::DiskFull);
+    cluster.until("its disk is full", |cluster| cluster.node(behind).own_status().condition == Condition::DiskFull);
     cluster.kill(leader);
     cluster.node(behind).protocol.campaign();
     cluster.run(150);
@@ -84,9 +84,9 @@ fn who_has_no_room_for_the_checkpoint_that_it_needs_keeps_no_majority_from_leadi
     cluster.put(cluster.leader().unwrap(), "after");
 }
 
-/// Each would be answered with a promise that has a whole sync in it, and makes its sender look like a leader.
+/// Each Prepare would be answered by a promise with a full sync, and would make the candidate look like a leader.
 #[test]
-fn a_candidate_does_not_prepare_again_those_whose_promises_wait_for_its_checkpoint() {
+fn candidate_awaiting_checkpoint_does_not_repeat_prepare() {
     let (mut cluster, _, behind) = one_needs_a_checkpoint();
     cluster.loses = Some(|message| matches!(message, PeerMessage::Transfer(_)));
     cluster.heal();
@@ -100,11 +100,11 @@ fn a_candidate_does_not_prepare_again_those_whose_promises_wait_for_its_checkpoi
 }
 
 #[test]
-fn the_lead_comes_to_rest_where_taking_over_does_not_help() {
+fn leadership_settles_when_takeover_does_not_help() {
     let (mut cluster, _) = cluster(3);
     cluster.check_equal(&[1, 2, 3]);
     let leader = cluster.leader().unwrap();
-    // It says so whoever leads.
+    // This replica reports that it cannot reach the leader, regardless of which replica leads.
     let down = cluster.node(leader % 3 + 1);
     down.down = Some(down.reads.new_id());
     cluster.loses = Some(

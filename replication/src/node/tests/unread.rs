@@ -1,4 +1,4 @@
-//! Starts that read only the tail of a long log.
+//! Startups that read only the tail of a long WAL.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
@@ -6,7 +6,7 @@ use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 
-/// A cluster whose logs are long since the last checkpoint, and the keys that it has.
+/// Returns a cluster with long WALs since the last checkpoint, and its keys.
 fn with_long_logs() -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "before");
@@ -17,7 +17,7 @@ fn with_long_logs() -> (Cluster, Vec<String>) {
     (cluster, keys)
 }
 
-/// The same, of which replica 3 was away and has just started.
+/// The same, after replica 3 has missed a write and just restarted.
 fn with_one_back() -> (Cluster, Vec<String>) {
     let (mut cluster, keys) = with_long_logs();
     cluster.kill(3);
@@ -29,7 +29,7 @@ fn with_one_back() -> (Cluster, Vec<String>) {
 }
 
 #[test]
-fn after_a_jump_the_rest_of_the_log_is_never_read() {
+fn fast_forward_skips_deferred_wal_scan() {
     let (mut cluster, keys) = with_one_back();
     cluster.put(3, "new");
     let (here, there) = (cluster.node(3).log.frame_bytes(), cluster.node(1).log.frame_bytes());
@@ -39,7 +39,7 @@ fn after_a_jump_the_rest_of_the_log_is_never_read() {
 }
 
 #[test]
-fn where_all_start_at_once_all_read_their_logs() {
+fn full_restart_scans_all_wals() {
     let (mut cluster, keys) = with_long_logs();
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.heal();
@@ -50,7 +50,7 @@ fn where_all_start_at_once_all_read_their_logs() {
 }
 
 #[test]
-fn who_meets_nobody_reads_its_log_and_executes_it() {
+fn isolated_replica_scans_and_replays_wal() {
     let (mut cluster, keys) = with_one_back();
     cluster.cut_off(3);
     cluster.run(50);
@@ -58,7 +58,7 @@ fn who_meets_nobody_reads_its_log_and_executes_it() {
 }
 
 #[test]
-fn no_batch_leaves_before_the_start_is_counted() {
+fn no_batch_is_sent_before_incarnation_persists() {
     let (mut cluster, _) = with_one_back();
     let first = cluster.node(3).batches.incarnation();
     cluster.write(3, "lost");

@@ -1,4 +1,4 @@
-//! Hand-offs in which very many keys are waited for, or are gone.
+//! Hand-offs in which very many keys are requested or deleted.
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, report, write};
@@ -11,7 +11,7 @@ fn key(number: usize) -> String {
     format!("many/{number}")
 }
 
-/// Replica 3 has all keys, misses something and many batches, and is back: its hand-off has begun.
+/// Replica 3 has all keys, misses `missed` and many more batches, restarts, and begins a hand-off.
 fn back_after(missed: Command) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     let entries = (0..KEYS).map(|number| (key(number).into(), "v".into())).collect();
@@ -33,11 +33,11 @@ fn back_after(missed: Command) -> Cluster {
     cluster
 }
 
-/// The most by which something changes in a cycle of replica 3, until all is handed over.
+/// Returns the largest change of a counter in a single cycle, until the hand-off completes.
 fn most_in_a_cycle(cluster: &mut Cluster, of: impl Fn(&mut Cluster) -> u64) -> u64 {
     let mut most = 0;
     cluster.until("all is handed over", |cluster| {
-        // A tick of the cluster would go through many cycles unseen.
+        // A cluster tick would run many cycles without observing them.
         (1..=3).for_each(|number| cluster.node(number).tick().unwrap());
         for number in [1, 2, 3].repeat(500) {
             let before = of(cluster);
@@ -50,7 +50,7 @@ fn most_in_a_cycle(cluster: &mut Cluster, of: impl Fn(&mut Cluster) -> u64) -> u
 }
 
 #[test]
-fn the_keys_of_a_wide_read_are_asked_for_a_few_hundred_at_a_time() {
+fn wide_read_pulls_keys_in_bounded_groups() {
     let mut cluster = back_after(Command::Delete { key: key(0).into(), condition: None });
     let touches = cluster.touches_all(&(0..5000).map(key).collect::<Vec<_>>());
     cluster.ask(3, vec![touches]);
@@ -61,7 +61,7 @@ fn the_keys_of_a_wide_read_are_asked_for_a_few_hundred_at_a_time() {
 }
 
 #[test]
-fn what_was_flushed_meanwhile_is_removed_a_few_thousand_keys_at_a_time() {
+fn missed_flush_deletes_keys_in_bounded_groups() {
     let mut cluster = back_after(Command::Flush);
     let most = most_in_a_cycle(&mut cluster, |cluster| cluster.node(3).engine.key_count());
     assert!((1000..10_000).contains(&most), "{most}");

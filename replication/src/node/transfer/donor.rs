@@ -1,4 +1,4 @@
-//! The end of a transfer that gives its checkpoint.
+//! The donor side of a checkpoint transfer.
 
 use crate::node::message::{PeerMessage, Transfer};
 use crate::node::{Channel, Node};
@@ -9,11 +9,11 @@ use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use skink_engine::position::Instance;
 
-/// Bytes of a file in one message.
+/// Bytes of a file per message.
 const PART: usize = 256 << 10;
-/// Ticks after a transfer within which the next one to the same peer is not throttled: the log did not last as long as the first took.
+/// A second transfer to a peer within this many ticks is not throttled: the log was trimmed before the first finished.
 const AGAIN: u64 = 6000;
-/// Ticks before another one goes to a peer that did not take the last, at first and at most.
+/// Initial and maximum back-off, in ticks, before resending to a peer that did not install the last checkpoint.
 const FIRST_PAUSE: u64 = 10;
 pub(super) const MAX_PAUSE: u64 = 500;
 
@@ -21,43 +21,45 @@ pub(super) const MAX_PAUSE: u64 = 500;
 pub(super) struct Donation {
     checkpoint: PinnedCheckpoint,
     files: Vec<(SegmentId, u64)>,
-    /// Which file is next, and where in it.
+    /// The index of the next file to send, and the offset in it.
     file: usize,
     offset: u64,
     is_throttled: bool,
     pause: u64,
 }
 
-/// The last transfer to a peer that came to its end.
+/// The last finished transfer to a peer.
 #[derive(Clone, Copy)]
 pub(super) struct Ended {
     at: u64,
     instance: Instance,
-    /// Ticks after which another one may be sent, if this one was in vain.
+    /// Back-off in ticks before the next transfer, if this one was not installed.
     pause: u64,
-    /// All of it was sent and taken, and no cut was made because of it since.
+    /// The checkpoint was sent in full and not declined, and has not yet triggered a new cut.
     is_whole: bool,
 }
 
 impl Node {
     pub(in crate::node) fn begin_donation(&mut self, peer: ReplicaId) -> Result<(), Fault> {
-        // R3: who has not got everything gives nothing.
+        // R3: a replica with an incomplete state does not act as donor.
         let has_all = !self.transfers.is_receiving() && !self.handoffs.is_open() && !self.needs_backup();
         if self.transfers.donations.contains_key(&peer) || !has_all {
             return Ok(());
         }
-        // Its checkpoint is from before what it was handed over, which its log does not have.
+        // The checkpoint predates a received hand-off, whose changes are not in the WAL either.
         if !self.has_saved_all() {
             self.handoffs.save_now(self.now);
             return Ok(());
         }
         let ended = self.transfers.ended.get(&peer).copied().filter(|ended| self.now < ended.at + AGAIN);
-        // Who asks again, and does not have what it was sent, could not take that: for want of room, perhaps.
+        // A peer that asks again without having the last checkpoint could not install it, perhaps for lack of disk
+        // space.
         let in_vain = ended.filter(|ended| self.statuses.of(peer).checkpoint < ended.instance);
         if in_vain.is_some_and(|ended| self.now < ended.at + ended.pause) {
             return Ok(());
         }
-        // Or it found damage, which nobody here looks for in files that compaction has replaced. A new cut has none of those.
+        // Or the peer found corruption in a file that compaction has replaced, which is not checked here. A new cut has
+        // no such files.
         if let Some(ended) = in_vain.filter(|ended| ended.instance == self.engine.last_checkpoint()) {
             if ended.is_whole {
                 self.transfers.ended.insert(peer, Ended { is_whole: false, ..ended });
@@ -69,7 +71,7 @@ impl Node {
         }
         let checkpoint = match self.engine.newest_checkpoint_at_once() {
             Ok(Some(checkpoint)) => checkpoint,
-            // The question comes again.
+            // The peer will repeat its request.
             Ok(None) => return Ok(()),
             Err(fault @ Fault::Corrupt { .. }) => {
                 self.cannot_donate(peer, self.engine.last_checkpoint(), &fault);
@@ -77,12 +79,12 @@ impl Node {
             }
             Err(fault) => return Err(fault),
         };
-        // Of a configuration that is over it would help nobody, nor as it was restored, with nothing of the order.
+        // A checkpoint is useless if it predates this configuration, or was restored and has no consensus state.
         if checkpoint.manifest().instance < self.configuration().start() || checkpoint.manifest().ordering.is_empty() {
             return Ok(());
         }
         let manifest = Bytes::from(checkpoint.manifest().encode());
-        tracing::info!(%peer, instance = checkpoint.manifest().instance.get(), "a replica gets a checkpoint from here");
+        tracing::info!(%peer, instance = checkpoint.manifest().instance.get(), "sending a checkpoint");
         self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::Begin { manifest }));
         let files = checkpoint.files();
         let is_throttled = ended.is_none() || in_vain.is_some();
@@ -91,10 +93,10 @@ impl Node {
         Ok(())
     }
 
-    /// Damage is no reason to stop now, as the others need this replica: the peer asks another one, or later. A new cut has a new
-    /// manifest, and none of the files that compaction has replaced.
+    /// Ends a transfer that hit corruption, without stopping: the cluster needs this replica. The peer asks another
+    /// replica or retries later. A new cut has a new manifest and none of the files that compaction has replaced.
     fn cannot_donate(&mut self, peer: ReplicaId, instance: Instance, fault: &Fault) {
-        tracing::error!(%peer, %fault, "a checkpoint can't be sent to a replica: it is damaged");
+        tracing::error!(%peer, %fault, "cannot send checkpoint: it is corrupt");
         self.end_donation(peer, instance);
         self.transfers.ended.insert(peer, Ended { at: self.now, instance, pause: MAX_PAUSE, is_whole: false });
         self.renew_checkpoint();
@@ -106,7 +108,7 @@ impl Node {
         }
     }
 
-    /// A peer does not want the checkpoint at an instance. A short one may have been sent to its end by now.
+    /// Handles a peer declining the checkpoint at `instance`. A small checkpoint may already have been sent in full.
     pub(super) fn donation_declined(&mut self, peer: ReplicaId, instance: Instance) {
         self.end_donation(peer, instance);
         if let Some(ended) = self.transfers.ended.get_mut(&peer).filter(|ended| ended.instance == instance) {
@@ -114,7 +116,7 @@ impl Node {
         }
     }
 
-    /// A peer gets no more of the checkpoint at an instance.
+    /// Stops sending the checkpoint at `instance` to a peer.
     fn end_donation(&mut self, peer: ReplicaId, instance: Instance) {
         let donation = self.transfers.donations.get(&peer).filter(|it| it.checkpoint.manifest().instance == instance);
         let Some((pause, is_whole)) = donation.map(|it| (it.pause, it.file == it.files.len())) else { return };
@@ -123,7 +125,8 @@ impl Node {
         self.send(peer, Channel::Payload, &PeerMessage::Transfer(Transfer::End { instance }));
     }
 
-    /// Peers that get a checkpoint from here. The first may use up a tick's room, so that is another one in each.
+    /// Returns the peers that are being sent a checkpoint. The order rotates every tick, because the first peer may use
+    /// up the tick's tokens.
     pub fn donations(&self) -> Vec<ReplicaId> {
         let mut peers: Vec<ReplicaId> = self.transfers.donations.keys().copied().collect();
         let first = self.now as usize % peers.len().max(1);
@@ -131,10 +134,11 @@ impl Node {
         peers
     }
 
-    /// Gives out about so many bytes of a peer's checkpoint: its connection has room for them. Less where the own clients wait (R4).
+    /// Sends about `room` bytes of a peer's checkpoint, which is what its connection can take. Sends less if the
+    /// recovery throttle applies (R4).
     ///
     /// # Errors
-    /// Faults of the disk.
+    /// Returns disk faults.
     pub fn donate(&mut self, peer: ReplicaId, room: usize) -> Result<(), Fault> {
         let mut sent = 0;
         while sent < room {

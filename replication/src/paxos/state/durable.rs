@@ -1,4 +1,4 @@
-//! The ordering state as a start finds it.
+//! The Paxos state recovered at startup.
 
 use crate::header::BatchId;
 use crate::paxos::{Ballot, Configuration, CycleNumber, Delivered, Entry, ReplicaId, StopSign};
@@ -6,7 +6,7 @@ use rustc_hash::FxHashMap;
 use skink_engine::position::LogPosition;
 use std::collections::BTreeMap;
 
-/// What was found at a start, or nothing.
+/// The Paxos state recovered at startup; empty for a new member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableState {
     pub(in crate::paxos) configuration: Configuration,
@@ -20,12 +20,12 @@ pub struct DurableState {
     pub(in crate::paxos) payloads: FxHashMap<BatchId, LogPosition>,
     pub(in crate::paxos) last_cycle: CycleNumber,
     pub(in crate::paxos) checkpoint: usize,
-    /// What was decided in configurations before, above the checkpoint.
+    /// Entries above the checkpoint that were decided in earlier configurations.
     pub(in crate::paxos) earlier: Vec<Delivered>,
 }
 
 impl DurableState {
-    /// That of a new configuration's member: nothing was promised or accepted in it.
+    /// Returns the state of a member that has promised and accepted nothing in `configuration`.
     pub fn empty(configuration: Configuration) -> DurableState {
         DurableState {
             configuration,

@@ -1,4 +1,4 @@
-//! The ordering state by itself.
+//! Unit tests of the in-memory Paxos state.
 
 use super::{BatchId, Configuration, DurableState, Entry, LogPosition, LogState, ReplicaId, Rules};
 use crate::header::{Content, Digests, Header, KeyDigests};
@@ -7,7 +7,7 @@ use skink_engine::position::Instance;
 use std::sync::Arc;
 
 #[test]
-fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
+fn truncated_entries_are_retained_until_truncation_is_durable() {
     let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
     let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
     let accept = |state: &mut LogState, sequence| {
@@ -26,9 +26,9 @@ fn entries_that_are_cut_off_stay_in_the_log_until_that_is_durable() {
     assert_eq!((state.needed_cycle(0), state.needed_payload(0, false)), other);
 }
 
-/// The files before that cut may be gone by the time that this one is durable.
+/// The files before the previous cut may be gone by the time the new one is durable.
 #[test]
-fn a_cut_while_all_is_pinned_needs_nothing_from_before_the_last_one() {
+fn pinning_ignores_payloads_before_last_cut() {
     let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
     let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
     for sequence in [10, 30] {
@@ -39,7 +39,7 @@ fn a_cut_while_all_is_pinned_needs_nothing_from_before_the_last_one() {
 }
 
 #[test]
-fn entries_are_no_longer_than_their_keys_say() {
+fn max_encoded_len_is_tight_upper_bound() {
     let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
     let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
     let id = BatchId { proxy: u32::MAX, incarnation: u64::MAX, sequence: u64::MAX };
@@ -56,7 +56,7 @@ fn entries_are_no_longer_than_their_keys_say() {
 }
 
 #[test]
-fn entries_below_a_checkpoint_leave_the_log_at_once_and_the_memory_in_steps() {
+fn checkpointed_entries_are_freed_incrementally() {
     let configuration = Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO).unwrap();
     let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
     let header = |sequence| {

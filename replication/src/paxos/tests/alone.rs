@@ -1,4 +1,4 @@
-//! A configuration of one member: no object, no votes, and the same log.
+//! Standalone mode: no OmniPaxos instance and no votes, but the same log.
 
 use super::cluster::{Cluster, at};
 use crate::paxos::{Effect, Event, Leadership, MembershipChange, Options, ReadId, ReplicaId};
@@ -9,7 +9,7 @@ fn index_of(cluster: &Cluster, read: u64) -> Option<u64> {
 }
 
 #[test]
-fn what_is_durable_is_decided() {
+fn durable_entries_are_decided() {
     let mut cluster = Cluster::new(1, Options::default());
     assert_eq!(cluster.protocol(0).leadership(), Leadership::Leads);
     cluster.store(0, 1);
@@ -19,16 +19,16 @@ fn what_is_durable_is_decided() {
     cluster.sync(0);
     assert_eq!(cluster.delivered(0), [1]);
     cluster.event(0, Event::ReadArrived { read: ReadId::new(2) });
-    assert_eq!([index_of(&cluster, 1), index_of(&cluster, 2)], [Some(0), Some(1)], "nobody has to confirm it");
+    assert_eq!([index_of(&cluster, 1), index_of(&cluster, 2)], [Some(0), Some(1)], "no confirmation is needed");
 }
 
 #[test]
-fn a_start_finds_what_was_durable_also_from_an_older_checkpoint() {
+fn restart_recovers_from_any_retained_checkpoint() {
     let mut cluster = Cluster::new(1, Options { kept_entries: 0, ..Options::default() });
     (1..=3).for_each(|sequence| cluster.write(0, sequence, &[0]));
     let older = cluster.checkpoint(0);
     (4..=6).for_each(|sequence| cluster.write(0, sequence, &[0]));
-    // What is executed needs no memory.
+    // Executed entries are dropped from memory.
     cluster.protocol(0).executed(at(5));
     assert_eq!(cluster.protocol(0).log.lock().base(), 5);
     let newest = cluster.checkpoint(0);
@@ -47,12 +47,12 @@ fn a_start_finds_what_was_durable_also_from_an_older_checkpoint() {
 }
 
 #[test]
-fn nothing_comes_behind_the_last_entry() {
+fn nothing_follows_stop_sign() {
     let mut cluster = Cluster::new(1, Options::default());
     let change = MembershipChange::Add { replica: ReplicaId::new(2).unwrap(), address: "b:1".into() };
     let next = change.stop_sign(cluster.protocol(0).configuration()).unwrap();
     assert_eq!(cluster.protocol(0).try_reconfigure(&next), Ok(()));
-    assert!(cluster.protocol(0).try_reconfigure(&next).is_err(), "it ends once");
+    assert!(cluster.protocol(0).try_reconfigure(&next).is_err(), "only one stop sign");
     cluster.store(0, 1);
     cluster.propose(0, 1);
     cluster.take(0);

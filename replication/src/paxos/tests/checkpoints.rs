@@ -1,4 +1,4 @@
-//! Rules 1 to 5: checkpoints in place of old entries, at donors, at followers and at leaders.
+//! Rules 1 to 5: checkpoints replacing old entries on donors, followers and leaders.
 
 use super::cluster::{Cluster, LARGE, at, replica};
 use crate::paxos::admission::{Fit, Role, Verdict, View};
@@ -16,7 +16,7 @@ fn options() -> Options {
     Options { kept_entries: 0, ..Options::default() }
 }
 
-/// Replica 2 was away while the others wrote 1 to 5 and dropped 1 to 4.
+/// Creates a cluster in which replica 2 was offline while the others wrote entries 1 to 5 and truncated 1 to 4.
 fn one_behind(options: Options) -> (Cluster, CheckpointFacts) {
     let mut cluster = Cluster::new(3, options);
     cluster.lead(0, &ALL);
@@ -31,7 +31,7 @@ fn one_behind(options: Options) -> (Cluster, CheckpointFacts) {
 }
 
 #[test]
-fn a_sync_with_a_gap_waits_for_a_checkpoint() {
+fn sync_with_gap_waits_for_checkpoint() {
     let (mut cluster, checkpoint) = one_behind(options());
     assert_eq!(cluster.protocol(2).accepted(), at(0));
     let request = Request::Checkpoint { at_least: at(4) };
@@ -39,7 +39,7 @@ fn a_sync_with_a_gap_waits_for_a_checkpoint() {
     cluster.install(2, checkpoint);
     assert_eq!(cluster.protocol(2).decided(), at(4));
     let restarts = |effect: &Effect| matches!(effect, Effect::RestartSession { .. });
-    assert!(cluster.has_effect(2, restarts), "all sessions start anew");
+    assert!(cluster.has_effect(2, restarts), "all sessions restart");
     cluster.connect(0, 2);
     cluster.connect(1, 2);
     cluster.store(2, 5);
@@ -47,9 +47,9 @@ fn a_sync_with_a_gap_waits_for_a_checkpoint() {
     assert_eq!(cluster.delivered(2), [5]);
 }
 
-/// The end of the session would be that of the download.
+/// Ending the session would abort the checkpoint transfer.
 #[test]
-fn a_checkpoint_is_waited_for_however_much_is_ordered_meanwhile() {
+fn session_survives_writes_while_awaiting_checkpoint() {
     let (mut cluster, checkpoint) = one_behind(Options { max_held: 8, ..options() });
     (6..=30).for_each(|sequence| cluster.write(0, sequence, &ALL));
     assert!(!cluster.has_effect(2, |effect| matches!(effect, Effect::RestartSession { .. })));
@@ -60,9 +60,9 @@ fn a_checkpoint_is_waited_for_however_much_is_ordered_meanwhile() {
     assert_eq!(cluster.protocol(2).decided(), at(30));
 }
 
-/// All that is missing comes in one frame, which must fit a file of the log.
+/// A lagging replica writes all missing entries as one frame, which must fit in a WAL file.
 #[test]
-fn few_entries_of_many_keys_are_kept_below_a_checkpoint() {
+fn retained_entries_are_limited_by_key_count() {
     let mut cluster = Cluster::new(3, Options { kept_keys: 60_000, ..Options::default() });
     cluster.lead(0, &ALL);
     (0..4).for_each(|number| cluster.write(0, LARGE + number, &[0, 1]));
@@ -75,7 +75,7 @@ fn few_entries_of_many_keys_are_kept_below_a_checkpoint() {
 }
 
 #[test]
-fn a_sync_that_would_be_too_long_is_answered_by_a_checkpoint() {
+fn oversized_sync_falls_back_to_checkpoint() {
     let mut cluster = Cluster::new(3, Options { max_sync_bytes: 300_000, ..Options::default() });
     cluster.lead(0, &ALL);
     (0..4).for_each(|number| cluster.write(0, LARGE + number, &[0, 1]));
@@ -92,20 +92,20 @@ fn a_sync_that_would_be_too_long_is_answered_by_a_checkpoint() {
 }
 
 #[test]
-fn without_the_wait_a_gap_reaches_the_log() {
+fn gap_reaches_log_without_rule() {
     let run = |rule| {
         catch_unwind(AssertUnwindSafe(|| one_behind(Options { rules: Rules::without(&[rule]), ..options() }))).is_err()
     };
-    assert!(run(Rule::GapInSync), "the storage asserts that a gap is no entry");
+    assert!(run(Rule::GapInSync), "the storage panics on a gap");
 }
 
 #[test]
-fn an_install_keeps_the_round_and_the_tail_and_raises_the_promise() {
+fn install_keeps_round_and_tail_raises_promise() {
     let mut cluster = Cluster::new(3, options());
     cluster.lead(0, &ALL);
     (1..=4).for_each(|sequence| ALL.iter().for_each(|index| cluster.store(*index, sequence)));
     (1..=4).for_each(|sequence| cluster.propose(0, sequence));
-    // Replica 1 accepts all four, and hears of no decision.
+    // Replica 1 accepts all four but learns of no decision.
     while cluster.pass(0, 1).is_some() {}
     cluster.sync(1);
     cluster.drop_wire(1, 0);
@@ -116,8 +116,8 @@ fn an_install_keeps_the_round_and_the_tail_and_raises_the_promise() {
     let frame = cluster.member(1).frames.last().unwrap().clone();
     assert_eq!((frame.base, frame.decided, frame.promise, frame.accepted_round), (at(2), at(2), promise, round));
     assert_eq!(cluster.protocol(1).accepted(), at(4), "3 and 4 were voted for");
-    assert_eq!([cluster.wire(1, 0), cluster.wire(1, 2)], [[], []], "nothing is said in the old sessions");
-    // The same after a crash, whether the frame of the install became durable or not.
+    assert_eq!([cluster.wire(1, 0), cluster.wire(1, 2)], [[], []], "nothing is sent in the old sessions");
+    // The same holds after a crash, whether or not the install's frame became durable.
     for frames in [None, Some(cluster.member(1).frames.len() - 1)] {
         cluster.restart(1, frames, Some(CheckpointFacts { instance: at(2), promise }));
         assert_eq!((cluster.promise(1), cluster.protocol(1).accepted()), (promise, at(4)));
@@ -127,7 +127,7 @@ fn an_install_keeps_the_round_and_the_tail_and_raises_the_promise() {
 }
 
 #[test]
-fn a_leader_that_installs_takes_a_new_ballot() {
+fn installing_leader_takes_new_ballot() {
     let role = |rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..options() });
         cluster.lead(0, &ALL);
@@ -139,8 +139,8 @@ fn a_leader_that_installs_takes_a_new_ballot() {
     assert_eq!(role(Rules::without(&[Rule::TakeBallotAfterInstall])), (Leadership::Unknown, false));
 }
 
-/// Replica 0 prepares an old ballot and is not heard; 4 decides in a higher one with 1 and 2; 3 installs what they
-/// decided. Then 3 hears the old ballot.
+/// Replica 0 prepares an old ballot, and its messages are delayed. Replica 4 decides in a higher ballot with 1 and 2,
+/// and 3 installs their checkpoint. Then 3 receives the old ballot.
 fn old_candidate(rules: Rules, crashes: bool) -> Result<(), String> {
     let mut cluster = Cluster::new(5, Options { rules, ..options() });
     cluster.lead(0, &[0, 1, 2]);
@@ -179,14 +179,14 @@ fn old_candidate(rules: Rules, crashes: bool) -> Result<(), String> {
 }
 
 #[test]
-fn an_installed_checkpoint_takes_no_part_in_older_ballots() {
+fn installed_checkpoint_rejects_older_ballots() {
     assert_eq!(old_candidate(Rules::default(), false), Ok(()));
-    assert_eq!(old_candidate(Rules::default(), true), Ok(()), "the manifest says so where the frame was lost");
-    assert!(old_candidate(Rules::without(&[Rule::RaisePromise]), false).is_err(), "what the rule is for");
+    assert_eq!(old_candidate(Rules::default(), true), Ok(()), "the manifest has the promise if the frame is lost");
+    assert!(old_candidate(Rules::without(&[Rule::RaisePromise]), false).is_err(), "the rule is necessary");
 }
 
 #[test]
-fn a_sync_never_writes_what_is_decided() {
+fn sync_never_rewrites_decided_entries() {
     let mut cluster = Cluster::new(3, options());
     cluster.lead(0, &ALL);
     // The last frame says that three are decided.
@@ -206,15 +206,15 @@ fn a_sync_never_writes_what_is_decided() {
     let Fit::Message(Message::AcceptSync { sync, .. }) = fit(Rules::default(), 1, &entries[1..]) else { panic!() };
     assert_eq!((sync.after, sync.entries.len()), (at(3), 1), "2 and 3 are decided here");
     assert_eq!(fit(Rules::default(), 1, &entries[1..2]), Fit::TooShort);
-    assert!(matches!(fit(Rules::default(), 5, &[]), Fit::Impossible(_)), "the log ends before");
+    assert!(matches!(fit(Rules::default(), 5, &[]), Fit::Impossible(_)), "the sync starts past the log's end");
     let Fit::Message(Message::AcceptSync { sync, .. }) = fit(Rules::without(&[Rule::CutOverlap]), 1, &entries[1..])
     else {
         panic!()
     };
-    assert_eq!(sync.after, at(1), "what the rule is for");
+    assert_eq!(sync.after, at(1), "the rule is necessary");
 }
 
-/// The ordering state of replica 1.
+/// Recovers the Paxos state of replica 1 from its frames.
 fn cluster_state(cluster: &Cluster) -> crate::paxos::state::LogState {
     let mut recovery = Recovery::new(super::cluster::configuration(3), at(0), Rules::default());
     for frame in cluster.frames(1) {
@@ -225,7 +225,7 @@ fn cluster_state(cluster: &Cluster) -> crate::paxos::state::LogState {
 }
 
 #[test]
-fn a_promise_with_a_gap_waits_until_the_majority_came_without_it() {
+fn promise_with_gap_waits_for_other_quorum() {
     let judged = |rules, accepts| {
         let cluster = Cluster::new(3, options());
         let state = cluster_state(&cluster);
@@ -243,7 +243,7 @@ fn a_promise_with_a_gap_waits_until_the_majority_came_without_it() {
 }
 
 #[test]
-fn a_start_finds_what_the_log_says() {
+fn restart_recovers_state_from_frames() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     (1..=3).for_each(|sequence| cluster.write(0, sequence, &ALL));
@@ -252,7 +252,7 @@ fn a_start_finds_what_the_log_says() {
     assert_eq!(
         (cluster.promise(2), cluster.protocol(2).decided(), cluster.protocol(2).accepted()),
         (promise, at(2), at(3)),
-        "that 3 is decided is learned again: no frame was written for it alone"
+        "the decision of 3 is relearned, because it got no frame of its own"
     );
     cluster.take(2);
     assert_eq!(cluster.delivered(2), [1, 2], "and delivers it again");
@@ -262,9 +262,9 @@ fn a_start_finds_what_the_log_says() {
     assert_eq!(cluster.delivered(2), [1, 2, 3, 4]);
 }
 
-/// The frame that would have said so was lost in a crash, and the next one with anything new has a stop sign alone.
+/// The frame that recorded the install was lost in a crash, and the next frame adds only a stop sign.
 #[test]
-fn a_stop_sign_is_behind_a_checkpoint_that_took_the_place_of_a_shorter_log() {
+fn stop_sign_follows_checkpoint_beyond_log_end() {
     let stop_sign = StopSign { configuration: 2, members: vec![replica(0), replica(1)], addresses: Vec::new() };
     for goes_over in [false, true] {
         let mut recovery = Recovery::new(super::cluster::configuration(3), at(9), Rules::default());
@@ -280,7 +280,7 @@ fn a_stop_sign_is_behind_a_checkpoint_that_took_the_place_of_a_shorter_log() {
     }
 }
 
-/// One without entries; with `after`, it says where the log ends.
+/// Returns a frame without entries. `after` sets the end of the log.
 fn frame(base: u64, after: Option<u64>) -> OrderingFrame {
     OrderingFrame {
         configuration: 1,
@@ -296,7 +296,7 @@ fn frame(base: u64, after: Option<u64>) -> OrderingFrame {
 }
 
 #[test]
-fn frames_that_can_not_follow_are_damage() {
+fn inconsistent_frames_are_corruption() {
     let new = || Recovery::new(super::cluster::configuration(3), at(0), Rules::default());
     let mut recovery = new();
     recovery.replay(frame(0, Some(2))).unwrap();
@@ -310,7 +310,7 @@ fn frames_that_can_not_follow_are_damage() {
 }
 
 #[test]
-fn sessions_begin_anew_after_an_install() {
+fn sessions_restart_after_install() {
     let restarts = |rules| {
         let (mut cluster, checkpoint) = one_behind(Options { rules, ..options() });
         cluster.install(2, checkpoint);
@@ -319,9 +319,9 @@ fn sessions_begin_anew_after_an_install() {
     assert!(restarts(Rules::default()) && !restarts(Rules::without(&[Rule::NewSessions])));
 }
 
-/// A promise may have brought its header, which is in the log only when the majority is there.
+/// A promise may have carried the header, which enters the log only once a quorum has promised.
 #[test]
-fn who_prepares_keeps_a_payload_that_its_log_does_not_name() {
+fn candidate_retains_unreferenced_payloads() {
     let is_kept = |rules| {
         let mut cluster = Cluster::new(5, Options { rules, ..options() });
         cluster.store(0, 1);

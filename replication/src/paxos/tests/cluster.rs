@@ -1,4 +1,4 @@
-//! The cluster: nothing moves but what a test moves.
+//! A test cluster in which messages, WAL writes and time advance only when the test says so.
 
 use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
 use crate::paxos::{
@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 pub(super) struct Member {
     pub(super) protocol: Protocol,
-    /// Frames in the log, and the last cycle that isn't durable.
+    /// The frames in the WAL. `unsynced` is the last cycle that is not yet durable.
     pub(super) frames: Vec<OrderingFrame>,
     unsynced: Option<CycleNumber>,
     pub(super) delivered: Vec<Delivered>,
-    /// Effects that no message, frame or delivery is.
+    /// Effects other than messages, frames and deliveries.
     pub(super) effects: Vec<Effect>,
     stored: u64,
 }
@@ -27,7 +27,7 @@ pub(super) struct Cluster {
     session: u64,
     wires: BTreeMap<(usize, usize), VecDeque<Envelope>>,
     beats: VecDeque<(usize, usize, Heartbeat)>,
-    /// Between these nothing arrives.
+    /// A pair of members between which all messages are dropped.
     broken: Option<(usize, usize)>,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn batch(sequence: u64) -> BatchId {
     BatchId { proxy: 1, incarnation: 1, sequence }
 }
 
-/// From this one on, batches have 40,000 keys each.
+/// Batches with this sequence number or higher have 40,000 keys each.
 pub(super) const LARGE: u64 = 1 << 20;
 
 pub(super) fn header(sequence: u64) -> Arc<Header> {
@@ -87,7 +87,7 @@ impl Cluster {
         cluster
     }
 
-    /// With one rule off.
+    /// Creates a cluster with one rule disabled.
     pub(super) fn without(members: usize, rule: Rule) -> Cluster {
         Cluster::new(members, Options { rules: Rules::without(&[rule]), ..Options::default() })
     }
@@ -108,7 +108,7 @@ impl Cluster {
         &mut self.members[index].protocol
     }
 
-    /// Tells a member something, and moves what it wants done.
+    /// Passes an event to a member and routes the resulting effects.
     pub(super) fn event(&mut self, index: usize, event: Event) {
         self.members[index].protocol.handle(event);
         self.take(index);
@@ -134,14 +134,14 @@ impl Cluster {
         }
     }
 
-    /// The member's log is durable.
+    /// Makes a member's WAL durable.
     pub(super) fn sync(&mut self, index: usize) {
         while let Some(cycle) = self.members[index].unsynced.take() {
             self.event(index, Event::Durable { cycle });
         }
     }
 
-    /// A new session; what was on the wire is lost.
+    /// Opens a new session, dropping any messages in flight.
     pub(super) fn connect(&mut self, a: usize, b: usize) {
         self.session += 1;
         for (from, to) in [(a, b), (b, a)] {
@@ -155,12 +155,12 @@ impl Cluster {
         self.members[index].protocol.incarnation(replica(index)).unwrap()
     }
 
-    /// What is on the wire.
+    /// Returns the messages in flight from one member to another.
     pub(super) fn wire(&self, from: usize, to: usize) -> Vec<Message> {
         self.wires.get(&(from, to)).into_iter().flatten().map(|envelope| envelope.message.clone()).collect()
     }
 
-    /// Takes everything from a wire.
+    /// Removes and returns the messages in flight from one member to another.
     pub(super) fn drop_wire(&mut self, from: usize, to: usize) -> Vec<Envelope> {
         self.wires.remove(&(from, to)).unwrap_or_default().into()
     }
@@ -169,7 +169,7 @@ impl Cluster {
         self.broken = Some((a, b));
     }
 
-    /// The same, and both know that their session is over.
+    /// Breaks the link and notifies both members of the disconnect.
     pub(super) fn part(&mut self, a: usize, b: usize) {
         self.break_link(a, b);
         for (from, to) in [(a, b), (b, a)] {
@@ -182,7 +182,7 @@ impl Cluster {
         self.broken == Some((from, to)) || self.broken == Some((to, from))
     }
 
-    /// The next message arrives.
+    /// Delivers the next message.
     pub(super) fn pass(&mut self, from: usize, to: usize) -> Option<Message> {
         if self.is_broken(from, to) {
             self.drop_wire(from, to);
@@ -193,7 +193,7 @@ impl Cluster {
         Some(message)
     }
 
-    /// Messages and log writes among these move until nothing is left to.
+    /// Delivers messages and syncs WALs among these members until they are quiescent.
     pub(super) fn settle(&mut self, who: &[usize]) {
         for _ in 0..100 {
             let mut has_moved = false;
@@ -212,7 +212,7 @@ impl Cluster {
         }
     }
 
-    /// A tick of each of these, and their heartbeats in time.
+    /// Ticks these members and delivers their heartbeats.
     pub(super) fn tick(&mut self, who: &[usize]) {
         who.iter().for_each(|index| self.event(*index, Event::Tick));
         while let Some((from, to, heartbeat)) = self.beats.pop_front() {
@@ -222,13 +222,13 @@ impl Cluster {
         }
     }
 
-    /// A member takes a new ballot, as if it had won an election.
+    /// Makes a member take a new ballot, as if it had won an election.
     pub(super) fn campaign(&mut self, index: usize) {
         self.members[index].protocol.with_object(omnipaxos::OmniPaxos::try_become_leader);
         self.take(index);
     }
 
-    /// Time passes, and everything arrives. Whoever leads then.
+    /// Runs these members for `ticks` ticks, delivering everything, and returns the leader.
     pub(super) fn live(&mut self, ticks: usize, who: &[usize]) -> Option<usize> {
         for _ in 0..ticks {
             self.tick(who);
@@ -238,7 +238,7 @@ impl Cluster {
         who.iter().find(leads).copied()
     }
 
-    /// A member leads, with everybody named.
+    /// Makes a member the leader of the given members.
     pub(super) fn lead(&mut self, index: usize, who: &[usize]) {
         self.campaign(index);
         self.settle(who);
@@ -254,14 +254,14 @@ impl Cluster {
         self.event(index, Event::Proposed { header: header(sequence) });
     }
 
-    /// A batch that all of these get, and decide.
+    /// Stores a batch at the given members, proposes it, and lets them settle.
     pub(super) fn write(&mut self, leader: usize, sequence: u64, who: &[usize]) {
         who.iter().for_each(|index| self.store(*index, sequence));
         self.propose(leader, sequence);
         self.settle(who);
     }
 
-    /// The member takes a checkpoint of what it delivered; what its manifest says.
+    /// Checkpoints everything a member has delivered and returns the manifest's facts.
     pub(super) fn checkpoint(&mut self, index: usize) -> CheckpointFacts {
         let instance = self.members[index].delivered.last().unwrap().instance;
         let promise = self.protocol(index).manifest_promise();
@@ -273,7 +273,7 @@ impl Cluster {
         self.event(index, Event::CheckpointInstalled { checkpoint });
     }
 
-    /// A crash and a start, with the frames that are in the log, or with the first ones only.
+    /// Crashes and restarts a member, keeping only its first `frames` frames if given.
     pub(super) fn restart(&mut self, index: usize, frames: Option<usize>, checkpoint: Option<CheckpointFacts>) {
         let instance = checkpoint.map_or(Instance::ZERO, |checkpoint| checkpoint.instance);
         let mut recovery = Recovery::new(configuration(self.len()), instance, self.options.rules);
@@ -287,7 +287,7 @@ impl Cluster {
         self.start(index, Protocol::start(replica(index), start, state, self.options));
     }
 
-    /// The member begins the configuration whose stop sign it delivered last; its sessions go on.
+    /// Moves a member to the configuration of its last delivered stop sign, keeping its sessions.
     pub(super) fn succeed(&mut self, index: usize) {
         let last = self.members[index].delivered.last().unwrap().clone();
         let crate::paxos::DeliveredContent::StopSign(stop_sign) = last.content else { panic!("{last:?}") };
@@ -304,14 +304,14 @@ impl Cluster {
         }
     }
 
-    /// A crash and a start with an empty disk.
+    /// Crashes a member and restarts it with an empty disk.
     pub(super) fn lose_disk(&mut self, index: usize, incarnation: u64) {
         let state = DurableState::empty(configuration(self.len()));
         self.members[index].frames.clear();
         self.start(index, Protocol::start(replica(index), Start::Lost { incarnation }, state, self.options));
     }
 
-    /// A crash and a start with the first disk of a member again, which has these frames.
+    /// Crashes a member and restarts it with its original disk, which holds `frames`.
     pub(super) fn put_disk_back(&mut self, index: usize, frames: Vec<OrderingFrame>) {
         self.members[index].frames = frames;
         self.members[index].protocol.log.lock().note_incarnation(replica(index), 1);
@@ -327,25 +327,25 @@ impl Cluster {
         (0..self.len()).filter(|peer| *peer != index).for_each(|peer| self.connect(index, peer));
     }
 
-    /// The number of the newest session of the cluster.
+    /// Returns the cluster's newest session number.
     pub(super) fn session(&self) -> u64 {
         self.session
     }
 
-    /// A message in the session of the replicas 0 and 1.
+    /// Wraps a message in the session between replicas 0 and 1.
     pub(super) fn envelope(&self, message: Message) -> Envelope {
         let session = self.members[0].protocol.sessions.get(replica(1)).unwrap().number;
         Envelope { configuration: 1, session, message }
     }
 
-    /// A message that a member would not say by itself, in its present session.
+    /// Injects a message into the current session between two members.
     pub(super) fn say(&mut self, from: usize, to: usize, message: Message) {
         let Some(session) = self.members[to].protocol.sessions.get(replica(from)) else { return };
         let envelope = Envelope { configuration: 1, session: session.number, message };
         self.event(to, Event::Received { peer: replica(from), envelope });
     }
 
-    /// The sequences that a member delivered.
+    /// Returns the sequence numbers of the batches that a member has delivered.
     pub(super) fn delivered(&self, index: usize) -> Vec<u64> {
         let entries = self.members[index].delivered.iter();
         entries

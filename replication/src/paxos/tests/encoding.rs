@@ -1,4 +1,4 @@
-//! What goes over the wire and into the log: every kind comes back as it was, and garbage is an error.
+//! Wire and WAL encodings: every kind round-trips, and garbage is an error.
 
 use super::cluster::{at, batch, header, replica};
 use crate::golden;
@@ -82,7 +82,7 @@ fn frame() -> OrderingFrame {
 }
 
 #[test]
-fn every_message_comes_back_and_no_part_of_it_is_one() {
+fn messages_round_trip_and_prefixes_are_rejected() {
     for message in messages() {
         let envelope = Envelope { configuration: 1, session: SessionNumber::new(77), message };
         let bytes = envelope.encode(FIRST);
@@ -95,7 +95,7 @@ fn every_message_comes_back_and_no_part_of_it_is_one() {
         let spoken = WireVersion::new(2);
         assert_eq!(Envelope::decode(&bytes, spoken), Err(MessageError::Version { found: 1, spoken }));
         let other_version = [&[2], &bytes[1..]].concat();
-        assert!(Envelope::decode(&other_version, spoken).is_ok(), "nothing but the byte is another one");
+        assert!(Envelope::decode(&other_version, spoken).is_ok(), "only the version byte differs");
     }
 }
 
@@ -106,11 +106,11 @@ fn heartbeats() -> Vec<Heartbeat> {
 }
 
 #[test]
-fn heartbeats_and_frames_come_back() {
+fn heartbeats_and_frames_round_trip() {
     for heartbeat in heartbeats() {
         let bytes = heartbeat.encode(FIRST);
         assert_eq!(Heartbeat::decode(&bytes, FIRST), Ok(heartbeat));
-        assert!(Heartbeat::decode(&bytes, WireVersion::new(2)).is_err(), "of another session");
+        assert!(Heartbeat::decode(&bytes, WireVersion::new(2)).is_err(), "wrong session version");
     }
     let bytes = frame().encode();
     assert_eq!(OrderingFrame::decode(&bytes).unwrap(), frame());
@@ -118,12 +118,12 @@ fn heartbeats_and_frames_come_back() {
 }
 
 #[test]
-fn every_message_of_the_order_is_written_and_read_as_version_1_has_it() {
+fn written_messages_match_version_1() {
     let envelope = |message| Envelope { configuration: 300, session: SessionNumber::new(77), message };
     let encoded = messages().into_iter().map(|message| (golden::name(&message), envelope(message).encode(FIRST)));
     let mut encoded: Vec<_> = encoded.collect();
-    // No kind is left out: of one that there isn't, decoding says something else than that the end comes too early. Beyond
-    // these, a kind takes two bytes.
+    // Check that every kind is covered: a known kind fails with a truncation error, an unknown one with another error.
+    // Kinds from 128 on take two bytes.
     for kind in 0..128 {
         let is_known = match Envelope::decode(&[1, 172, 2, 77, kind], FIRST) {
             Err(MessageError::Garbage(what)) => what.contains("Hit the end of buffer"),
@@ -136,7 +136,7 @@ fn every_message_of_the_order_is_written_and_read_as_version_1_has_it() {
 }
 
 #[test]
-fn frames_of_the_log_are_written_as_version_3_has_them_and_read_as_2_does_too() {
+fn frames_written_as_version_3_read_from_2() {
     let stop_sign = StopSign {
         configuration: 2,
         members: vec![replica(0), replica(3)],
@@ -163,7 +163,7 @@ fn frames_of_the_log_are_written_as_version_3_has_them_and_read_as_2_does_too() 
     golden::check("ordering-frames.txt", &older);
     let newer = [&[4], &encoded[0].1[1..]].concat();
     let error = OrderingFrame::decode(&newer).unwrap_err().to_string();
-    assert!(error.contains("its version is 4, this program reads 2 to 3"), "{error}");
+    assert!(error.contains("unsupported version 4, expected 2 to 3"), "{error}");
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn messages_are_version_1_and_frames_version_3() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_and_nothing_more(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0u8..20) {
+    fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0u8..20) {
         let with_head = [&[1, 1, 77, kind], &bytes[..]].concat();
         for bytes in [&bytes, &with_head] {
             if let Ok(envelope) = Envelope::decode(bytes, FIRST) {

@@ -1,4 +1,4 @@
-//! Rules 2 and 6 to 10: what waits for the log and for payloads, in both directions.
+//! Rules 2 and 6 to 10: the gates that hold inbound messages for payloads and outbound messages for the WAL.
 
 use super::cluster::{Cluster, LARGE, at, batch, header, replica};
 use crate::header::{Content, Digests, Header};
@@ -21,7 +21,7 @@ fn is_accept(message: &Message) -> bool {
 }
 
 #[test]
-fn a_cycle_is_one_frame() {
+fn cycle_writes_one_frame() {
     let mut cluster = cluster(Options::default());
     let before = cluster.member(0).frames.len();
     for sequence in 1..=3 {
@@ -43,7 +43,7 @@ fn a_cycle_is_one_frame() {
 }
 
 #[test]
-fn an_accept_waits_for_its_payload_and_what_follows_waits_behind() {
+fn accept_waits_for_payload_in_order() {
     let mut cluster = cluster(Options::default());
     for sequence in [1, 2] {
         cluster.store(0, sequence);
@@ -63,7 +63,7 @@ fn an_accept_waits_for_its_payload_and_what_follows_waits_behind() {
 }
 
 #[test]
-fn syncs_and_promises_wait_for_their_payloads_where_they_are_used() {
+fn syncs_and_promises_wait_for_needed_payloads() {
     let configuration = super::cluster::configuration(3);
     let state = LogState::new(DurableState::empty(configuration.clone()), Rules::default());
     let ballot = Ballot::new(5, replica(0));
@@ -90,7 +90,7 @@ fn syncs_and_promises_wait_for_their_payloads_where_they_are_used() {
 }
 
 #[test]
-fn a_prepare_overtakes_what_waits() {
+fn prepare_overtakes_waiting_messages() {
     let has_promised = |rules| {
         let mut cluster = cluster(Options { rules, ..Options::default() });
         cluster.store(0, 1);
@@ -102,27 +102,27 @@ fn a_prepare_overtakes_what_waits() {
         cluster.promise(1) == cluster.promise(0)
     };
     assert!(has_promised(Rules::default()));
-    assert!(!has_promised(Rules::without(&[Rule::PrepareOvertakes])), "what the rule is for");
+    assert!(!has_promised(Rules::without(&[Rule::PrepareOvertakes])), "the rule is necessary");
 }
 
 #[test]
-fn what_the_object_ignores_does_not_wait() {
+fn stale_messages_do_not_wait() {
     let has_passed = |rules| {
         let mut cluster = cluster(Options { rules, ..Options::default() });
         cluster.store(0, 1);
         cluster.propose(0, 1);
-        // Another leader comes before the message does.
+        // Another leader takes over before the message arrives.
         cluster.lead(2, &[1, 2]);
         cluster.pass(0, 1);
         cluster.sync(1);
         cluster.wire(1, 0).iter().any(|message| matches!(message, Message::NotAccepted { .. }))
     };
     assert!(has_passed(Rules::default()));
-    assert!(!has_passed(Rules::without(&[Rule::PassStale])), "what the rule is for");
+    assert!(!has_passed(Rules::without(&[Rule::PassStale])), "the rule is necessary");
 }
 
 #[test]
-fn who_asks_for_a_payload_that_is_gone_gets_a_checkpoint() {
+fn request_for_dropped_payload_gets_checkpoint() {
     let answer = |rules| {
         let mut cluster = cluster(Options { rules, kept_entries: 0, ..Options::default() });
         cluster.write(0, 1, &ALL);
@@ -137,7 +137,7 @@ fn who_asks_for_a_payload_that_is_gone_gets_a_checkpoint() {
 }
 
 #[test]
-fn the_log_keeps_the_payloads_that_are_named_and_all_while_preparing() {
+fn referenced_payloads_are_retained_all_while_preparing() {
     let mut cluster = cluster(Options::default());
     cluster.store(0, 9);
     cluster.write(0, 1, &ALL);
@@ -146,16 +146,16 @@ fn the_log_keeps_the_payloads_that_are_named_and_all_while_preparing() {
     cluster.checkpoint(0);
     assert_eq!(cluster.protocol(0).needed().payload, None);
     cluster.campaign(0);
-    assert_eq!(cluster.protocol(0).needed().payload.unwrap().get(), 1, "a sync may name it yet");
+    assert_eq!(cluster.protocol(0).needed().payload.unwrap().get(), 1, "a sync may still refer to it");
 }
 
 #[test]
-fn a_payload_that_a_start_would_not_find_counts_no_more() {
+fn payload_before_cut_must_be_stored_again() {
     let mut cluster = cluster(Options::default());
     cluster.store(0, 9);
     cluster.write(0, 1, &ALL);
     assert!(cluster.protocol(0).has_payload(&batch(9)));
-    // A cut names what is in the log; 9 is not, and lies before.
+    // The cut retains payloads that the log refers to. Batch 9 is not in the log, and its payload precedes the cut.
     let log_position =
         cluster.protocol(0).needed_by(at(1)).payload.unwrap_or(skink_engine::position::LogPosition::new(2));
     cluster.event(0, Event::Cut { log_position });
@@ -167,9 +167,10 @@ fn a_payload_that_a_start_would_not_find_counts_no_more() {
     assert!(cluster.protocol(0).has_payload(&batch(9)));
 }
 
-/// Its file goes with the cut's checkpoint: the entry could not be executed then, and the next checkpoint would name a file that is gone.
+/// The payload's file is removed with the cut's checkpoint. The entry could then not be executed, and the next
+/// checkpoint would refer to a missing file.
 #[test]
-fn nor_does_it_count_for_an_entry_that_comes_decided() {
+fn decided_entry_refetches_payload_before_cut() {
     let mut cluster = cluster(Options::default());
     cluster.store(2, 9);
     cluster.event(2, Event::Cut { log_position: skink_engine::position::LogPosition::new(2) });
@@ -182,9 +183,9 @@ fn nor_does_it_count_for_an_entry_that_comes_decided() {
     assert!(cluster.has_effect(2, |effect| *effect == Effect::Ask { peer: replica(0), request }));
 }
 
-/// More would not fit what may wait to be sent, and be read in vain.
+/// More replies would not fit in the send queue, so the peer would read them for nothing.
 #[test]
-fn of_long_payloads_that_were_missed_few_are_asked_for_at_a_time() {
+fn large_payload_requests_are_limited() {
     let mut cluster = cluster(Options::default());
     for sequence in 1..=10 {
         let content = Content::Commands { payload_len: 8 << 20, payload_crc: 0, digests: Digests::Everything };
@@ -198,7 +199,7 @@ fn of_long_payloads_that_were_missed_few_are_asked_for_at_a_time() {
 }
 
 #[test]
-fn strictly_nothing_leaves_before_it_is_durable() {
+fn strict_gate_sends_nothing_before_durable() {
     let mut cluster = cluster(Options { gate: Gate::Strict, ..Options::default() });
     cluster.store(0, 1);
     cluster.propose(0, 1);
@@ -213,7 +214,7 @@ fn strictly_nothing_leaves_before_it_is_durable() {
 }
 
 #[test]
-fn eagerly_an_accept_leaves_at_once_but_nothing_is_decided_by_an_undurable_vote() {
+fn eager_gate_sends_accepts_but_holds_decisions() {
     let mut cluster = cluster(Options::default());
     for sequence in [1, 2] {
         cluster.store(0, sequence);
@@ -230,13 +231,13 @@ fn eagerly_an_accept_leaves_at_once_but_nothing_is_decided_by_an_undurable_vote(
     cluster.take(0);
     assert_eq!(cluster.protocol(0).decided(), at(1));
     assert_eq!(cluster.delivered(0), [0; 0], "decided, and not durable here");
-    assert_eq!(cluster.wire(0, 1), [], "what it says is decided isn't durable");
+    assert_eq!(cluster.wire(0, 1), [], "its decided index is not durable");
     cluster.sync(0);
     assert_eq!(cluster.delivered(0), [1]);
     assert!(matches!(&cluster.wire(0, 1)[..], [Message::AcceptDecide { decided, .. }] if *decided == at(1)));
 }
 
-/// A leader that hears a vote for its first entry and then proposes a second one in the same cycle, as it does all the time under load.
+/// Has the leader receive a vote for its first entry and propose a second in the same cycle, as is common under load.
 fn vote_then_proposal(is_first_durable: bool) -> Cluster {
     let mut cluster = cluster(Options::default());
     (0..2).for_each(|index| cluster.store(index, 1));
@@ -255,13 +256,13 @@ fn vote_then_proposal(is_first_durable: bool) -> Cluster {
 }
 
 #[test]
-fn a_decision_does_not_wait_for_the_write_of_later_entries_nor_holds_them_up() {
+fn decide_does_not_wait_for_later_writes() {
     let sent = vote_then_proposal(true).wire(0, 1);
     assert!(matches!(sent[..], [Message::Decide { .. }, Message::AcceptDecide { .. }]), "{sent:?}");
 }
 
 #[test]
-fn a_decision_waits_for_the_leaders_own_vote() {
+fn decide_waits_for_durable_leader_vote() {
     let mut cluster = vote_then_proposal(false);
     assert_eq!(cluster.wire(0, 1), []);
     cluster.sync(0);
@@ -269,23 +270,23 @@ fn a_decision_waits_for_the_leaders_own_vote() {
 }
 
 #[test]
-fn a_session_has_one_promise_of_a_ballot() {
+fn one_promise_per_session_and_ballot() {
     let promises = |rules| {
         let mut cluster = cluster(Options { rules, ..Options::default() });
         cluster.campaign(0);
         cluster.sync(0);
         cluster.pass(0, 1);
         cluster.sync(1);
-        // No answer for longer than the time after which the object says it again.
+        // No reply arrives within the OmniPaxos resend timeout.
         (0..cluster.len() * 10).for_each(|_| cluster.event(1, Event::Tick));
         cluster.wire(1, 0).iter().filter(|message| matches!(message, Message::Promise { .. })).count()
     };
     assert_eq!(promises(Rules::default()), 1);
-    assert!(promises(Rules::without(&[Rule::OnePromise])) > 1, "what the rule is for");
+    assert!(promises(Rules::without(&[Rule::OnePromise])) > 1, "the rule is necessary");
 }
 
 #[test]
-fn no_entry_slips_in_before_a_sync_that_lacks_it() {
+fn new_entry_never_precedes_sync_lacking_it() {
     let is_last = |rules| {
         let mut cluster = cluster(Options { rules, ..Options::default() });
         [1, 2].iter().for_each(|sequence| cluster.store(0, *sequence));
@@ -308,11 +309,11 @@ fn no_entry_slips_in_before_a_sync_that_lacks_it() {
         messages.iter().rposition(holds_2).unwrap() > sync
     };
     assert!(is_last(Rules::default()));
-    assert!(!is_last(Rules::without(&[Rule::TakeBetween])), "what the rule is for");
+    assert!(!is_last(Rules::without(&[Rule::TakeBetween])), "the rule is necessary");
 }
 
 #[test]
-fn proposals_are_taken_by_the_leader_with_their_payload_while_there_is_room() {
+fn proposal_requires_leader_payload_and_capacity() {
     let mut cluster = cluster(Options { max_undecided: 2, ..Options::default() });
     cluster.propose(0, 1);
     cluster.store(1, 1);
@@ -335,25 +336,25 @@ fn proposals_are_taken_by_the_leader_with_their_payload_while_there_is_room() {
     ALL.iter().for_each(|index| (2..=3).for_each(|sequence| cluster.store(*index, sequence)));
     cluster.settle(&ALL);
     cluster.propose(0, 4);
-    assert_eq!(cluster.protocol(0).accepted(), at(3), "there is room again");
+    assert_eq!(cluster.protocol(0).accepted(), at(3), "capacity is available again");
 }
 
 #[test]
-fn bytes_are_bounded_too_but_one_giant_passes() {
+fn byte_limit_admits_single_oversized_entry() {
     let mut cluster = cluster(Options { max_undecided_bytes: 150, ..Options::default() });
     for sequence in 1..=2 {
         cluster.store(0, sequence);
         cluster.propose(0, sequence);
     }
-    assert_eq!(cluster.protocol(0).accepted(), at(1), "100 of 150 bytes are under way");
+    assert_eq!(cluster.protocol(0).accepted(), at(1), "100 of 150 bytes are in flight");
     let mut giant = self::cluster(Options { max_undecided_bytes: 50, ..Options::default() });
     giant.write(0, 1, &ALL);
     assert_eq!(giant.delivered(2), [1]);
 }
 
-/// A frame must fit a file of the log, and so must a sync of what is undecided.
+/// A frame must fit in a WAL file, and so must a sync of the undecided entries.
 #[test]
-fn headers_of_many_keys_are_proposed_a_few_at_a_time() {
+fn large_headers_are_limited_in_flight() {
     let mut cluster = cluster(Options { max_cycle_bytes: 400_000, ..Options::default() });
     for number in 0..3 {
         cluster.store(0, LARGE + number);
@@ -363,13 +364,13 @@ fn headers_of_many_keys_are_proposed_a_few_at_a_time() {
 }
 
 #[test]
-fn what_a_follower_has_held_is_accepted_in_frames_that_fit() {
+fn follower_splits_backlog_into_bounded_frames() {
     let mut cluster = cluster(Options { max_cycle_bytes: 400_000, ..Options::default() });
     for number in 0..6 {
         cluster.store(0, LARGE + number);
         cluster.store(1, LARGE + number);
     }
-    // The payload of the first is late at the last one.
+    // The first payload reaches the last replica late.
     (1..6).for_each(|number| cluster.store(2, LARGE + number));
     for number in 0..6 {
         cluster.propose(0, LARGE + number);

@@ -1,4 +1,4 @@
-//! Rules 11 and 13: nobody is left behind, and who can't write doesn't lead.
+//! Rules 11 and 13: no follower stays stuck, and a replica that cannot write does not lead.
 
 use super::cluster::{Cluster, at, replica};
 use crate::paxos::{Candidacy, Effect, Event, Leadership, Message, Options, Rule, Rules};
@@ -6,7 +6,7 @@ use crate::paxos::{Candidacy, Effect, Event, Leadership, Message, Options, Rule,
 const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
-fn a_leader_is_elected_and_another_one_after_its_crash() {
+fn new_leader_is_elected_after_crash() {
     let mut cluster = Cluster::new(3, Options::default());
     let first = cluster.live(100, &ALL).unwrap();
     let rest: Vec<usize> = ALL.into_iter().filter(|index| *index != first).collect();
@@ -16,7 +16,8 @@ fn a_leader_is_elected_and_another_one_after_its_crash() {
     assert!(cluster.has_effect(second, |effect| *effect == Effect::LeadershipChanged(Leadership::Leads)));
 }
 
-/// A cluster whose leader's process has died, so that its connections ended, or whose machine is gone without a word; and the others.
+/// Returns a cluster whose leader has failed, and the surviving members. With `has_ended`, the leader's connections
+/// were closed; otherwise its machine vanished silently.
 fn without_leader(has_ended: bool) -> (Cluster, Vec<usize>) {
     let mut cluster = Cluster::new(3, Options::default());
     let first = cluster.live(100, &ALL).unwrap();
@@ -30,7 +31,7 @@ fn without_leader(has_ended: bool) -> (Cluster, Vec<usize>) {
 }
 
 #[test]
-fn who_sees_the_leader_go_does_not_wait_for_an_election_timeout() {
+fn leader_disconnect_speeds_up_election() {
     let ticks = |has_ended| {
         let (mut cluster, rest) = without_leader(has_ended);
         1 + (0..100).take_while(|_| cluster.live(1, &rest).is_none()).count()
@@ -40,7 +41,7 @@ fn who_sees_the_leader_go_does_not_wait_for_an_election_timeout() {
 }
 
 #[test]
-fn who_has_promised_to_a_new_leader_does_not_outbid_it() {
+fn follower_does_not_preempt_new_leader() {
     for ahead in 0..10 {
         let (mut cluster, rest) = without_leader(false);
         let leads = |effect: &&Effect| **effect == Effect::LeadershipChanged(Leadership::Leads);
@@ -48,14 +49,14 @@ fn who_has_promised_to_a_new_leader_does_not_outbid_it() {
             rest.iter().map(|index| cluster.member(*index).effects.iter().filter(leads).count()).sum()
         };
         let before = times(&mut cluster);
-        // The rounds of the one with the higher number, which wins where two stand at the same time, end earlier.
+        // Make the rounds of the higher-numbered replica, which wins ties, end earlier.
         (0..ahead).for_each(|_| cluster.tick(&rest[1..]));
         cluster.live(100, &rest).unwrap();
         assert_eq!(times(&mut cluster) - before, 1, "{ahead} ticks ahead");
     }
 }
 
-/// Of five, 0 leads, and the candidate 1 is heard by 2 alone.
+/// Creates five replicas: 0 leads, and only 2 has received the Prepare of candidate 1.
 fn heard_by_one(rules: Rules) -> Cluster {
     let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });
     let who = [0, 1, 2, 3, 4];
@@ -69,11 +70,11 @@ fn heard_by_one(rules: Rules) -> Cluster {
     cluster
 }
 
-/// That candidate dies; whether its follower goes on.
+/// Kills that candidate and returns whether its follower makes progress again.
 fn dead_candidate(rules: Rules) -> bool {
     let mut cluster = heard_by_one(rules);
     let rest = [0, 2, 3, 4];
-    // Its promise goes to the dead. It hears of a leader whose ballot is lower.
+    // The follower's promise goes to the dead candidate, and the leader's ballot is lower.
     cluster.write(0, 2, &rest);
     let Some(leader) = cluster.live(100, &rest) else { return false };
     cluster.write(leader, 3, &rest);
@@ -81,22 +82,22 @@ fn dead_candidate(rules: Rules) -> bool {
 }
 
 #[test]
-fn a_follower_that_promised_to_a_dead_candidate_is_brought_back() {
+fn follower_of_dead_candidate_rejoins() {
     assert!(dead_candidate(Rules::default()));
     let both = Rules::without(&[Rule::OutbidRefusal, Rule::OutbidRequest]);
-    assert!(!dead_candidate(both), "what the rules are for");
+    assert!(!dead_candidate(both), "the rules are necessary");
 }
 
-/// No write is sent to it that it could refuse.
+/// The follower receives no write that it could reject.
 #[test]
-fn a_follower_that_promised_to_a_dead_candidate_is_brought_back_also_where_nobody_writes() {
+fn follower_of_dead_candidate_rejoins_when_idle() {
     let mut cluster = heard_by_one(Rules::default());
     let leader = cluster.live(300, &[0, 2, 3, 4]).unwrap();
     assert_eq!(cluster.promise(2), cluster.promise(leader));
 }
 
 #[test]
-fn a_leader_outbids_those_who_ask_and_those_who_refuse() {
+fn leader_preempts_higher_requests_and_refusals() {
     let takes_ballot = |message: fn(crate::paxos::Ballot) -> Message, rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
         cluster.lead(0, &ALL);
@@ -111,7 +112,8 @@ fn a_leader_outbids_those_who_ask_and_those_who_refuse() {
     assert!(!takes_ballot(refusal, Rules::without(&[Rule::OutbidRefusal])));
 }
 
-/// Two lead that can't talk to each other, and both are given batches in every tick. How often they began to prepare.
+/// Runs two leaders that cannot reach each other, both receiving batches every tick. Also returns the number of prepare
+/// phases.
 fn rivals(rules: Rules, ticks: u64) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
     cluster.lead(0, &ALL);
@@ -127,24 +129,24 @@ fn rivals(rules: Rules, ticks: u64) -> (Cluster, usize) {
 }
 
 #[test]
-fn two_leaders_that_can_not_talk_to_each_other_seldom_outbid_each_other() {
-    assert!(rivals(Rules::without(&[Rule::OutbidSeldom]), 200).1 > 200, "what the rule is for");
+fn partitioned_leaders_rarely_preempt_each_other() {
+    assert!(rivals(Rules::without(&[Rule::OutbidSeldom]), 200).1 > 200, "the rule is necessary");
     let (cluster, prepares) = rivals(Rules::default(), 200);
     assert!(prepares <= 12, "{prepares}");
     assert!(cluster.delivered(2).len() >= 190, "{}", cluster.delivered(2).len());
 }
 
 #[test]
-fn a_rival_that_is_gone_is_outbid_when_the_pause_is_over() {
+fn unreachable_rival_is_preempted_after_pause() {
     let (mut cluster, _) = rivals(Rules::default(), 10);
     assert!(cluster.promise(2) > cluster.promise(0));
-    // Nobody says it again, and nobody is elected: only the first one's time passes.
+    // No further message or election triggers it: only replica 0's clock advances.
     (0..50).for_each(|_| cluster.event(0, Event::Tick));
     assert!(cluster.promise(0) > cluster.promise(2));
 }
 
 #[test]
-fn a_leader_that_can_not_accept_asks_again() {
+fn stuck_candidate_contacts_peers_again() {
     let asks = |rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
         cluster.campaign(0);
@@ -159,14 +161,14 @@ fn a_leader_that_can_not_accept_asks_again() {
 }
 
 #[test]
-fn a_replica_whose_log_stalls_is_silent() {
+fn stalled_wal_stops_heartbeats() {
     let leads_after_stall = |rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
         let leader = cluster.live(100, &ALL).unwrap();
         let rest: Vec<usize> = ALL.into_iter().filter(|index| *index != leader).collect();
         cluster.store(leader, 1);
         cluster.propose(leader, 1);
-        // Its log writes never end; the others' do.
+        // The leader's WAL writes never complete; the followers' do.
         for _ in 0..150 {
             cluster.tick(&ALL);
             while cluster.pass(leader, rest[0]).is_some() || cluster.pass(leader, rest[1]).is_some() {}
@@ -175,19 +177,19 @@ fn a_replica_whose_log_stalls_is_silent() {
         rest.iter().any(|index| cluster.protocol(*index).leadership() == Leadership::Leads)
     };
     assert!(leads_after_stall(Rules::default()));
-    assert!(!leads_after_stall(Rules::without(&[Rule::SilentWhenStalled])), "what the rule is for");
+    assert!(!leads_after_stall(Rules::without(&[Rule::SilentWhenStalled])), "the rule is necessary");
 }
 
 #[test]
-fn who_leaves_leading_to_others_gives_it_up_and_does_not_take_it_back() {
+fn ineligible_leader_steps_down_for_good() {
     let mut cluster = Cluster::new(3, Options::default());
     let first = cluster.live(100, &ALL).unwrap();
     cluster.protocol(first).set_candidacy(Candidacy::Silent);
     let second = cluster.live(100, &ALL).unwrap();
-    assert_ne!(second, first, "another one leads while it is there");
+    assert_ne!(second, first, "another replica takes over while it is still running");
     cluster.write(second, 1, &ALL);
     assert_eq!(cluster.delivered(first), [1]);
-    // One that was away, and still believes that it leads, hears of a higher ballot at once.
+    // A replica that was offline and still believes it leads immediately learns of a higher ballot.
     let leader_after_absence = |candidacy| {
         let mut cluster = Cluster::new(3, Options::default());
         let first = cluster.live(100, &ALL).unwrap();
@@ -201,15 +203,15 @@ fn who_leaves_leading_to_others_gives_it_up_and_does_not_take_it_back() {
     assert!(!leader_after_absence(Candidacy::Silent) && !leader_after_absence(Candidacy::Abstains));
 }
 
-/// The one that comes back has the higher number, which wins where two stand at the same time.
+/// The recovering replica has the higher id, which wins ties.
 #[test]
-fn who_comes_back_helps_another_one_to_lead_and_does_not_lead() {
+fn abstaining_replica_helps_elect_another() {
     let does_lead = |candidacy| {
         let mut cluster = Cluster::new(3, Options::default());
         cluster.live(100, &ALL).unwrap();
         cluster.protocol(2).set_candidacy(Candidacy::Abstains);
         let leader = cluster.live(100, &ALL).unwrap();
-        assert_ne!(leader, 2, "it gives it up");
+        assert_ne!(leader, 2, "it steps down");
         cluster.protocol(2).set_candidacy(candidacy);
         assert_eq!(cluster.live(100, &ALL), Some(leader));
         let rest: Vec<usize> = ALL.into_iter().filter(|index| *index != leader).collect();
@@ -218,13 +220,13 @@ fn who_comes_back_helps_another_one_to_lead_and_does_not_lead() {
         Some(next == 2)
     };
     assert_eq!(does_lead(Candidacy::Abstains), Some(false));
-    assert_eq!(does_lead(Candidacy::Stands), Some(true), "else nothing is shown");
-    assert_eq!(does_lead(Candidacy::Silent), None, "its word is needed");
+    assert_eq!(does_lead(Candidacy::Stands), Some(true), "otherwise the test proves nothing");
+    assert_eq!(does_lead(Candidacy::Silent), None, "its heartbeats are needed for a quorum");
 }
 
-/// It is the only one that both of the others reach: what it says of the leader keeps the third one from taking over.
+/// It is the only replica that both others can reach, so its reports of the leader keep the third from taking over.
 #[test]
-fn who_comes_back_says_that_there_is_a_leader() {
+fn abstaining_replica_reports_current_leader() {
     for candidacy in [Candidacy::Stands, Candidacy::Abstains] {
         let mut cluster = Cluster::new(3, Options::default());
         let leader = cluster.live(100, &ALL).unwrap();
@@ -233,12 +235,12 @@ fn who_comes_back_says_that_there_is_a_leader() {
         cluster.break_link(leader, others[1]);
         let promise = cluster.promise(others[0]);
         assert_eq!(cluster.live(300, &ALL), Some(leader), "{candidacy:?}");
-        assert_eq!(cluster.promise(others[0]), promise, "{candidacy:?}: nobody tried");
+        assert_eq!(cluster.promise(others[0]), promise, "{candidacy:?}: no replica campaigned");
     }
 }
 
 #[test]
-fn reads_get_an_index_here_and_at_the_leader() {
+fn reads_get_index_on_every_replica() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.write(0, 1, &ALL);
@@ -248,7 +250,7 @@ fn reads_get_an_index_here_and_at_the_leader() {
         cluster.settle(&ALL);
         assert!(cluster.has_effect(index, |effect| *effect == Effect::ReadIndex { read, index: at(1) }), "{index}");
     }
-    // What was asked while there was no session is asked at once in the next one.
+    // A request lost with its session is resent as soon as the next one opens.
     let early = crate::paxos::ReadId::new(3);
     cluster.event(2, Event::ReadArrived { read: early });
     cluster.connect(0, 2);
@@ -263,14 +265,14 @@ fn reads_get_an_index_here_and_at_the_leader() {
 
 /// Every process counts its reads from 1.
 #[test]
-fn a_new_process_gets_no_index_that_the_one_before_it_asked_for() {
+fn restarted_replica_gets_no_stale_read_index() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.write(0, 1, &ALL);
     let read = crate::paxos::ReadId::new(1);
     cluster.event(2, Event::ReadArrived { read });
     assert!(matches!(cluster.pass(2, 0), Some(Message::ReadRequest { .. })));
-    // The leader asks whether it still leads, and nobody answers yet. What is written meanwhile is decided.
+    // The leader's confirmation request goes unanswered while another write is decided.
     let questions = cluster.drop_wire(0, 1);
     assert!(!questions.is_empty());
     cluster.write(0, 2, &[0, 1]);

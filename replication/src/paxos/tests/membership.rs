@@ -10,14 +10,14 @@ use skink_engine::position::LogPosition;
 const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
-fn a_replica_that_lost_its_disk_is_silent_until_a_barrier() {
+fn replica_is_silent_after_disk_loss_until_barrier() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.write(0, 1, &ALL);
     let before = cluster.promise(0);
     cluster.lose_disk(2, 2);
     assert!(cluster.protocol(2).is_silent());
-    // One that knows nothing of the old disk's votes must not be part of a majority.
+    // A replica that has forgotten its votes must not be part of a quorum.
     cluster.campaign(1);
     cluster.settle(&[1, 2]);
     assert_eq!(cluster.protocol(1).leadership(), Leadership::Prepares);
@@ -34,7 +34,7 @@ fn a_replica_that_lost_its_disk_is_silent_until_a_barrier() {
 }
 
 #[test]
-fn without_the_rule_a_lost_vote_loses_a_write() {
+fn lost_vote_loses_write_without_barrier() {
     let elects = |rule: Option<Rule>| {
         let mut cluster = rule.map_or_else(|| Cluster::new(3, Options::default()), |rule| Cluster::without(3, rule));
         cluster.lead(0, &ALL);
@@ -51,8 +51,8 @@ fn without_the_rule_a_lost_vote_loses_a_write() {
 
 const FIVE: [usize; 5] = [0, 1, 2, 3, 4];
 
-/// Of five, the fourth campaigns, and the last one promises. That one's disk is lost, and the first three decide its barrier in a
-/// lower ballot. Then the candidate meets the third; the old disk's promise reaches it before that, or after.
+/// With five replicas, 3 campaigns and 4 promises. Replica 4 then loses its disk, and 0 to 2 decide its barrier in a
+/// lower ballot. Then the candidate reaches 2. The old disk's promise arrives before that or, with `is_late`, after it.
 fn promise_of_a_lost_disk(rules: Rules, is_late: bool) -> Cluster {
     let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });
     cluster.lead(0, &FIVE);
@@ -80,7 +80,7 @@ fn promise_of_a_lost_disk(rules: Rules, is_late: bool) -> Cluster {
 }
 
 #[test]
-fn the_promise_of_a_lost_disk_does_not_count_among_five() {
+fn lost_disk_promise_is_void_among_five() {
     for is_late in [false, true] {
         let run = |rules| {
             let mut cluster = promise_of_a_lost_disk(rules, is_late);
@@ -89,7 +89,7 @@ fn the_promise_of_a_lost_disk_does_not_count_among_five() {
             cluster.write(3, 3, &[1, 2, 3]);
             cluster
         };
-        assert_eq!(run(Rules::without(&[Rule::VoidPromise])).delivered(3), [1, 3], "what the rule is for");
+        assert_eq!(run(Rules::without(&[Rule::VoidPromise])).delivered(3), [1, 3], "the rule is necessary");
         let mut cluster = run(Rules::default());
         cluster.write(3, 4, &[1, 2, 3]);
         assert_eq!(cluster.delivered(3), [1, 2, 4]);
@@ -97,7 +97,7 @@ fn the_promise_of_a_lost_disk_does_not_count_among_five() {
 }
 
 #[test]
-fn the_new_disk_promises_in_place_of_the_lost_one() {
+fn new_incarnation_replaces_void_promise() {
     let mut cluster = promise_of_a_lost_disk(Rules::default(), false);
     assert_eq!(cluster.protocol(3).leadership(), Leadership::Prepares);
     cluster.settle(&[2, 3, 4]);
@@ -105,7 +105,7 @@ fn the_new_disk_promises_in_place_of_the_lost_one() {
 }
 
 #[test]
-fn nor_does_it_count_where_who_knew_of_its_barrier_has_a_new_disk_too() {
+fn promise_stays_void_after_second_disk_loss() {
     let leadership = |rules| {
         let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });
         cluster.lead(0, &FIVE);
@@ -118,19 +118,19 @@ fn nor_does_it_count_where_who_knew_of_its_barrier_has_a_new_disk_too() {
         cluster.lose_disk(2, 2);
         while cluster.pass(2, 0).is_some() {}
         cluster.settle(&[0, 1, 4]);
-        // It gets its vote, and no log yet.
+        // Replica 2 is seeded but has no log yet.
         while cluster.pass(0, 2).is_some() {}
         assert!(!cluster.protocol(2).is_silent());
         cluster.settle(&[2, 3]);
         cluster.protocol(3).leadership()
     };
-    assert_eq!(leadership(Rules::without(&[Rule::VoidPromise])), Leadership::Leads, "what the rule is for");
+    assert_eq!(leadership(Rules::without(&[Rule::VoidPromise])), Leadership::Leads, "the rule is necessary");
     assert_eq!(leadership(Rules::default()), Leadership::Prepares);
 }
 
-/// As a volume does that was not mounted at one start.
+/// An old disk can reappear, for example after one start with its volume unmounted.
 #[test]
-fn a_disk_that_comes_back_has_no_vote_with_who_has_accepted_a_barrier() {
+fn accepted_barrier_blocks_old_disk_vote() {
     for candidate in [1, 2] {
         let mut cluster = Cluster::new(3, Options::default());
         cluster.lead(0, &ALL);
@@ -145,7 +145,7 @@ fn a_disk_that_comes_back_has_no_vote_with_who_has_accepted_a_barrier() {
                 cluster.sync(to);
             }
         }
-        // It does not hear that the barrier is decided.
+        // Replica 1 does not learn that the barrier is decided.
         cluster.break_link(0, 1);
         cluster.settle(&[0, 2]);
         cluster.write(0, 2, &[0, 2]);
@@ -157,7 +157,8 @@ fn a_disk_that_comes_back_has_no_vote_with_who_has_accepted_a_barrier() {
     }
 }
 
-/// The last one has started with an empty disk, and then with its old one again; these have accepted the barrier, and not decided it.
+/// The last replica starts with an empty disk and then with its old one again. The `holders` have accepted the barrier,
+/// but it is not decided.
 fn with_undecided_barrier(members: usize, holders: &[usize]) -> Cluster {
     let (all, last): (Vec<usize>, _) = ((0..members).collect(), members - 1);
     let mut cluster = Cluster::new(members, Options::default());
@@ -184,7 +185,7 @@ fn with_undecided_barrier(members: usize, holders: &[usize]) -> Cluster {
 }
 
 #[test]
-fn who_has_a_barrier_that_was_never_decided_follows_the_old_disk() {
+fn undecided_barrier_holder_follows_old_disk() {
     let mut cluster = with_undecided_barrier(5, &[3]);
     cluster.campaign(4);
     cluster.campaign(4);
@@ -197,7 +198,7 @@ fn who_has_a_barrier_that_was_never_decided_follows_the_old_disk() {
 }
 
 #[test]
-fn an_old_disk_that_can_not_lead_keeps_nobody_from_it() {
+fn superseded_candidate_does_not_block_election() {
     let mut cluster = with_undecided_barrier(3, &[1]);
     cluster.campaign(2);
     cluster.lead(2, &ALL);
@@ -206,7 +207,7 @@ fn an_old_disk_that_can_not_lead_keeps_nobody_from_it() {
 }
 
 #[test]
-fn an_old_disk_leads_with_who_knows_of_no_barrier_when_who_does_is_gone() {
+fn election_succeeds_once_barrier_holder_leaves() {
     let mut cluster = with_undecided_barrier(3, &[]);
     cluster.campaign(2);
     cluster.lead(2, &[0, 2]);
@@ -217,13 +218,13 @@ fn an_old_disk_leads_with_who_knows_of_no_barrier_when_who_does_is_gone() {
 }
 
 #[test]
-fn a_disk_that_comes_back_before_a_barrier_was_proposed_goes_on() {
+fn old_disk_rejoins_before_barrier_is_proposed() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     let old = cluster.frames(2).to_vec();
     cluster.lose_disk(2, 2);
     cluster.settle(&[0, 2]);
-    assert_eq!(cluster.protocol(0).leadership(), Leadership::Prepares, "the second one is away");
+    assert_eq!(cluster.protocol(0).leadership(), Leadership::Prepares, "replica 1 is unreachable");
     cluster.put_disk_back(2, old);
     cluster.settle(&[0, 2]);
     cluster.write(0, 1, &[0, 2]);
@@ -232,7 +233,7 @@ fn a_disk_that_comes_back_before_a_barrier_was_proposed_goes_on() {
 }
 
 #[test]
-fn a_disk_from_before_a_barrier_is_refused() {
+fn stale_incarnation_is_rejected() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.lose_disk(2, 5);
@@ -246,7 +247,7 @@ fn a_disk_from_before_a_barrier_is_refused() {
 }
 
 #[test]
-fn a_disk_that_forgets_is_told_of_and_gets_again_what_it_had() {
+fn lost_writes_are_reported_and_resynchronized() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.write(0, 1, &ALL);
@@ -265,7 +266,7 @@ fn a_disk_that_forgets_is_told_of_and_gets_again_what_it_had() {
 }
 
 #[test]
-fn a_stop_sign_is_the_last_entry() {
+fn stop_sign_is_last_entry() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.write(0, 1, &ALL);
@@ -280,14 +281,13 @@ fn a_stop_sign_is_the_last_entry() {
     cluster.propose(0, 2);
     let is_ending = |effect: &Effect| matches!(effect, Effect::Refuse { refusal: crate::paxos::Refusal::Ending, .. });
     assert!(cluster.has_effect(0, is_ending));
-    // It is there again after a crash.
+    // The stop sign survives a crash.
     cluster.restart(1, None, None);
     cluster.settle(&ALL);
     assert_eq!(cluster.member(1).delivered.last().unwrap().content, DeliveredContent::StopSign(next.into()));
 }
 
-/// Four members, of which 0 leads and the last one is to go; two batches, of which the second one and the stop sign are in the
-/// log of all.
+/// Creates four members, led by 0, whose logs all hold two batches and a stop sign that removes the last member.
 fn about_to_lose_one() -> Cluster {
     let mut cluster = Cluster::new(4, Options::default());
     let all = [0, 1, 2, 3];
@@ -303,7 +303,7 @@ fn about_to_lose_one() -> Cluster {
 }
 
 #[test]
-fn the_next_configuration_goes_on_with_the_instances() {
+fn instances_continue_across_configurations() {
     let mut cluster = about_to_lose_one();
     for index in 0..4 {
         cluster.succeed(index);
@@ -319,19 +319,19 @@ fn the_next_configuration_goes_on_with_the_instances() {
         assert_eq!(last.instance, at(4), "{index}");
         assert_eq!(cluster.delivered(index), [1, 2, 3], "{index}");
     }
-    // Who is no member says nothing, and is not listened to.
+    // A non-member sends nothing and is ignored.
     cluster.event(3, Event::Tick);
     assert!((0..3).all(|peer| cluster.wire(3, peer).is_empty()));
-    assert_eq!(cluster.protocol(3).incarnation(replica(3)), Some(2), "a disk that comes again must be another one");
+    assert_eq!(cluster.protocol(3).incarnation(replica(3)), Some(2), "rejoining requires a new incarnation");
 }
 
 #[test]
-fn who_goes_over_later_is_waited_for() {
+fn leader_waits_for_members_switching_late() {
     let mut cluster = about_to_lose_one();
     cluster.succeed(0);
     cluster.protocol(0).campaign();
     cluster.take(0);
-    // What is said to members that are not there yet is lost on them.
+    // Members that have not switched yet drop these messages.
     cluster.settle(&ALL);
     assert_eq!(cluster.protocol(0).leadership(), Leadership::Prepares);
     cluster.succeed(2);
@@ -345,7 +345,7 @@ fn who_goes_over_later_is_waited_for() {
 }
 
 #[test]
-fn a_start_finds_both_configurations_in_the_log() {
+fn restart_recovers_both_configurations() {
     let mut cluster = about_to_lose_one();
     for index in ALL {
         cluster.succeed(index);
@@ -357,7 +357,7 @@ fn a_start_finds_both_configurations_in_the_log() {
     let checkpoint = crate::paxos::CheckpointFacts { instance: at(1), promise: cluster.promise(1) };
     cluster.restart(1, None, Some(checkpoint));
     let delivered: Vec<u64> = cluster.delivered(1);
-    assert_eq!((cluster.protocol(1).configuration().id(), delivered), (2, vec![2]), "what is decided for sure");
+    assert_eq!((cluster.protocol(1).configuration().id(), delivered), (2, vec![2]), "only known decided entries");
     cluster.settle(&ALL);
     cluster.live(60, &ALL);
     assert_eq!(cluster.delivered(1), [2, 3]);
@@ -367,7 +367,7 @@ fn a_start_finds_both_configurations_in_the_log() {
 }
 
 #[test]
-fn frames_from_before_the_checkpoints_configuration_are_left_out() {
+fn frames_of_earlier_configurations_are_skipped() {
     let mut cluster = about_to_lose_one();
     for index in ALL {
         cluster.succeed(index);
@@ -392,7 +392,7 @@ fn frames_from_before_the_checkpoints_configuration_are_left_out() {
     }
     let first = cluster.frames(1).iter().find(|frame| frame.configuration == 2).unwrap().clone();
     assert_eq!(recovery.replay(first), Err(RecoveryError::Configuration { found: 2, expected: 1 }));
-    // A replica that was added has nothing of before.
+    // A newly added replica has no frames of earlier configurations.
     let recovery = Recovery::new(next, at(0), Rules::default());
     assert!(
         recovery
@@ -402,18 +402,18 @@ fn frames_from_before_the_checkpoints_configuration_are_left_out() {
 }
 
 #[test]
-fn a_stop_sign_that_is_accepted_and_not_decided_is_counted_once() {
+fn undecided_stop_sign_is_counted_once() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.lead(0, &ALL);
     cluster.write(0, 1, &ALL);
     let next = MembershipChange::Remove { replica: replica(2) }.stop_sign(&configuration(3)).unwrap();
     cluster.event(0, Event::Reconfigured { next: next.clone() });
-    // One follower gets it, and nobody hears of that.
+    // One follower accepts it, but its acknowledgement is lost.
     while cluster.pass(0, 1).is_some() {}
     cluster.sync(0);
     cluster.sync(1);
     cluster.drop_wire(1, 0);
-    // Another ballot of the same leader, and then one of the other: both logs have the stop sign.
+    // The same leader takes a new ballot, and then the follower does. Both logs have the stop sign.
     for leader in [0, 1, 0] {
         cluster.connect(0, 1);
         cluster.lead(leader, &[0, 1]);

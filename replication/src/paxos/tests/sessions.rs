@@ -1,4 +1,4 @@
-//! Rule 12: sessions, configurations, and what is lost at the end of them.
+//! Rule 12: sessions, configuration ids, and messages lost when a session ends.
 
 use super::cluster::{Cluster, at, replica};
 use crate::paxos::{Effect, Envelope, Event, Message, Options, Rule, Rules, SessionNumber};
@@ -7,7 +7,7 @@ use skink_engine::position::Instance;
 const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
-fn what_an_old_session_held_does_not_count() {
+fn messages_from_old_session_are_ignored() {
     let counts = |rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
         cluster.lead(0, &ALL);
@@ -49,7 +49,7 @@ fn other_configurations_and_impossible_messages_are_refused() {
     assert!(ends(&mut cluster, Message::PrepareRequest { ballot: stranger }));
     let others = crate::paxos::Ballot::new(9, replica(2));
     let prepare = Message::Prepare { ballot: others, decided: at(0), accepted_round: others, accepted: at(0) };
-    assert!(ends(&mut cluster, prepare), "a Prepare of another one's ballot");
+    assert!(ends(&mut cluster, prepare), "a Prepare with another replica's ballot");
     let ballot = cluster.promise(0);
     let sync = crate::paxos::Sync {
         after: at(0),
@@ -62,12 +62,12 @@ fn other_configurations_and_impossible_messages_are_refused() {
     let ballot = crate::paxos::Ballot::new(u32::MAX, replica(0));
     assert!(ends(&mut cluster, Message::NotAccepted { ballot }), "its successor would overflow");
     cluster.say(1, 0, Message::Accepted { ballot: promise, accepted: at(77) });
-    assert!(cluster.has_effect(0, |effect| matches!(effect, Effect::RestartSession { .. })), "more than there is");
+    assert!(cluster.has_effect(0, |effect| matches!(effect, Effect::RestartSession { .. })), "beyond the log");
     assert_eq!(cluster.protocol(0).decided(), at(0));
 }
 
 #[test]
-fn a_session_that_holds_too_much_ends() {
+fn queue_overflow_restarts_session() {
     let mut cluster = Cluster::new(3, Options { max_held: 4, ..Options::default() });
     cluster.lead(0, &ALL);
     for sequence in 1..=3 {
@@ -79,7 +79,7 @@ fn a_session_that_holds_too_much_ends() {
 }
 
 #[test]
-fn a_session_begins_with_a_sync_however_long() {
+fn initial_sync_is_exempt_from_queue_limit() {
     let mut cluster = Cluster::new(3, Options { max_held: 4, ..Options::default() });
     cluster.lead(0, &ALL);
     (1..=20).for_each(|sequence| cluster.write(0, sequence, &[0, 1]));
@@ -92,7 +92,7 @@ fn a_session_begins_with_a_sync_however_long() {
     }
 }
 
-/// The last message before silence is lost; whether the follower gets it in the end.
+/// Drops the last message before an idle period and returns whether the follower eventually gets its entry.
 fn lost_last_message(rules: Rules) -> bool {
     let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
     let leader = cluster.live(100, &ALL).unwrap();
@@ -107,13 +107,13 @@ fn lost_last_message(rules: Rules) -> bool {
 }
 
 #[test]
-fn an_idle_leader_says_how_far_it_is() {
+fn idle_leader_probe_reveals_lost_message() {
     assert!(lost_last_message(Rules::default()));
-    assert!(!lost_last_message(Rules::without(&[Rule::Probe])), "what the rule is for");
+    assert!(!lost_last_message(Rules::without(&[Rule::Probe])), "the rule is necessary");
 }
 
 #[test]
-fn a_new_session_begins_with_a_request() {
+fn new_session_starts_with_prepare_request() {
     let requests = |rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });
         cluster.lead(0, &ALL);

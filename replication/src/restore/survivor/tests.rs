@@ -107,7 +107,7 @@ impl Fixture {
 }
 
 #[test]
-fn the_undecided_tail_is_replayed_without_duplicates_or_overwritten_entries() {
+fn replay_skips_duplicates_and_overwritten_entries() {
     let mut survivor = Fixture::new();
     let [first, second, third] = [(1, "first"), (2, "second"), (3, "third")].map(|(n, value)| survivor.set(n, value));
     survivor.write(frame(0, vec![first.clone(), second.clone(), third], 1));
@@ -119,7 +119,7 @@ fn the_undecided_tail_is_replayed_without_duplicates_or_overwritten_entries() {
 }
 
 #[test]
-fn the_replay_continues_across_a_membership_change() {
+fn replay_continues_across_membership_change() {
     let mut survivor = Fixture::new();
     let before = survivor.set(1, "before");
     let stop_sign = StopSign { configuration: 2, members: vec![replica(1), replica(2)], addresses: Vec::new() };
@@ -131,7 +131,7 @@ fn the_replay_continues_across_a_membership_change() {
 }
 
 #[test]
-fn a_decided_entry_without_its_payload_is_a_gap() {
+fn decided_entry_without_payload_is_a_gap() {
     let mut survivor = Fixture::new();
     let entries = [(1, "kept"), (2, "missing"), (3, "behind")].map(|(n, value)| survivor.set(n, value));
     survivor.payloads.remove(1);
@@ -141,7 +141,7 @@ fn a_decided_entry_without_its_payload_is_a_gap() {
 }
 
 #[test]
-fn an_unfinished_handoff_keeps_only_what_precedes_it() {
+fn unfinished_handoff_keeps_only_earlier_entries() {
     for has_logged_the_jump in [false, true] {
         let mut survivor = Fixture::new();
         let before = survivor.set(1, "before");

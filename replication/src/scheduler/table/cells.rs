@@ -1,16 +1,16 @@
-//! Linked lists of numbers that share one store, so that millions of short ones cost eight bytes an element.
+//! Linked lists of integers in a shared arena, so that millions of short lists cost eight bytes per element.
 
-/// The end of a list, or none.
+/// Marks the end of a list, or an empty list.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// An element, and the one after it.
+/// A value and the index of the next cell.
 #[derive(Debug, Clone, Copy)]
 struct Cell {
     value: u32,
     next: u32,
 }
 
-/// Elements, and those among them that are free.
+/// An arena of cells with a free list.
 #[derive(Debug)]
 pub(super) struct Cells {
     cells: Vec<Cell>,
@@ -18,7 +18,7 @@ pub(super) struct Cells {
     used: usize,
 }
 
-/// Free cells that are kept when none is in use.
+/// An unused arena keeps its memory up to this many cells.
 const KEPT: usize = 1 << 12;
 
 impl Default for Cells {
@@ -28,7 +28,7 @@ impl Default for Cells {
 }
 
 impl Cells {
-    /// A new cell before `next`.
+    /// Allocates a cell that links to `next` and returns its index.
     pub(super) fn insert(&mut self, value: u32, next: u32) -> u32 {
         self.used += 1;
         let cell = Cell { value, next };
@@ -46,14 +46,14 @@ impl Cells {
         }
     }
 
-    /// A new ring of one cell.
+    /// Allocates a circular list of one cell.
     pub(super) fn insert_ring(&mut self, value: u32) -> u32 {
         let place = self.insert(value, NONE);
         self.cells[place as usize].next = place;
         place
     }
 
-    /// A new cell after another one.
+    /// Inserts a new cell after `place`.
     pub(super) fn insert_after(&mut self, place: u32, value: u32) -> u32 {
         let next = self.next(place);
         let inserted = self.insert(value, next);
@@ -73,7 +73,7 @@ impl Cells {
         self.cells[place as usize].value = value;
     }
 
-    /// Moves the cell after one behind another one.
+    /// Moves the cell that follows `place` so that it follows `to`.
     pub(super) fn move_after(&mut self, place: u32, to: u32) {
         let moved = self.next(place);
         self.cells[place as usize].next = self.next(moved);
@@ -81,14 +81,14 @@ impl Cells {
         self.cells[to as usize].next = moved;
     }
 
-    /// Takes out the cell after another one.
+    /// Unlinks and frees the cell after `place`.
     pub(super) fn remove_after(&mut self, place: u32) {
         let removed = self.next(place);
         self.cells[place as usize].next = self.next(removed);
         self.remove(removed);
     }
 
-    /// Frees a cell that nothing leads to any more: its value, and the one after it.
+    /// Frees an unlinked cell. Returns its value and its successor.
     pub(super) fn remove(&mut self, place: u32) -> (u32, u32) {
         let Cell { value, next } = self.cells[place as usize];
         self.cells[place as usize].next = self.free;
@@ -97,14 +97,14 @@ impl Cells {
         (value, next)
     }
 
-    /// Gives memory back where none is in use.
+    /// Releases the memory of a large arena if no cell is in use.
     pub(super) fn tidy(&mut self) {
         if self.used == 0 && self.cells.len() > KEPT {
             *self = Cells::default();
         }
     }
 
-    /// Cells in use.
+    /// Returns the number of cells in use.
     #[cfg(test)]
     pub(super) fn used(&self) -> usize {
         self.used

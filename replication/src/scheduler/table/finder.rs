@@ -1,4 +1,4 @@
-//! What a new command waits for: found by its keys, without a look at what is executed.
+//! Finds a new command's dependencies from its keys alone, without consulting the execution state.
 
 use super::span::{Span, tag};
 use super::touchers::Touchers;
@@ -7,22 +7,22 @@ use skink_engine::command::Access;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Commands after which dead entries are dropped from the next part of the table: from all parts long before their tags come
-/// again, and often enough that memory that was once needed is soon given back.
+/// Commands between sweeps, each of which drops the dead entries of one table shard. All shards are swept long before
+/// tags wrap around, and often enough that memory is released soon after a peak.
 pub(super) const SWEEP_INTERVAL: u64 = 1 << 16;
 
-/// Of so many commands, what is known of their keys is at hand in the processor's nearest cache.
+/// Up to this many outstanding commands, their table entries fit in the L1 cache and need no prefetch.
 const NEAR: u64 = 1 << 11;
 
-/// The oldest command that is not complete, as the scheduler says: for those who don't have its lock.
+/// The oldest incomplete command, published by the parallelizer for threads that do not hold its lock.
 pub(super) type Watermark = Arc<AtomicU64>;
 
-/// Who waits for whom in a batch and before it.
+/// The dependencies of one batch's commands, on each other and on earlier commands.
 #[derive(Debug, Clone, Default)]
 pub(in crate::scheduler) struct Waits {
-    /// The number of the batch's first command, once that was looked at.
+    /// The number of the batch's first command, once the batch has been analyzed.
     first: Option<u64>,
-    /// The tag of an earlier command, and that of the one that waits for it, unless it is complete.
+    /// Pairs of tags, `(earlier, later)`: `later` waits for `earlier` unless that is already complete.
     pairs: Vec<(u32, u32)>,
 }
 
@@ -35,7 +35,7 @@ impl Waits {
         &self.pairs
     }
 
-    /// Forgets all and keeps the memory.
+    /// Removes all dependencies, keeping the allocation.
     pub(in crate::scheduler) fn clear(&mut self) {
         self.first = None;
         self.pairs.clear();
@@ -53,7 +53,7 @@ impl Waits {
     }
 }
 
-/// Finds whom the commands of a batch wait for, by who touched their keys last. That is most of the work of admitting it.
+/// Finds a batch's dependencies from the last accessors of its keys. This is most of the work of admission.
 #[derive(Debug)]
 pub struct Finder {
     pub(super) touchers: Touchers,
@@ -69,7 +69,8 @@ impl Finder {
         Finder { touchers, next: number, watermark, sweep_at: number + SWEEP_INTERVAL }
     }
 
-    /// Enters whom the commands of the next batch wait for. Each batch is to be admitted before the next one is looked at.
+    /// Records the next batch's dependencies in `footprints`. Each batch must be admitted before the next one is
+    /// analyzed.
     pub fn find(&mut self, footprints: &mut Footprints) {
         let mut waits = std::mem::take(&mut footprints.waits);
         self.find_into(footprints, &mut waits);
@@ -77,7 +78,8 @@ impl Finder {
     }
 
     pub(super) fn find_into(&mut self, footprints: &Footprints, waits: &mut Waits) {
-        // What is complete by now happened before the batch is admitted: who completed it had the scheduler, and gave it back.
+        // Completions below the watermark happen before the admission, because the completing thread has released the
+        // parallelizer's lock by then.
         let span = Span { first: self.watermark.load(Ordering::Acquire), end: self.next + footprints.len() as u64 };
         waits.clear();
         if self.next >= self.sweep_at {

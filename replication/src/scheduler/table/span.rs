@@ -1,41 +1,41 @@
-//! The numbers of the commands that matter: from the oldest one that is not complete on.
+//! The range of live command numbers, which starts at the oldest incomplete command.
 //!
-//! Commands are numbered one after the other. What is kept in great number (lists, the table's entries) has the low 30
-//! bits of a number, a *tag*; a tag names a command of the span, or one that is complete.
+//! Commands are numbered consecutively. Bulk structures (lists and table entries) store only the low 30 bits of a
+//! number, called a *tag*. A tag identifies either a command in the span or a completed one.
 
-/// Bits of a tag; the others of the 32 tell tags from what else stands in their place.
+/// Bits in a tag. The other two bits of a `u32` distinguish tags from other values stored in their place.
 pub(super) const TAG_BITS: u32 = 30;
 const TAG_MASK: u32 = (1 << TAG_BITS) - 1;
-/// Most commands of a span: half of the tags, so that old and new ones can be told apart.
+/// Maximum commands in a span: half the tag space, so that old and new tags can be distinguished.
 pub(super) const MAX_SPAN: u64 = 1 << (TAG_BITS - 1);
 
-/// What is kept of a command's number.
+/// Returns the tag of a command number.
 pub(super) fn tag(number: u64) -> u32 {
     number as u32 & TAG_MASK
 }
 
-/// The commands from the oldest one that is not complete on, which is the watermark.
+/// The commands from the watermark (the oldest incomplete command) to the newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
     /// The watermark.
     pub(super) first: u64,
-    /// The one that comes next.
+    /// The number of the next command.
     pub(super) end: u64,
 }
 
 impl Span {
-    /// The number of a command of the span, by its tag.
+    /// Returns the full number of a command in the span, given its tag.
     pub(super) fn number(self, tag: u32) -> u64 {
         self.first + u64::from(tag.wrapping_sub(self.first as u32) & TAG_MASK)
     }
 
-    /// Whether a tag names a command of the span; all others are complete.
+    /// Returns whether a tag identifies a command in the span. All other tags belong to completed commands.
     #[inline]
     pub(super) fn contains(self, tag: u32) -> bool {
         self.number(tag) < self.end
     }
 
-    /// A tag of a command that is complete.
+    /// Returns the tag of some completed command.
     pub(super) fn dead_tag(self) -> u32 {
         tag(self.first.wrapping_sub(1))
     }

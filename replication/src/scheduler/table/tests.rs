@@ -1,4 +1,4 @@
-//! The table in the large: memory, hot keys, old tags.
+//! Large-scale tests of the last-accessor table: memory use, hot keys and tag wraparound.
 
 use super::span::Span;
 use super::{Finder, SWEEP_INTERVAL, TableScheduler, tag};
@@ -7,10 +7,10 @@ use skink_engine::command::Access;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::Ordering;
 
-/// A command: its batch, and its place in it.
+/// A command, identified by its batch and its position in the batch.
 type Place = (u64, usize);
 
-/// Digests as hashes have them.
+/// Returns a well-distributed digest for a number.
 fn digest(number: u64) -> u32 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     ((number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb) >> 32) as u32
@@ -53,11 +53,11 @@ impl Feed {
 }
 
 #[test]
-fn a_million_outstanding_commands_fit_32_mib_and_give_their_memory_back() {
+fn million_commands_fit_32_mib_and_free_memory() {
     for with_reads in [false, true] {
         let mut feed = Feed::starting_at(0);
         let mut most = 0;
-        // With reads: two commands a key, of which both read or both write.
+        // With reads, each key has two commands, which either both read or both write.
         let touch = |number: u64| match with_reads {
             true if number % 4 < 2 => (digest(number / 2), Access::Read),
             true => (digest(number / 2), Access::Write),
@@ -68,11 +68,11 @@ fn a_million_outstanding_commands_fit_32_mib_and_give_their_memory_back() {
             most = most.max(feed.scheduler.memory_bytes());
         }
         assert_eq!(feed.scheduler.outstanding(), 1_000_000);
-        // Less some whose digests are the same.
+        // Slightly under 500,000 because of digest collisions.
         assert!(feed.finder().touchers.ring_cells() > 499_000 || !with_reads);
         assert!(most <= 32 << 20, "{most} bytes");
         feed.run_dry();
-        // Every part is swept once.
+        // Sweep every shard once.
         for number in 0..65 * SWEEP_INTERVAL / 1_000 {
             feed.admit(&batch(
                 (number * 1_000..(number + 1) * 1_000).map(|key| (digest(key ^ 1 << 40), Access::Write)),
@@ -86,7 +86,7 @@ fn a_million_outstanding_commands_fit_32_mib_and_give_their_memory_back() {
 }
 
 #[test]
-fn readers_of_a_hot_key_are_forgotten_when_they_are_complete() {
+fn completed_readers_of_hot_key_are_dropped() {
     let mut feed = Feed::starting_at(0);
     let mut running = VecDeque::new();
     for _ in 0..100_000 {
@@ -109,12 +109,12 @@ fn readers_of_a_hot_key_are_forgotten_when_they_are_complete() {
 }
 
 #[test]
-fn old_tags_are_dropped_before_they_mean_new_commands() {
+fn old_tags_are_swept_before_they_alias() {
     let mut feed = Feed::starting_at(0);
     let touch = |access| batch([(5, access), (6, Access::Read), (6, Access::Read)]);
     feed.admit(&touch(Access::Write));
     feed.run_dry();
-    // All tags later, less a few.
+    // Jump ahead to just before the tags wrap around.
     let later = (1_u64 << 31) - 2;
     let age = |feed: &mut Feed, is_swept: bool| {
         feed.scheduler.window = super::Window::starting_at(later);
@@ -125,7 +125,7 @@ fn old_tags_are_dropped_before_they_mean_new_commands() {
         if is_swept {
             (0..64).for_each(|_| finder.touchers.sweep_next(Span { first: later, end: later }));
         }
-        // These have the old writer's tag among theirs.
+        // One of these commands gets the old writer's tag.
         feed.admit(&batch([1, 2, 3, 4, 5].map(|digest| (digest, Access::Write))));
         let units: Vec<_> = std::iter::from_fn(|| feed.scheduler.next_ready(0, 1)).collect();
         assert!((0..5).any(|number| tag(later + number) == 0));
@@ -133,18 +133,18 @@ fn old_tags_are_dropped_before_they_mean_new_commands() {
         units.into_iter().for_each(|unit| feed.scheduler.complete(unit));
         count
     };
-    assert_eq!(age(&mut feed, true), 5, "none waits for what was long ago");
+    assert_eq!(age(&mut feed, true), 5, "no command waits for the old writer");
     assert_eq!(feed.scheduler.outstanding(), 0);
     let mut feed = Feed::starting_at(0);
     feed.admit(&touch(Access::Write));
     feed.run_dry();
-    assert!(age(&mut feed, false) < 5, "without the sweep it would");
+    assert!(age(&mut feed, false) < 5, "without the sweep, one does");
 }
 
-/// Many keys and a window of thousands, so that parts are made again again and again; each command is held to the last
-/// touchers of its key.
+/// Uses many keys and a window of thousands of commands, so that shards are rebuilt repeatedly. Each command is checked
+/// against the last accessors of its key.
 #[test]
-fn many_keys_through_growth_and_renewal() {
+fn dependencies_survive_growth_and_rebuilds() {
     for start in [0, (1 << 31) - 30_000] {
         let mut feed = Feed::starting_at(start);
         let mut random = 1_u64;
@@ -152,7 +152,7 @@ fn many_keys_through_growth_and_renewal() {
             random += 1;
             u64::from(digest(random)) % below
         };
-        // By key: what must be complete before its next writer, and before its next reader.
+        // Per key: the commands that must complete before its next writer, and before its next reader.
         let mut touchers: HashMap<u64, (Vec<Place>, Option<Place>)> = HashMap::new();
         let mut waits: HashMap<Place, Vec<Place>> = HashMap::new();
         let mut complete = HashSet::new();
@@ -199,11 +199,10 @@ fn many_keys_through_growth_and_renewal() {
     }
 }
 
-/// Digests that all belong to one bucket, as chance or somebody's choice of keys may have it: each is found where it was put, however
-/// far that is.
+/// Chance or an adversary can put many digests in one bucket. Each must be found again, however long the probe.
 #[test]
-fn digests_of_one_bucket_are_found_again() {
-    // What multiplication by this makes of a digest is undone, so that hashes differ in their lowest bits alone.
+fn colliding_digests_are_found() {
+    // Invert the multiplicative hash, so that the hashes differ only in their lowest bits.
     let factor = 0x9e37_79b1_u32;
     let inverse =
         (0..5).fold(1_u32, |inverse, _| inverse.wrapping_mul(2_u32.wrapping_sub(factor.wrapping_mul(inverse))));
@@ -230,23 +229,23 @@ fn digests_of_one_bucket_are_found_again() {
 }
 
 #[test]
-fn a_chain_on_a_hot_key_is_handed_out_at_once_and_what_nobody_waits_for_together() {
+fn hot_key_chain_and_independent_commands_are_grouped() {
     let mut feed = Feed::starting_at(0);
     let writes = |digests: &[u32]| batch(digests.iter().map(|digest| (*digest, Access::Write)));
     feed.admit(&writes(&[7, 1, 7, 2, 7, 3]));
     feed.admit(&writes(&[7, 4]));
     let mut next = || feed.scheduler.next_ready(0, 16).map(|unit| (unit.commands().collect::<Vec<_>>(), unit));
     let (chain, first) = next().unwrap();
-    assert_eq!(chain, [0, 2, 4], "not the next batch's");
+    assert_eq!(chain, [0, 2, 4], "a chain stays within its batch");
     assert_eq!(next().unwrap().0, [1, 3, 5]);
-    assert_eq!(next().unwrap().0, [1], "the hot key's waits");
+    assert_eq!(next().unwrap().0, [1], "the write to the hot key waits");
     assert!(next().is_none());
     feed.scheduler.complete(first);
     assert_eq!(feed.scheduler.next_ready(0, 16).unwrap().commands().collect::<Vec<_>>(), [0]);
 }
 
 #[test]
-fn what_others_wait_for_is_not_held_up_by_what_else_a_worker_takes() {
+fn commands_with_dependents_are_taken_alone() {
     let mut feed = Feed::starting_at(0);
     let writes = |digests: &[u32]| batch(digests.iter().map(|digest| (*digest, Access::Write)));
     feed.admit(&writes(&[1, 2, 7, 3]));
@@ -257,9 +256,9 @@ fn what_others_wait_for_is_not_held_up_by_what_else_a_worker_takes() {
         let places = units.iter().flat_map(|unit| unit.commands().map(|place| (unit.batch().get(), place)));
         (places.collect::<Vec<_>>(), units)
     };
-    assert_eq!(take().0, [(1, 0), (1, 1), (1, 3)], "the hot key's is left to the next one who comes");
+    assert_eq!(take().0, [(1, 0), (1, 1), (1, 3)], "the hot key is left to the next worker");
     let (hot, units) = take();
-    assert_eq!(hot, [(1, 2)], "and nothing with it");
+    assert_eq!(hot, [(1, 2)], "which takes nothing else");
     assert_eq!(take().0, [(2, 1), (2, 2)]);
     assert!(take().0.is_empty());
     units.into_iter().for_each(|unit| feed.scheduler.complete(unit));

@@ -1,17 +1,18 @@
-//! The last touchers of each key digest: who wrote it last, and who has read it since.
+//! The last accessors ("touchers") of each key digest: the last writer, and the readers since then.
 //!
-//! A hash table of buckets of eight entries, each bucket a line of the processor's cache, in parts that grow one by one: growing
-//! holds up nobody for long, and needs little memory beside. Entries are never taken out. One whose commands are complete is
-//! dead, without anybody touching it: its tags lie before the span of commands that matter, and a new digest takes its place.
+//! This is a hash table of cache-line buckets with eight entries each. It is split into shards (`Part`) that grow
+//! independently, so a resize is brief and needs little extra memory. Entries are never removed explicitly. An entry is
+//! dead once its commands are complete, because its tags then lie before the live span, and a new digest can reuse its
+//! slot.
 //!
-//! A digest is in the bucket that its hash names, or, where that was full, in one of those after it: a bucket that was passed
-//! so says it, and whoever looks for a digest goes on there. When that costs too much, a part is made again, in the size that
-//! its living entries need.
+//! Collisions use linear probing. A digest is in its home bucket or, if that was full, in a later one. An overflowed
+//! bucket is marked as `passed`, which tells lookups to continue. When probing becomes too expensive, the shard is
+//! rebuilt at the size that its live entries need.
 //!
 //! ```text
-//! last toucher:  tag           who wrote it last
-//!                READER | tag  the only reader, where no writer was at work when it came
-//!                RING | cell   the last reader; behind it in the ring come the writer before them, and the first reader
+//! last accessor:  tag           the last writer
+//!                 READER | tag  the only reader, which had no outstanding writer before it
+//!                 RING | cell   the last reader in a ring; next come the preceding writer, then the first reader
 //! ```
 
 use super::cells::Cells;
@@ -21,63 +22,63 @@ use crate::scheduler::Touch;
 use std::array;
 use wide::u32x8;
 
-/// Parts, as a power of two.
+/// Log2 of the number of shards.
 const PART_BITS: u32 = 6;
 const PARTS: usize = 1 << PART_BITS;
-/// Entries of a bucket: with these it fills a cache line, and the processor compares four at a time.
+/// Entries per bucket. Eight fill a cache line, and the CPU compares four at a time.
 const SLOTS: usize = 8;
-/// Buckets of the smallest part.
+/// Minimum buckets per shard.
 const MIN_BUCKETS: usize = 8;
-/// Living entries up to which a part gets a bucket for two of them; above, one for four at the most.
+/// Up to this many live entries, a shard gets one bucket per two entries; beyond that, as few as one per four.
 const ROOMY: usize = 1024;
 
-/// For each of its buckets, how many may be passed before a part is made again, which takes about as long.
+/// Extra probes allowed per bucket before a shard is rebuilt. A rebuild costs about as much as those probes.
 const PATIENCE: usize = 4;
 
-/// Beside the tag of the last toucher: it is the only reader.
+/// Flag on a tag: the command is the only reader.
 const READER: u32 = 1 << TAG_BITS;
-/// In the place of the last toucher: there are several, in a ring whose last cell is in the other bits.
+/// Flag for several accessors, kept in a ring. The other bits hold the index of the ring's last cell.
 const RING: u32 = 1 << 31;
 
-/// The last touchers of eight digests.
+/// The last accessors of eight digests.
 #[derive(Debug, Clone, Copy)]
 #[repr(align(64))]
 struct Bucket {
     digests: [u32; SLOTS],
-    /// For a writer to wait for. When that is complete, so are all before it.
+    /// What a new writer must wait for. Once that is complete, so are all earlier accessors.
     last: [u32; SLOTS],
 }
 
 #[derive(Debug)]
 struct Part {
     buckets: Vec<Bucket>,
-    /// A bit for each: there may be digests in later ones that belong to this one or to one before it.
+    /// One overflow bit per bucket: later buckets may hold digests whose home is this bucket or an earlier one.
     passed: Vec<u64>,
-    /// Whether one of these bits is set.
+    /// Whether any overflow bit is set.
     has_passed: bool,
-    /// How many buckets may yet be passed by those who look for a digest before the part is made again.
+    /// The extra probes left before the shard is rebuilt.
     patience: usize,
 }
 
-/// The last touchers of each digest.
+/// The last accessors of each digest.
 #[derive(Debug)]
 pub(super) struct Touchers {
     parts: Box<[Part; PARTS]>,
     /// Rings of readers.
     readers: Cells,
-    /// The part that is swept next.
+    /// The shard to sweep next.
     swept: usize,
 }
 
 impl Touchers {
-    /// None yet, at this span.
+    /// Creates an empty table for `span`.
     pub(super) fn new(span: Span) -> Touchers {
         let parts = Box::new(array::from_fn(|_| Part::for_living(0, span)));
         Touchers { parts, readers: Cells::default(), swept: 0 }
     }
 }
 
-/// The bucket that a digest belongs to, by its hash without the bits that chose the part.
+/// Returns a digest's home bucket, given its hash without the bits that select the shard.
 fn home(rest: u32, buckets: usize) -> usize {
     ((u64::from(rest) * buckets as u64) >> 32) as usize
 }
@@ -86,7 +87,7 @@ fn hash(digest: u32) -> u32 {
     digest.wrapping_mul(0x9e37_79b1)
 }
 
-/// The first of some slots.
+/// Returns the lowest slot in a bitmask of slots.
 fn first(slots: u32) -> usize {
     slots.trailing_zeros() as usize % SLOTS
 }
@@ -96,18 +97,19 @@ impl Bucket {
         Bucket { digests: [0; SLOTS], last: [span.dead_tag(); SLOTS] }
     }
 
-    /// The entry of a digest as a bit, if it has one; it may be dead. Vacant ones count as those of digest 0, whose own is the
-    /// lowest.
+    /// Returns a bitmask of the slots that match `digest`, including dead ones. Vacant slots match digest 0, whose real
+    /// entry is the lowest match.
     #[inline]
     fn find(&self, digest: u32) -> u32 {
         u32x8::from_array(self.digests).simd_eq(u32x8::splat(digest)).to_bitmask()
     }
 
-    /// Entries that can be told to be dead at a glance, one bit each.
+    /// Returns a bitmask of the slots that are known to be dead without walking a ring.
     #[inline]
     fn find_dead(&self, span: Span) -> u32 {
         let last = u32x8::from_array(self.last);
-        // The highest bit of a tag's distance from the span is set in front of it. It goes to the highest of all, where rings have theirs.
+        // A tag before the span has the top bit of its 30-bit distance set. Shift that bit into the sign position,
+        // where `RING` is, and mask out the rings.
         let distance = last - u32x8::splat(tag(span.first));
         ((distance << (32 - TAG_BITS)) & !last).to_bitmask()
     }
@@ -115,7 +117,7 @@ impl Bucket {
 
 impl Part {
     fn for_living(entries: usize, span: Span) -> Part {
-        // In small parts nearly every digest is to be where it belongs.
+        // Keep small shards sparse, so that nearly every digest is in its home bucket.
         let buckets = (entries.min(ROOMY) / 2).max(entries / 4).max(MIN_BUCKETS);
         let passed = vec![0; buckets.div_ceil(64)];
         Part { buckets: vec![Bucket::vacant(span); buckets], passed, has_passed: false, patience: PATIENCE * buckets }
@@ -130,14 +132,15 @@ impl Part {
         self.has_passed = true;
     }
 
-    /// Where a digest is that is not alone where it belongs, or a dead entry that it takes; `None` if the part is to be made again first.
+    /// Probes beyond the home bucket for the digest's entry, or else a dead slot to reuse. Returns `None` if the shard
+    /// must be rebuilt first.
     fn place_further(&mut self, digest: u32, home: usize, span: Span) -> Option<(usize, usize)> {
         let place = |bucket, slots: u32| (slots != 0).then(|| (bucket, first(slots)));
         let mut free = place(home, self.buckets[home].find_dead(span));
         let mut at = home;
         while self.is_passed(at) || free.is_none() {
             self.patience = self.patience.checked_sub(1)?;
-            // Before this, nothing that belongs here could be further on.
+            // Mark the overflow. If the bit was clear, no digest from this bucket could be further on.
             self.pass(at);
             at = (at + 1) % self.buckets.len();
             let bucket = &mut self.buckets[at];
@@ -150,7 +153,7 @@ impl Part {
         free
     }
 
-    /// Makes it again from the entries that are not dead, with room for more.
+    /// Rebuilds the shard from its live entries, with spare capacity.
     #[cold]
     fn rebuild(&mut self, span: Span, readers: &mut Cells) {
         let mut living = Vec::new();
@@ -177,12 +180,13 @@ impl Part {
             let bucket = &mut self.buckets[at];
             (bucket.digests[slot], bucket.last[slot]) = (digest, last);
         }
-        // Where hashes lie close together this took long, and made nothing shorter.
+        // With clustered hashes a rebuild is slow and shortens no probes, so postpone the next one.
         self.patience = self.patience.max(passed);
     }
 }
 
-/// What a writer has to wait for, without those that are complete; `None` if all are.
+/// Drops the completed commands from an entry. Returns what a writer must still wait for, or `None` if all are
+/// complete.
 fn refresh(last: u32, span: Span, readers: &mut Cells) -> Option<u32> {
     if last < RING {
         return span.contains(last & !READER).then_some(last);
@@ -198,7 +202,7 @@ fn refresh(last: u32, span: Span, readers: &mut Cells) -> Option<u32> {
         }
     }
     if end == writer {
-        // They had waited for it.
+        // All readers are complete, so the writer that they waited for is too.
         readers.remove(writer);
         return None;
     }
@@ -209,8 +213,7 @@ fn refresh(last: u32, span: Span, readers: &mut Cells) -> Option<u32> {
 }
 
 impl Touchers {
-    /// Looks at the buckets of what a batch touches, one right after the other: the processor waits for many at a time then, and for
-    /// none when they are used.
+    /// Prefetches the home buckets of a batch's keys. Loading them back to back lets the CPU overlap the cache misses.
     pub(super) fn foresee(&self, touches: &[Touch]) {
         let seen = touches.iter().fold(0, |seen, touch| {
             let hash = hash(touch.digest);
@@ -220,7 +223,7 @@ impl Touchers {
         std::hint::black_box(seen);
     }
 
-    /// Who touched a digest last, in its entry; where there is none, it takes that of a dead one.
+    /// Returns the digest's entry, reusing a dead slot if it has none.
     fn entry(&mut self, digest: u32, span: Span) -> (&mut u32, &mut Cells) {
         let hash = hash(digest);
         let part = &mut self.parts[(hash >> (32 - PART_BITS)) as usize];
@@ -244,7 +247,7 @@ impl Touchers {
         (&mut bucket.last[slot], &mut self.readers)
     }
 
-    /// The command with this tag reads a digest: it waits for the last writer.
+    /// Records that command `tag` reads `digest`. The command depends on the last writer.
     pub(super) fn read(&mut self, digest: u32, tag: u32, span: Span, waits: &mut Waits) {
         let (entry, readers) = self.entry(digest, span);
         let last = *entry;
@@ -252,8 +255,8 @@ impl Touchers {
             let mut end = last & !RING;
             let writer = readers.next(end);
             waits.add(readers.value(writer), tag, span);
-            // Each new reader looks at two old ones: complete ones go, so that the ring stays in proportion to those
-            // that are not.
+            // Each new reader inspects two older ones and drops them if complete, which keeps the ring proportional to
+            // the outstanding readers.
             for _ in 0..2 {
                 let reader = readers.next(writer);
                 if reader == end {
@@ -280,8 +283,8 @@ impl Touchers {
         };
     }
 
-    /// The command with this tag writes a digest: it waits for those who have read it since it was last written, or
-    /// else for that writer.
+    /// Records that command `tag` writes `digest`. The command depends on the readers since the last write or, if there
+    /// are none, on the last writer.
     #[inline]
     pub(super) fn write(&mut self, digest: u32, tag: u32, span: Span, waits: &mut Waits) {
         let hash = hash(digest);
@@ -291,7 +294,7 @@ impl Touchers {
         let bucket = &mut part.buckets[at];
         let found = bucket.find(digest);
         if found != 0 {
-            // Nothing is written that need not be: who compares a whole row waits for what was just written to it.
+            // Avoid needless stores: a later SIMD load of the row would stall on them.
             let last = &mut bucket.last[first(found)];
             if *last < RING {
                 return waits.add(std::mem::replace(last, tag) & !READER, tag, span);
@@ -299,7 +302,7 @@ impl Touchers {
         } else {
             let dead = bucket.find_dead(span);
             if (dead != 0) & !is_passed {
-                // As it is with most keys: nobody to wait for.
+                // The common case: no dependency.
                 let slot = first(dead);
                 (bucket.digests[slot], bucket.last[slot]) = (digest, tag);
                 return;
@@ -308,7 +311,7 @@ impl Touchers {
         self.write_after_readers(digest, tag, span, waits);
     }
 
-    /// The same where several have read it, or it is not where it belongs.
+    /// The slow path of `write`, for a digest that has a ring of readers or needs probing.
     fn write_after_readers(&mut self, digest: u32, tag: u32, span: Span, waits: &mut Waits) {
         let (entry, readers) = self.entry(digest, span);
         let last = std::mem::replace(entry, tag);
@@ -328,8 +331,8 @@ impl Touchers {
         }
     }
 
-    /// Drops what is dead from the next part. From a part where nothing was dropped for half of all tags, they would name
-    /// new commands.
+    /// Drops the dead entries of the next shard. If a shard went unswept for half the tag space, its dead tags would
+    /// alias new commands.
     pub(super) fn sweep_next(&mut self, span: Span) {
         self.parts[self.swept].rebuild(span, &mut self.readers);
         self.swept = (self.swept + 1) % PARTS;

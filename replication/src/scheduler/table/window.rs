@@ -1,52 +1,53 @@
-//! The commands from the oldest one that is not complete on.
+//! The execution state of all commands from the oldest incomplete one on.
 //!
-//! Most commands wait for nobody, and nobody waits for them. So what is always looked at is a few bits, 64 commands at a time, and
-//! only who waits, or is waited for, has a node that says more.
+//! Most commands have no dependencies and no dependents. The hot state is therefore a few bits per command, processed
+//! 64 commands at a time, and only commands with dependency edges use their node.
 
 use super::cells::{Cells, NONE};
 use super::span::{MAX_SPAN, Span, tag};
 
-/// Commands of a row.
+/// Commands per row.
 pub(super) const ROW: u64 = 64;
-/// Rows of the smallest ring.
+/// Minimum rows in the ring buffer.
 const MIN_ROWS: usize = 1 << 2;
-/// Rows of the largest ring that is kept though fewer are needed.
+/// A ring buffer of up to this many rows is never shrunk.
 const KEPT_ROWS: usize = 1 << 8;
 
-/// In the place of the successor: there are several, in a list whose first cell is in the other bits.
+/// Flag for several successors, kept in a list. The other bits hold the index of the list's first cell.
 const LIST: u32 = 1 << 31;
 
-/// What is known of 64 commands, one bit each.
+/// The state of 64 commands, one bit per command.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Row {
-    /// It waits for earlier ones. May stay after it has begun.
+    /// The command waits for earlier ones. The bit may remain set after the command has started.
     pub(super) waits: u64,
-    /// Later ones wait for it.
+    /// Later commands wait for this one.
     pub(super) wanted: u64,
     pub(super) begun: u64,
     complete: u64,
 }
 
-/// What else is known of a command: eight bytes, which mean something only while its bits say so.
+/// A command's dependency edges, in eight bytes. Each field is valid only while the matching bit in the row is set.
 #[derive(Debug, Clone, Copy, Default)]
 struct Node {
-    /// How many earlier ones it waits for, while it waits.
+    /// The number of earlier commands that it waits for; valid while `waits` is set.
     predecessors: u32,
-    /// The tag of the only later one that waits for it, or a list of several, while it is wanted.
+    /// The tag of its only dependent, or a list of several; valid while `wanted` is set.
     successors: u32,
 }
 
-/// The commands from the oldest one that is not complete on.
+/// A ring buffer of command states, from the oldest incomplete command on.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// A power of two of them.
+    /// The length is a power of two.
     rows: Vec<Row>,
-    /// One for each bit of a row.
+    /// One node per command.
     nodes: Vec<Node>,
     span: Span,
 }
 
-/// The bits of `commands` that fall into the row of the first of them, and into the next one.
+/// Splits the bitmask `commands`, whose bit 0 is `first`, into the bits in the row of `first` and those in the next
+/// row.
 fn split(first: u64, commands: u64) -> [(u64, u64); 2] {
     let shift = first % ROW;
     [(first, commands << shift), (first + ROW, commands >> 1 >> (ROW - 1 - shift))]
@@ -58,7 +59,7 @@ impl Window {
         Window { rows, nodes, span: Span { first: number, end: number } }
     }
 
-    /// Its commands.
+    /// Returns the range of commands in the window.
     pub(super) fn span(&self) -> Span {
         self.span
     }
@@ -77,13 +78,13 @@ impl Window {
         &mut self.rows[(tag as usize / ROW as usize) & mask]
     }
 
-    /// Whether a tag names a command that is not complete.
+    /// Returns whether a tag identifies an incomplete command.
     #[inline]
     pub(super) fn is_outstanding(&self, tag: u32) -> bool {
         self.span.contains(tag) & (self.row(tag).complete >> (tag % ROW as u32) & 1 == 0)
     }
 
-    /// What is known of the 64 commands from this one on. What it says of those that have not come means nothing.
+    /// Returns the state of the 64 commands starting at `number`. Bits for commands not yet admitted are meaningless.
     pub(super) fn row_from(&self, number: u64) -> Row {
         let (low, high) = (self.row(tag(number)), self.row(tag(number + ROW)));
         let shift = number % ROW;
@@ -96,10 +97,10 @@ impl Window {
         }
     }
 
-    /// The next `count` commands, which nobody waits for and which wait for nobody; answers with the number of the first.
+    /// Appends `count` commands without dependency edges. Returns the number of the first.
     ///
     /// # Panics
-    /// If the window would have more than half of all tags.
+    /// If the window would exceed half the tag space.
     pub(super) fn push(&mut self, count: usize) -> u64 {
         let (first, end) = (self.span.end, self.span.end + count as u64);
         assert!(end - self.span.first <= MAX_SPAN, "at most {MAX_SPAN} commands from the oldest outstanding one on");
@@ -114,7 +115,7 @@ impl Window {
         first
     }
 
-    /// Gives the ring so many rows.
+    /// Resizes the ring buffer to `rows` rows.
     fn resize(&mut self, rows: usize) {
         let mut resized =
             Window { rows: vec![Row::default(); rows], nodes: vec![Node::default(); rows * ROW as usize], ..*self };
@@ -127,7 +128,7 @@ impl Window {
         *self = resized;
     }
 
-    /// Makes `later` wait for `earlier` if that is not complete.
+    /// Makes `later` wait for `earlier`, unless `earlier` is complete.
     #[inline]
     pub(super) fn wait_if_outstanding(&mut self, earlier: u32, later: u32, cells: &mut Cells) {
         if self.is_outstanding(earlier) {
@@ -154,16 +155,16 @@ impl Window {
         };
     }
 
-    /// These commands begin: a bit for each, from `first` on.
+    /// Marks commands as started, given a bitmask whose bit 0 is `first`.
     pub(super) fn begin(&mut self, first: u64, commands: u64) {
         for (number, bits) in split(first, commands) {
             self.row_mut(tag(number)).begun |= bits;
         }
     }
 
-    /// Begins a command, and up to `most` in all of those that wait for nothing but the one before them here, which nobody else waits for, and
-    /// come before `end`, at most a row further on. Whoever has them executes them in their order. Answers with a bit for each, from `first` on,
-    /// and whether others wait for the last one.
+    /// Starts a chain of up to `most` commands at `first`, in which each command depends only on the previous one and
+    /// is its only dependent. The chain stops before `end`, which is at most one row ahead. The worker must execute it
+    /// in order. Returns the chain as a bitmask whose bit 0 is `first`, and whether its last command has dependents.
     pub(super) fn begin_chain(&mut self, first: u64, end: u64, most: usize) -> (u64, bool) {
         let wanted = self.row_from(first).wanted;
         let (mut commands, mut last) = (0, 1);
@@ -185,15 +186,16 @@ impl Window {
         (commands | last, wanted & last != 0)
     }
 
-    /// These commands are complete: a bit for each, from `first` on. `release` is called with those that waited for nothing else.
+    /// Marks commands as complete, given a bitmask whose bit 0 is `first`. Calls `release` for each command whose last
+    /// dependency this resolves.
     ///
     /// # Panics
-    /// If one of them has not begun, or is complete already.
+    /// If one of the commands has not started or is already complete.
     #[inline]
     pub(super) fn complete(&mut self, first: u64, commands: u64, cells: &mut Cells, mut release: impl FnMut(u64)) {
         for (number, bits) in split(first, commands) {
             let row = self.row_mut(tag(number));
-            assert!(row.begun & !row.complete & bits == bits, "E1: what has begun is completed, once");
+            assert!(row.begun & !row.complete & bits == bits, "E1: only a started command is completed, and only once");
             row.complete |= bits;
             let mut wanted = row.wanted & bits;
             while wanted != 0 {
@@ -201,7 +203,7 @@ impl Window {
                 wanted &= wanted - 1;
             }
         }
-        // Most of the time, the rows are either full or still hold one that takes long.
+        // Advance the watermark a row at a time: rows are usually either fully complete or held up by one slow command.
         while self.span.first < self.span.end {
             let passed = (!(self.row(tag(self.span.first)).complete >> (self.span.first % ROW))).trailing_zeros();
             self.span.first += u64::from(passed);
@@ -211,7 +213,7 @@ impl Window {
         }
     }
 
-    /// Those that waited for this command wait for one less.
+    /// Decrements the dependency count of each command that waits for this one.
     fn release_successors(&mut self, number: u64, cells: &mut Cells, release: &mut impl FnMut(u64)) {
         let successors = self.node(tag(number)).successors;
         if successors < LIST {

@@ -1,4 +1,4 @@
-//! The model: which commands may begin is found by comparing all with all, and their outcome by executing them one by one.
+//! The reference model. It finds ready commands by pairwise comparison, and their outcome by sequential execution.
 
 use crate::scheduler::{self, BatchNumber, Finder, Footprints, Scheduler, Touch, Unit};
 use proptest::prelude::*;
@@ -6,22 +6,22 @@ use proptest::test_runner::TestCaseError;
 use skink_engine::command::Access;
 use std::collections::BTreeMap;
 
-/// What a command touches.
+/// The keys that a command accesses.
 #[derive(Debug, Clone)]
 pub(super) enum Shape {
-    /// These digests, and whether it writes them.
+    /// Digests, each with whether the command writes it.
     Keys(Vec<(u32, bool)>),
     Everything,
 }
 
-/// What happens.
+/// A test scenario.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) batches: Vec<Vec<Shape>>,
     pub(super) workers: usize,
-    /// Whether whom a batch waits for is found without the scheduler, some steps before it is admitted.
+    /// Whether a detached finder analyzes each batch a few steps before it is admitted.
     pub(super) finds_before: bool,
-    /// What is done next, as long as there are some: admitting, asking, or executing one command of a unit.
+    /// The encoded actions: admit a batch, request work, or execute one command of a unit.
     pub(super) steps: Vec<u16>,
 }
 
@@ -35,7 +35,7 @@ fn shape() -> impl Strategy<Value = Shape> {
 }
 
 pub(super) fn plan() -> impl Strategy<Value = Plan> {
-    // Some have more commands than a row of the table.
+    // Some batches have more commands than one row of the table.
     let batch = prop_oneof![
         40 => prop::collection::vec(shape(), 0..6),
         1 => prop::collection::vec(shape(), 60..80),
@@ -50,13 +50,13 @@ pub(super) fn plan() -> impl Strategy<Value = Plan> {
     })
 }
 
-/// What is asked of a scheduler besides keeping the order.
+/// What a parallelizer must guarantee beyond conflict order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exactness {
     Safe,
-    /// A batch may begin as soon as the batches before it that conflict with it are complete.
+    /// A batch is ready as soon as all earlier conflicting batches are complete.
     Batch,
-    /// The same of commands.
+    /// A command is ready as soon as all earlier conflicting commands are complete.
     Command,
 }
 
@@ -84,7 +84,7 @@ fn conflicts(left: &Shape, right: &Shape, exactness: Exactness) -> bool {
         (Shape::Keys(left), Shape::Keys(right)) => left.iter().any(|(digest, writes)| {
             right.iter().any(|(other, other_writes)| digest == other && (*writes || *other_writes))
         }),
-        // One without keys has nothing to conflict by, but may be held up by one over everything.
+        // A command without keys conflicts with nothing, but a global command is allowed to delay it.
         (Shape::Keys(keys), Shape::Everything) | (Shape::Everything, Shape::Keys(keys)) => {
             exactness != Exactness::Safe || !keys.is_empty()
         }
@@ -92,7 +92,7 @@ fn conflicts(left: &Shape, right: &Shape, exactness: Exactness) -> bool {
     }
 }
 
-/// What it answers depends on all that it reads, what it writes on that and on its number.
+/// Executes a command. Its reply depends on everything that it reads, and its writes on the reply and its number.
 fn execute(map: &mut Map, shape: &Shape, number: usize) -> u64 {
     let mix = |sum: u64, value: u64| (sum ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17);
     match shape {
@@ -135,16 +135,16 @@ fn footprints(members: &[Member]) -> Footprints {
     footprints
 }
 
-/// A run of a scheduler.
+/// One run of a parallelizer against the model.
 pub(super) struct Model {
     scheduler: Box<dyn Scheduler>,
     finder: Option<Finder>,
-    /// The next batch, if it was looked at.
+    /// The next batch, if the finder has already analyzed it.
     found: Option<Footprints>,
     exactness: Exactness,
     workers: usize,
     members: Vec<Member>,
-    /// Of each batch, where its members begin.
+    /// The index in `members` at which each batch starts.
     begins: Vec<usize>,
     admitted: usize,
     running: Vec<Running>,
@@ -152,7 +152,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// Runs a plan to its end and checks all of it.
+    /// Runs a plan to completion, checking every step.
     pub(super) fn run(
         plan: &Plan,
         mut scheduler: Box<dyn Scheduler>,
@@ -208,17 +208,17 @@ impl Model {
         self.scheduler.admit(BatchNumber::new(self.admitted as u64), &footprints);
     }
 
-    /// Whether a command waits for another one.
+    /// Returns whether `later` must still wait for `earlier`.
     fn waits_for(&self, later: usize, earlier: usize) -> bool {
         let (later, earlier) = (&self.members[later], &self.members[earlier]);
         earlier.state != State::Complete && conflicts(&later.shape, &earlier.shape, self.exactness)
     }
 
-    /// A worker asks; whether it got something.
+    /// Requests work for a worker. Returns whether it got any.
     fn ask(&mut self, worker: usize, most: usize) -> Result<bool, TestCaseError> {
         let units: Vec<Unit> = scheduler::take(&mut *self.scheduler, worker, most).collect();
         if units.is_empty() {
-            prop_assert_eq!(self.first_ready(), None, "nothing was given out, but this could begin");
+            prop_assert_eq!(self.first_ready(), None, "nothing was handed out, but this command is ready");
             return Ok(false);
         }
         let is_alone = units.len() == 1;
@@ -240,14 +240,14 @@ impl Model {
             prop_assert_eq!(self.first_ready(), Some(members[0]), "the earliest comes first");
         }
         for later in members.iter().copied() {
-            // Those of one unit are executed in their order.
+            // Commands within one unit execute in order.
             let mut others = (0..later).filter(|earlier| !members.contains(earlier));
             let earlier = others.find(|earlier| self.waits_for(later, *earlier));
             prop_assert_eq!(earlier, None, "command {} begins, but waits for this one", later);
         }
         members.iter().for_each(|member| self.members[*member].state = State::Begun);
         if self.exactness == Exactness::Command && !is_alone {
-            // Those over everything wait for all, and nobody hurries for them.
+            // Ignore global commands: they wait for everything and do not make a unit urgent.
             let waits = |later: &usize| {
                 let Member { state, shape, .. } = &self.members[*later];
                 let has_keys = matches!(shape, Shape::Keys(_)) && *state == State::Waiting;
@@ -256,7 +256,7 @@ impl Model {
             prop_assert_eq!(
                 (0..self.members.len()).find(waits),
                 None,
-                "it waits for {:?} and what comes with it",
+                "this command waits for {:?}, which was taken with other units",
                 members
             );
         }
@@ -264,7 +264,7 @@ impl Model {
         Ok(())
     }
 
-    /// The first command that should be given out now.
+    /// Returns the first command that should be handed out now.
     fn first_ready(&self) -> Option<usize> {
         let is_waiting = |number: &usize| self.members[*number].state == State::Waiting;
         let mut waiting = (0..self.members.len()).filter(is_waiting);
@@ -275,7 +275,7 @@ impl Model {
                 let whole = |batch: usize| &self.members[self.begins[batch]..self.begins[batch + 1]];
                 let is_over_everything = |member: &Member| matches!(member.shape, Shape::Everything);
                 let batch = self.members[*first].batch;
-                // All of the other batch is there until its last command is complete.
+                // An earlier batch conflicts as a whole until its last command is complete.
                 !(0..batch).any(|earlier| {
                     let is_there = whole(earlier).iter().any(|member| member.state != State::Complete);
                     let meets = |left: &Member| {
@@ -312,7 +312,7 @@ impl Model {
         Ok(())
     }
 
-    /// Admits the rest, executes all, and compares the outcome.
+    /// Admits and executes the remaining batches, and compares the outcome with sequential execution.
     fn finish(mut self) -> Result<(), TestCaseError> {
         while self.admitted + 1 < self.begins.len() {
             self.admit();

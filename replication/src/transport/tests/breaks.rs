@@ -1,4 +1,4 @@
-//! Connections that break, or carry damage, or nothing any more.
+//! Tests of connections that break, corrupt data or go silent.
 
 use super::cluster::{Member, options, pair, pair_with, replica, tapped, until};
 use super::tap::{Link, Tap};
@@ -6,7 +6,7 @@ use crate::paxos::SessionNumber;
 use crate::transport::{Channel, ChannelLimits, TransportEvent, TransportOptions};
 use std::time::Duration;
 
-/// Steps until both ends have a later session than this.
+/// Polls until both ends share a session newer than `old`.
 fn until_later(one: &mut Member, two: &mut Member, tap: &mut Tap, old: SessionNumber) {
     until(&mut [one, two], |members| {
         tap.step();
@@ -19,13 +19,13 @@ fn disconnects(member: &Member) -> usize {
 }
 
 #[test]
-fn a_session_is_over_when_any_of_its_connections_breaks() {
+fn session_ends_when_any_connection_breaks() {
     for link in 0..3 {
         let (mut one, mut two, mut tap) = tapped(options(1), options(2));
         let old = one.session(2).unwrap();
         tap.links[link].cut();
         until_later(&mut one, &mut two, &mut tap, old);
-        assert_eq!((disconnects(&one), disconnects(&two)), (1, 1), "said once");
+        assert_eq!((disconnects(&one), disconnects(&two)), (1, 1), "reported once");
         assert_eq!(tap.links.len(), 6, "all three were dialed again");
         assert!(one.has_trouble(&["the session ended with replica 2"]) || two.has_trouble(&["with replica 1"]));
         two.send(1, Channel::Control, b"after");
@@ -36,7 +36,7 @@ fn a_session_is_over_when_any_of_its_connections_breaks() {
     }
 }
 
-/// The link that carries a channel from the second replica to the first: the one on which a body is seen.
+/// Finds the link that carries a channel from replica 2 to replica 1, by sending a message over it.
 fn link_of<'t>(one: &mut Member, two: &mut Member, tap: &'t mut Tap, channel: Channel) -> &'t mut Link {
     let lens: Vec<usize> = tap.links.iter().map(|link| link.there.recorded.len()).collect();
     let body = vec![7; 4000];
@@ -50,7 +50,7 @@ fn link_of<'t>(one: &mut Member, two: &mut Member, tap: &'t mut Tap, channel: Ch
 }
 
 #[test]
-fn damage_ends_a_session_before_anything_damaged_is_taken() {
+fn corruption_ends_session_before_delivery() {
     for channel in Channel::ALL {
         let (mut one, mut two, mut tap) = tapped(options(1), options(2));
         let old = one.session(2).unwrap();
@@ -58,13 +58,13 @@ fn damage_ends_a_session_before_anything_damaged_is_taken() {
         two.send(1, channel, b"damaged");
         until_later(&mut one, &mut two, &mut tap, old);
         assert_eq!(one.bodies(2, channel).len(), 1, "{channel:?}");
-        // A length that is altered is too long, or comes with a wrong checksum, or waits for what never comes.
+        // A corrupt length exceeds the limit, fails the checksum, or waits for bytes that never arrive.
         assert!(one.has_trouble(&["the session ended with replica 2 at"]), "{:?}", one.troubles());
     }
 }
 
 #[test]
-fn a_body_that_is_cut_off_is_not_taken() {
+fn truncated_message_is_not_delivered() {
     let (mut one, mut two, mut tap) = tapped(options(1), options(2));
     let old = one.session(2).unwrap();
     let link = link_of(&mut one, &mut two, &mut tap, Channel::Payload);
@@ -77,13 +77,13 @@ fn a_body_that_is_cut_off_is_not_taken() {
     tap.links.iter_mut().for_each(Link::cut);
     until_later(&mut one, &mut two, &mut tap, old);
     assert_eq!(one.bodies(2, Channel::Payload).len(), 1);
-    assert_eq!(two.transport.backlog(replica(1), Channel::Payload), 0, "the rest is gone with its session");
+    assert_eq!(two.transport.backlog(replica(1), Channel::Payload), 0, "the rest is dropped with its session");
 }
 
 #[test]
-fn a_session_in_which_nothing_comes_any_more_ends_at_both_ends() {
+fn silent_session_times_out_at_both_ends() {
     let silence = Duration::from_millis(300);
-    // In both directions, in one, and in one of the heartbeats' connection alone.
+    // Block both directions, then one direction, then one direction of the heartbeat connection only.
     for case in 0..3 {
         let [first, second] = [1, 2].map(|number| TransportOptions { silence, ..options(number) });
         let (mut one, mut two, mut tap) = tapped(first, second);
@@ -97,13 +97,13 @@ fn a_session_in_which_nothing_comes_any_more_ends_at_both_ends() {
             }
         }
         until_later(&mut one, &mut two, &mut tap, old);
-        assert!(one.has_trouble(&["the session ended with replica 2", "nothing came for 300 ms"]));
-        assert!(case != 0 || two.has_trouble(&["the session ended with replica 1", "nothing came for 300 ms"]));
+        assert!(one.has_trouble(&["the session ended with replica 2", "nothing received for 300 ms"]));
+        assert!(case != 0 || two.has_trouble(&["the session ended with replica 1", "nothing received for 300 ms"]));
     }
 }
 
 #[test]
-fn a_session_ends_when_one_of_its_connections_is_swallowed() {
+fn session_ends_when_one_connection_is_blackholed() {
     let silence = Duration::from_millis(300);
     for channel in [Channel::Control, Channel::Payload] {
         let [first, second] = [1, 2].map(|number| TransportOptions { silence, ..options(number) });
@@ -111,12 +111,12 @@ fn a_session_ends_when_one_of_its_connections_is_swallowed() {
         let old = one.session(2).unwrap();
         link_of(&mut one, &mut two, &mut tap, channel).there.is_stuck = true;
         until_later(&mut one, &mut two, &mut tap, old);
-        assert!(one.has_trouble(&["the session ended with replica 2", "nothing came for"]), "{channel:?}");
+        assert!(one.has_trouble(&["the session ended with replica 2", "nothing received for"]), "{channel:?}");
     }
 }
 
 #[test]
-fn an_idle_session_lives() {
+fn idle_session_stays_open() {
     let silence = Duration::from_millis(300);
     let [first, second] = [1, 2].map(|number| TransportOptions { silence, ..options(number) });
     let (mut one, mut two) = pair_with(first, second);
@@ -124,12 +124,12 @@ fn an_idle_session_lives() {
     super::cluster::linger(&mut [&mut one, &mut two], 4 * silence);
     assert_eq!((one.session(2), disconnects(&two)), (old, 0));
     for channel in Channel::ALL {
-        assert!(one.bodies(2, channel).is_empty(), "what the transport says by itself is not handed out");
+        assert!(one.bodies(2, channel).is_empty(), "keepalives are not delivered");
     }
 }
 
 #[test]
-fn a_body_that_is_longer_than_the_other_end_takes_ends_the_session() {
+fn message_over_receiver_limit_ends_session() {
     let mut first = options(1);
     first.payload = ChannelLimits { max_body_len: 1000, max_buffered_len: 1 << 20 };
     let (mut one, mut two) = pair_with(first, options(2));
@@ -137,16 +137,16 @@ fn a_body_that_is_longer_than_the_other_end_takes_ends_the_session() {
     two.send(1, Channel::Payload, &[7; 1000]);
     two.send(1, Channel::Payload, &[7; 1001]);
     until(&mut [&mut one, &mut two], |members| members[0].session(2) > old && members[1].session(1) > old);
-    assert!(one.has_trouble(&["a frame of 1001 bytes came where at most 1000 are taken"]), "{:?}", one.troubles());
-    assert_eq!(one.bodies(2, Channel::Payload).len(), 1, "what came before counts");
+    assert!(one.has_trouble(&["a frame of 1001 bytes exceeds the limit of 1000"]), "{:?}", one.troubles());
+    assert_eq!(one.bodies(2, Channel::Payload).len(), 1, "the earlier message is delivered");
 }
 
 #[test]
-fn a_peer_that_starts_again_gets_a_new_session() {
+fn restarted_peer_gets_new_session() {
     let (mut one, two) = pair();
     let old = one.session(2).unwrap();
     let (port_one, port_two) = (one.transport.local_address(), two.transport.local_address());
-    // The end that dials.
+    // Restart the dialer.
     drop(two);
     let mut again = options(2);
     again.listen = port_two;
@@ -156,7 +156,7 @@ fn a_peer_that_starts_again_gets_a_new_session() {
     until(&mut [&mut one, &mut two], |members| members[0].session(2) > Some(old) && members[1].session(1).is_some());
     let is_new = |event: &TransportEvent| matches!(event, TransportEvent::Connected { incarnation: 500, .. });
     assert!(one.has(is_new));
-    // The end that accepts.
+    // Restart the acceptor.
     let old = two.session(1);
     drop(one);
     let mut again = options(1);

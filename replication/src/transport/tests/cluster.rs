@@ -1,4 +1,4 @@
-//! Several transports in one thread, polled in turn until something holds.
+//! Test helpers that poll several transports on one thread until a condition holds.
 
 use super::tap::Tap;
 use crate::paxos::{ReplicaId, SessionNumber};
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For what surely comes; a test that waits so long has failed.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) fn replica(number: u8) -> ReplicaId {
@@ -19,7 +19,7 @@ pub(super) fn agreement() -> Agreement {
     Agreement::new(b"cluster 7, formats 1", "cluster 7 with formats 1")
 }
 
-/// Options of a replica on a free port.
+/// Returns the options for a replica on a free port.
 pub(super) fn options(number: u8) -> TransportOptions {
     let mut options =
         TransportOptions::new(replica(number), SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(rand::random::<u64>));
@@ -27,7 +27,7 @@ pub(super) fn options(number: u8) -> TransportOptions {
     options
 }
 
-/// A transport, and what it said.
+/// A transport and the events that it has returned.
 pub(super) struct Member {
     pub(super) transport: Transport,
     pub(super) events: Vec<TransportEvent>,
@@ -46,23 +46,23 @@ impl Member {
         self.events.iter().any(is_meant)
     }
 
-    /// The open session with a peer, by the events.
+    /// Returns the open session with a peer, according to the events.
     pub(super) fn session(&self, with: u8) -> Option<SessionNumber> {
         self.events.iter().fold(None, |open, event| match event {
             TransportEvent::Connected { peer, session, .. } if *peer == replica(with) => Some(*session),
             TransportEvent::Disconnected { peer, session } if *peer == replica(with) => {
-                assert_eq!(open, Some(*session), "what ends was open");
+                assert_eq!(open, Some(*session), "only an open session ends");
                 None
             }
             TransportEvent::Received { peer, session, .. } if *peer == replica(with) => {
-                assert_eq!(open, Some(*session), "what comes belongs to what is open");
+                assert_eq!(open, Some(*session), "messages belong to the open session");
                 open
             }
             _ => open,
         })
     }
 
-    /// Bodies from a peer through a channel.
+    /// Returns the messages received from a peer on a channel.
     pub(super) fn bodies(&self, from: u8, through: Channel) -> Vec<Vec<u8>> {
         let body = |event: &TransportEvent| match event {
             TransportEvent::Received { peer, channel, body, .. } if *peer == replica(from) && *channel == through => {
@@ -73,7 +73,7 @@ impl Member {
         self.events.iter().filter_map(body).collect()
     }
 
-    /// Texts of troubles.
+    /// Returns the texts of all warnings.
     pub(super) fn troubles(&self) -> Vec<&str> {
         self.events
             .iter()
@@ -84,31 +84,31 @@ impl Member {
             .collect()
     }
 
-    /// Whether a trouble has all these words.
+    /// Returns whether one warning contains all these fragments.
     pub(super) fn has_trouble(&self, words: &[&str]) -> bool {
         self.troubles().iter().any(|text| words.iter().all(|word| text.contains(word)))
     }
 
-    /// Sends in the open session.
+    /// Sends a message in the open session.
     pub(super) fn send(&mut self, to: u8, channel: Channel, body: &[u8]) {
         let session = self.session(to).unwrap();
         assert_eq!(self.transport.send(replica(to), session, channel, &[], &body.to_vec().into()), Sent::Buffered);
     }
 }
 
-/// Polls all in turn until something holds.
+/// Polls all members in turn until the condition holds.
 pub(super) fn until(members: &mut [&mut Member], mut holds: impl FnMut(&mut [&mut Member]) -> bool) {
     let started = Instant::now();
     while !holds(members) {
         if started.elapsed() >= PATIENCE {
             let said: Vec<_> = members.iter().map(|member| &member.events).collect();
-            panic!("it does not come to hold: {said:#?}");
+            panic!("timed out waiting for the condition: {said:#?}");
         }
         members.iter_mut().for_each(|member| member.poll());
     }
 }
 
-/// Polls all in turn for a while, so that what must not happen has time to.
+/// Polls all members for a fixed time, to give unwanted events a chance to occur.
 pub(super) fn linger(members: &mut [&mut Member], time: Duration) {
     let started = Instant::now();
     while started.elapsed() < time {
@@ -116,12 +116,12 @@ pub(super) fn linger(members: &mut [&mut Member], time: Duration) {
     }
 }
 
-/// Where others find a member.
+/// Returns a member's listening address.
 pub(super) fn address(member: &Member) -> SocketAddr {
     member.transport.local_address().unwrap()
 }
 
-/// Lets all know of all, and open sessions.
+/// Gives every member all addresses and enables sessions.
 pub(super) fn open_all(members: &mut [&mut Member], numbers: &[u8]) {
     let addresses: BTreeMap<ReplicaId, String> = numbers
         .iter()
@@ -134,13 +134,13 @@ pub(super) fn open_all(members: &mut [&mut Member], numbers: &[u8]) {
     }
 }
 
-/// Two replicas with an open session; the second one dials.
+/// Returns two replicas with an open session; the second is the dialer.
 pub(super) fn pair() -> (Member, Member) {
     pair_with(options(1), options(2))
 }
 
-/// Two replicas and a tap between them, with an open session; the second one dials. The tap's links are the control connection
-/// and the two others, in any order.
+/// Returns two replicas with an open session through a tap; the second is the dialer. The tap's links are the control
+/// connection, followed by the other two in either order.
 pub(super) fn tapped(first: TransportOptions, second: TransportOptions) -> (Member, Member, Tap) {
     let (mut one, mut two) = (Member::new(first), Member::new(second));
     let mut tap = Tap::new(address(&one));
@@ -155,7 +155,7 @@ pub(super) fn tapped(first: TransportOptions, second: TransportOptions) -> (Memb
     (one, two, tap)
 }
 
-/// Two replicas with an open session and these options.
+/// Like `pair`, with the given options.
 pub(super) fn pair_with(first: TransportOptions, second: TransportOptions) -> (Member, Member) {
     let (mut one, mut two) = (Member::new(first), Member::new(second));
     open_all(&mut [&mut one, &mut two], &[1, 2]);

@@ -1,4 +1,4 @@
-//! Replicas that don't fit together are told so, at both ends.
+//! Tests that incompatible replicas are refused, with a warning at both ends.
 
 use super::cluster::{Member, address, agreement, open_all, options, pair_with, replica, until};
 use crate::transport::{Agreement, Secret, TransportError, TransportEvent, TransportOptions};
@@ -6,14 +6,14 @@ use crate::wire::WireVersions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The second one dials the first one, until both say these words.
+/// Lets the second replica dial the first until each has reported a warning with the given fragments.
 fn until_refused(one: &mut Member, two: &mut Member, at_one: &[&str], at_two: &[&str]) {
     until(&mut [one, two], |members| members[0].has_trouble(at_one) && members[1].has_trouble(at_two));
     assert!(![one, two].iter().any(|member| member.has(|event| matches!(event, TransportEvent::Connected { .. }))));
 }
 
 #[test]
-fn another_secret_is_refused() {
+fn wrong_secret_is_refused() {
     for secret in [Secret::new("the secret of others"), None] {
         let other = TransportOptions { secret, ..options(2) };
         let (mut one, mut two) = (Member::new(options(1)), Member::new(other));
@@ -24,23 +24,23 @@ fn another_secret_is_refused() {
             &["a connection from 127.0.0.1: it does not know the secret", "give all replicas of the cluster the same"],
             &["no session with replica 1", "it refused: replica 1 has another secret", "give all replicas"],
         );
-        // Nor does discovery tell anything.
+        // Discovery reveals nothing either.
         one.transport.set_discovery(b"one".to_vec());
         two.transport.discover(replica(1));
-        until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["can't be asked", "has another secret"]));
+        until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["can't query", "has another secret"]));
         assert!(!two.has(|event| matches!(event, TransportEvent::Discovered { .. })));
     }
 }
 
 #[test]
-fn without_a_secret_only_loopback_addresses_are_used() {
+fn only_loopback_is_allowed_without_secret() {
     let without = |number| TransportOptions { secret: None, ..options(number) };
     let (mut one, mut two) = pair_with(without(1), without(2));
     let refused =
         crate::transport::Transport::bind(TransportOptions { listen: "0.0.0.0:0".parse().ok(), ..without(3) });
     let Err(TransportError::Refused(text)) = refused else { panic!("{refused:?}") };
     assert!(text.contains("0.0.0.0 is not a loopback address: set a secret"), "{text}");
-    // An address of nobody: nothing is sent to it.
+    // An unassigned address; nothing is sent to it.
     two.transport.set_peers(BTreeMap::from([(replica(1), "192.0.2.1:7000".into())]));
     let session = two.session(1).unwrap();
     two.transport.restart_session(replica(1), session);
@@ -48,27 +48,27 @@ fn without_a_secret_only_loopback_addresses_are_used() {
 }
 
 #[test]
-fn releases_that_have_no_version_in_common_are_told_what_to_do() {
+fn version_mismatch_is_reported_with_advice() {
     let speaks =
         |number, oldest, newest| TransportOptions { versions: WireVersions::new(oldest, newest), ..options(number) };
     for [first, second] in [[(1, 2), (3, 4)], [(3, 4), (1, 2)]] {
         let (mut one, mut two) = (Member::new(speaks(1, first.0, first.1)), Member::new(speaks(2, second.0, second.1)));
         open_all(&mut [&mut one, &mut two], &[1, 2]);
         let [first, second] = [first, second].map(|(oldest, newest)| format!("versions {oldest} to {newest}"));
-        let advice = "bring the older one to a release that speaks version 3";
+        let advice = "upgrade the older one to a release that supports version 3";
         until_refused(
             &mut one,
             &mut two,
-            &[&format!("it speaks {second} of the protocol between replicas, and this replica {first}: {advice}")],
+            &[&format!("the peer supports {second} of the replication protocol, and this replica {first}: {advice}")],
             &[&format!(
-                "replica 1 speaks {first} of the protocol between replicas, and the one that asks {second}: {advice}"
+                "replica 1 supports {first} of the replication protocol, and the dialing replica {second}: {advice}"
             )],
         );
     }
 }
 
 #[test]
-fn another_agreement_is_refused_with_both_descriptions() {
+fn fingerprint_mismatch_reports_both_descriptions() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     open_all(&mut [&mut one, &mut two], &[1, 2]);
     two.transport.open_sessions(Agreement::new(b"cluster 8", "cluster 8 with formats 1"), 1);
@@ -77,11 +77,11 @@ fn another_agreement_is_refused_with_both_descriptions() {
 }
 
 #[test]
-fn a_wrong_address_is_refused() {
+fn wrong_address_is_refused() {
     let mut members = [1, 2, 3].map(|number| Member::new(options(number)));
     let [one, two, three] = &mut members;
     open_all(&mut [one, two, three], &[1, 2, 3]);
-    // The third one takes the first one's address for that of the second one.
+    // Replica 3 has the addresses of replicas 1 and 2 swapped.
     let wrong = BTreeMap::from([(replica(1), address(two).to_string()), (replica(2), address(one).to_string())]);
     three.transport.set_peers(wrong);
     until(&mut [one, two, three], |members| {
@@ -93,7 +93,7 @@ fn a_wrong_address_is_refused() {
 }
 
 #[test]
-fn a_replica_of_the_same_number_is_refused() {
+fn duplicate_replica_id_is_refused() {
     let (mut one, mut other) = (Member::new(options(2)), Member::new(options(2)));
     let addresses = BTreeMap::from([(replica(1), address(&one).to_string())]);
     other.transport.set_peers(addresses);
@@ -102,7 +102,7 @@ fn a_replica_of_the_same_number_is_refused() {
 }
 
 #[test]
-fn no_member_and_no_cluster_are_refused_until_they_are() {
+fn sessions_require_formed_cluster_and_membership() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     two.transport.set_peers(BTreeMap::from([(replica(1), address(&one).to_string())]));
     two.transport.open_sessions(agreement(), 1);
@@ -110,26 +110,26 @@ fn no_member_and_no_cluster_are_refused_until_they_are() {
     until_refused(&mut one, &mut two, &["replica 2 at 127.0.0.1 was refused", text], &["it refused", text]);
     one.transport.open_sessions(agreement(), 1);
     one.transport.set_peers(BTreeMap::from([(replica(3), "127.0.0.1:1".into())]));
-    let text = "replica 2 is no member: replica 1 knows of 3 beside itself";
+    let text = "replica 2 is not a member: replica 1 knows of 3 besides itself";
     until_refused(&mut one, &mut two, &["replica 2 at 127.0.0.1 was refused", text], &["it refused", text]);
     one.transport.set_peers(BTreeMap::from([(replica(2), "127.0.0.1:1".into())]));
     until(&mut [&mut one, &mut two], |members| members[0].session(2).is_some() && members[1].session(1).is_some());
-    // Who is no member any more has no session any more.
+    // A removed member loses its session.
     one.transport.set_peers(BTreeMap::new());
     until(&mut [&mut one, &mut two], |members| members[0].session(2).is_none() && members[1].session(1).is_none());
-    until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["replica 2 is no member"]));
+    until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["replica 2 is not a member"]));
 }
 
 #[test]
-fn a_refused_peer_waits_and_is_told_why() {
+fn refused_peer_waits_and_learns_the_reason() {
     let refusal_wait = Duration::from_millis(300);
-    // By the end that accepts, which tells; then by the end that dials.
+    // Refuse at the acceptor, which sends the reason, and then at the dialer.
     for is_first in [true, false] {
         let [first, second] = [1, 2].map(|number| TransportOptions { refusal_wait, ..options(number) });
         let (mut one, mut two) = pair_with(first, second);
         let old = one.session(2).unwrap();
         let (member, peer) = if is_first { (&mut one, 2) } else { (&mut two, 1) };
-        // Read first: the wait counts from within the call, and a thread may lose the processor after it.
+        // Read the clock first: the wait starts inside the call, and the thread may be preempted after it.
         let refused = std::time::Instant::now();
         member.transport.refuse_peer(replica(peer), old, "its disk is another one".into());
         until(&mut [&mut one, &mut two], |members| {
@@ -142,9 +142,9 @@ fn a_refused_peer_waits_and_is_told_why() {
 }
 
 #[test]
-fn another_disk_need_not_wait_where_one_was_refused() {
+fn refusal_does_not_apply_to_new_incarnation() {
     let patient = |number| TransportOptions { refusal_wait: Duration::from_secs(3600), ..options(number) };
-    // By the end that accepts, then by the one that dials.
+    // Refuse at the acceptor, and then at the dialer.
     for (own, peer) in [(1, 2), (2, 1)] {
         let (one, two) = pair_with(patient(1), patient(2));
         let (mut member, gone) = if own == 1 { (one, two) } else { (two, one) };
@@ -161,7 +161,7 @@ fn another_disk_need_not_wait_where_one_was_refused() {
 }
 
 #[test]
-fn an_address_at_which_nobody_is_is_told_once() {
+fn unreachable_address_is_reported_once() {
     let mut two = Member::new(options(2));
     two.transport.set_peers(BTreeMap::from([(replica(1), "127.0.0.1:1".into())]));
     two.transport.open_sessions(agreement(), 1);
@@ -171,16 +171,16 @@ fn an_address_at_which_nobody_is_is_told_once() {
 }
 
 #[test]
-fn a_second_replica_of_a_number_does_not_take_the_place_of_the_first() {
+fn duplicate_replica_does_not_displace_live_session() {
     let (mut one, mut two) = pair_with(options(1), options(2));
     let session = one.session(2).unwrap();
     let mut other = Member::new(options(2));
     other.transport.set_peers(BTreeMap::from([(replica(1), address(&one).to_string())]));
     other.transport.open_sessions(agreement(), 999);
-    let words = "replica 2 runs, and this one has another disk";
+    let words = "replica 2 is already connected with a different data directory";
     until(&mut [&mut one, &mut two, &mut other], |members| members[2].has_trouble(&[words]));
     assert!(one.session(2) == Some(session) && one.has_trouble(&[words]));
-    // When that is gone, it comes in.
+    // The duplicate is admitted once the original has gone.
     drop(two);
     until(&mut [&mut one, &mut other], |members| members[0].session(2).is_some_and(|open| open != session));
 }

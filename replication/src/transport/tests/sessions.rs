@@ -1,4 +1,4 @@
-//! Sessions that come, carry and go.
+//! Tests of opening sessions, sending messages and closing sessions.
 
 use super::cluster::{Member, address, agreement, linger, open_all, options, pair, pair_with, replica, until};
 use super::tap::Tap;
@@ -32,10 +32,10 @@ fn three_replicas_open_sessions_with_each_other() {
 }
 
 #[test]
-fn a_session_speaks_the_newest_version_that_both_ends_do() {
+fn session_negotiates_newest_common_version() {
     let speaks =
         |number, oldest, newest| TransportOptions { versions: WireVersions::new(oldest, newest), ..options(number) };
-    // The second one dials.
+    // Replica 2 is the dialer.
     for (first, second, spoken) in [((1, 2), (1, 1), 1), ((1, 1), (1, 2), 1), ((1, 2), (1, 2), 2), ((2, 3), (1, 2), 2)]
     {
         let (mut one, mut two) = pair_with(speaks(1, first.0, first.1), speaks(2, second.0, second.1));
@@ -52,7 +52,7 @@ fn a_session_speaks_the_newest_version_that_both_ends_do() {
                 members[0].bodies(2, *channel) == [b"back"] && members[1].bodies(1, *channel) == [b"there"]
             })
         });
-        // What each is, they tell each other in any case.
+        // Discovery works with every version combination.
         one.transport.set_discovery(b"one".to_vec());
         two.transport.discover(replica(1));
         until(&mut [&mut one, &mut two], |members| {
@@ -62,7 +62,7 @@ fn a_session_speaks_the_newest_version_that_both_ends_do() {
 }
 
 #[test]
-fn bodies_of_a_channel_arrive_in_their_order() {
+fn messages_on_a_channel_arrive_in_order() {
     let (mut one, mut two) = pair();
     let body = |number: u32| [&number.to_le_bytes()[..], &vec![number as u8; (number as usize * 37) % 5000]].concat();
     for number in 0..1000 {
@@ -89,9 +89,9 @@ fn bodies_of_a_channel_arrive_in_their_order() {
 }
 
 #[test]
-fn a_session_that_is_restarted_is_followed_by_one_with_a_higher_number() {
+fn restarted_session_gets_higher_number() {
     let (mut one, mut two) = pair();
-    // At the end that accepted, then at the one that dialed.
+    // Restart at the acceptor, and then at the dialer.
     for is_first in [true, false] {
         let old = one.session(2).unwrap();
         let (member, peer) = if is_first { (&mut one, 2) } else { (&mut two, 1) };
@@ -109,28 +109,28 @@ fn a_session_that_is_restarted_is_followed_by_one_with_a_higher_number() {
 }
 
 #[test]
-fn why_sessions_are_given_up_is_told_once_and_with_the_address() {
+fn restart_reason_is_reported_once_with_address() {
     let (mut one, mut two) = pair();
     let old = two.session(1).unwrap();
-    // Nothing comes in between: a session that has lasted makes the next trouble news.
+    // Do not poll in between: the end of a stable session would reset the deduplication.
     for reason in ["garbage", "garbage", "garbage", "too slow"] {
         two.transport.give_up_session(replica(1), old, reason);
     }
     until(&mut [&mut one, &mut two], |members| members[1].session(1) > Some(old));
-    let said = |reason| format!("the session with replica 1 at {} begins again: {reason}", address(&one));
-    let told: Vec<&str> = two.troubles().into_iter().filter(|text| text.contains("begins again")).collect();
+    let said = |reason| format!("restarting the session with replica 1 at {}: {reason}", address(&one));
+    let told: Vec<&str> = two.troubles().into_iter().filter(|text| text.contains("restarting")).collect();
     assert_eq!(told, [said("garbage"), said("too slow")]);
 }
 
 #[test]
-fn what_comes_before_a_session_is_complete_at_this_end_waits() {
+fn early_messages_wait_until_session_is_established() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     let mut tap = Tap::new(address(&one));
     one.transport.set_peers(BTreeMap::from([(replica(2), "127.0.0.1:1".into())]));
     two.transport.set_peers(BTreeMap::from([(replica(1), tap.address().to_string())]));
     one.transport.open_sessions(agreement(), 1);
     two.transport.open_sessions(agreement(), 1);
-    // The last welcome is late.
+    // Delay the last welcome message.
     until(&mut [&mut one, &mut two], |members| {
         tap.step();
         if let Some(last) = tap.links.get_mut(2) {
@@ -153,8 +153,8 @@ fn what_comes_before_a_session_is_complete_at_this_end_waits() {
 }
 
 #[test]
-fn the_end_of_a_session_is_seen_along_with_what_came_before() {
-    // Nothing but the end itself tells.
+fn close_is_detected_after_preceding_messages() {
+    // Use a long idle timeout, so that only the close can end the session.
     let [first, second] =
         [1, 2].map(|number| TransportOptions { silence: Duration::from_secs(3600), ..options(number) });
     let (mut one, mut two) = pair_with(first, second);
@@ -182,7 +182,7 @@ fn discovery_tries_all_addresses_of_a_name() {
 }
 
 #[test]
-fn discovery_tells_both_ends_before_and_after_sessions() {
+fn discovery_informs_both_ends_before_and_after_sessions() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     let addresses = BTreeMap::from([(replica(1), address(&one).to_string()), (replica(2), address(&two).to_string())]);
     one.transport.set_peers(addresses.clone());
@@ -192,7 +192,7 @@ fn discovery_tells_both_ends_before_and_after_sessions() {
     };
     one.transport.set_discovery(b"one".to_vec());
     two.transport.set_discovery(vec![2; crate::transport::MAX_BLOB_LEN]);
-    // The lower number may ask, too.
+    // The replica with the lower id may start a discovery too.
     one.transport.discover(replica(2));
     until(&mut [&mut one, &mut two], |members| {
         told(members[0], 2, &[2; crate::transport::MAX_BLOB_LEN]) && told(members[1], 1, b"one")
@@ -205,7 +205,7 @@ fn discovery_tells_both_ends_before_and_after_sessions() {
 }
 
 #[test]
-fn a_waker_ends_a_poll() {
+fn waker_interrupts_poll() {
     let mut one = Member::new(options(1));
     let waker = one.transport.waker();
     let thread = std::thread::spawn(move || waker.wake().unwrap());

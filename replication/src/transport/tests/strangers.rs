@@ -1,4 +1,4 @@
-//! Whoever else may connect: strangers, floods, and what was recorded.
+//! Tests of unauthenticated peers: foreign protocols, floods and replay attacks.
 
 use super::cluster::{Member, address, agreement, linger, open_all, options, replica, tapped, until};
 use crate::transport::handshake::{Hello, Purpose};
@@ -9,7 +9,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-/// A connection by hand.
+/// A raw TCP connection.
 struct Raw {
     socket: TcpStream,
     received: Vec<u8>,
@@ -27,7 +27,7 @@ impl Raw {
     }
 
     fn say(&mut self, bytes: &[u8]) {
-        // What doesn't fit, or comes after the end, is lost.
+        // Ignore bytes that do not fit or that follow the close.
         let _ = self.socket.write(bytes);
     }
 
@@ -55,13 +55,13 @@ fn hello(versions: WireVersions) -> Vec<u8> {
     Hello { purpose: Purpose::Control, from: replica(2), to: replica(1), nonce: [3; 32] }.encode(versions)
 }
 
-/// A replica that takes strangers for late soon.
+/// Returns options with a short handshake timeout.
 fn impatient(number: u8) -> TransportOptions {
     TransportOptions { handshake_deadline: Duration::from_millis(300), ..options(number) }
 }
 
 #[test]
-fn who_speaks_something_else_is_closed() {
+fn foreign_protocol_is_disconnected() {
     let mut one = Member::new(options(1));
     let hellos: [&[u8]; 4] = [
         b"GET / HTTP/1.1\r\nHost: skink\r\n\r\n",
@@ -77,14 +77,14 @@ fn who_speaks_something_else_is_closed() {
             raw.step();
             raw.is_closed
         });
-        assert!(raw.received.is_empty(), "it learns nothing");
+        assert!(raw.received.is_empty(), "the client learns nothing");
     }
-    assert_eq!(one.troubles().len(), 1, "told once");
+    assert_eq!(one.troubles().len(), 1, "reported once");
     assert!(one.has_trouble(&["a connection from 127.0.0.1: it does not answer as a replica does"]));
 }
 
 #[test]
-fn who_only_looks_whether_anybody_listens_is_no_trouble() {
+fn port_probe_causes_no_warning() {
     let mut one = Member::new(options(1));
     drop(Raw::connect(&one));
     linger(&mut [&mut one], Duration::from_millis(50));
@@ -92,7 +92,7 @@ fn who_only_looks_whether_anybody_listens_is_no_trouble() {
 }
 
 #[test]
-fn who_says_nothing_or_not_enough_is_closed_after_a_time() {
+fn incomplete_handshake_times_out() {
     let mut one = Member::new(impatient(1));
     let mut raws: Vec<Raw> = (0..3).map(|_| Raw::connect(&one)).collect();
     raws[1].say_frame(&hello(WireVersions::OWN));
@@ -106,7 +106,7 @@ fn who_says_nothing_or_not_enough_is_closed_after_a_time() {
 }
 
 #[test]
-fn a_version_that_is_not_spoken_is_told() {
+fn unsupported_version_is_reported() {
     let mut one = Member::new(options(1));
     let mut raw = Raw::connect(&one);
     raw.say_frame(&hello(WireVersions::new(8, 9)));
@@ -115,15 +115,15 @@ fn a_version_that_is_not_spoken_is_told() {
         raw.is_closed
     });
     assert!(raw.has_received(
-        "replica 1 speaks version 3 of the protocol between replicas, and the one that asks versions 8 to 9: bring the"
+        "replica 1 supports version 3 of the replication protocol, and the dialing replica versions 8 to 9: upgrade the"
     ));
     assert!(one.has_trouble(&[
-        "it speaks versions 8 to 9 of the protocol between replicas, and this replica version 3: bring the"
+        "the peer supports versions 8 to 9 of the replication protocol, and this replica version 3: upgrade the"
     ]));
 }
 
 #[test]
-fn sessions_open_in_a_flood_of_strangers() {
+fn sessions_open_during_connection_flood() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     let mut raws: Vec<Raw> = Vec::new();
     for number in 0..300 {
@@ -138,12 +138,12 @@ fn sessions_open_in_a_flood_of_strangers() {
     open_all(&mut [&mut one, &mut two], &[1, 2]);
     until(&mut [&mut one, &mut two], |members| members[0].session(2).is_some() && members[1].session(1).is_some());
     raws.iter_mut().for_each(Raw::step);
-    assert!(raws[..200].iter().all(|raw| raw.is_closed), "the oldest gave way");
+    assert!(raws[..200].iter().all(|raw| raw.is_closed), "the oldest were evicted");
     assert!(!one.has(|event| matches!(event, TransportEvent::Discovered { .. })));
 }
 
 #[test]
-fn a_flood_from_another_address_ends_no_handshake() {
+fn flood_does_not_evict_other_addresses() {
     let mut one = Member::new(TransportOptions { handshake_deadline: Duration::from_secs(600), ..options(1) });
     let mut slow = Raw::connect(&one);
     let flood = (0..3 * MAX_STRANGERS).map(|_| {
@@ -160,21 +160,21 @@ fn a_flood_from_another_address_ends_no_handshake() {
         assert!(!slow.is_closed);
         !slow.received.is_empty()
     });
-    assert_eq!(one.troubles(), ["a connection from 127.0.0.2: too many wait to be authenticated"]);
+    assert_eq!(one.troubles(), ["a connection from 127.0.0.2: too many connections are waiting to authenticate"]);
 }
 
 #[test]
-fn a_first_frame_that_is_cut_off_is_told() {
+fn truncated_first_frame_is_reported() {
     let mut one = Member::new(options(1));
     Raw::connect(&one).say(&frame::head(&[&hello(WireVersions::OWN)])[..5]);
     until(&mut [&mut one], |members| members[0].has_trouble(&["a connection from 127.0.0.1: it closed"]));
 }
 
 #[test]
-fn a_flood_of_one_connection_is_not_read() {
+fn oversized_handshake_frame_is_not_read() {
     let mut one = Member::new(options(1));
     let mut raw = Raw::connect(&one);
-    // A frame that never ends, as far as it says of itself; then one that could be, but no handshake's.
+    // The frame claims a length that a session allows, but a handshake does not.
     raw.say(&[&(1_u32 << 20).to_le_bytes()[..], &[7; 60_000]].concat());
     until(&mut [&mut one], |_| {
         raw.step();
@@ -184,12 +184,12 @@ fn a_flood_of_one_connection_is_not_read() {
 }
 
 #[test]
-fn nobody_who_is_dialed_is_believed() {
-    // Nothing, garbage, an answer of another version, a welcome before a challenge.
+fn dialer_rejects_invalid_answers() {
+    // No answer, garbage, an unsupported version, and a welcome before a challenge.
     let answers: [(&[u8], &str); 4] = [
         (b"", "did not answer in time"),
         (b"\x07garbage", "does not answer as a replica does"),
-        (b"\x01\x09\0\x08\0................................", "speaks versions 8 to 9"),
+        (b"\x01\x09\0\x08\0................................", "supports versions 8 to 9"),
         (b"\x02................................\x05\x05", "does not answer as a replica does"),
     ];
     for (answer, text) in answers {
@@ -209,7 +209,7 @@ fn nobody_who_is_dialed_is_believed() {
 }
 
 #[test]
-fn what_was_recorded_opens_nothing() {
+fn replayed_traffic_opens_no_session() {
     let (mut one, mut two, mut tap) = tapped(options(1), options(2));
     for number in 0..10_u8 {
         two.send(1, Channel::Control, &[number; 100]);
@@ -229,7 +229,7 @@ fn what_was_recorded_opens_nothing() {
             raws.iter().all(|raw| raw.is_closed)
         });
     };
-    // Whole connections, all at once; then only what was said in the session.
+    // Replay whole connections at once, and then only the traffic after the handshake.
     let handshake_len = |bytes: &[u8]| {
         let frame_len = |at: usize| 8 + u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize;
         frame_len(0) + frame_len(frame_len(0))
@@ -237,15 +237,15 @@ fn what_was_recorded_opens_nothing() {
     for start in [|_: &[u8]| 0, handshake_len as fn(&[u8]) -> usize] {
         let mut raws: Vec<Raw> = recorded.iter().map(|_| Raw::connect(&one)).collect();
         for (raw, bytes) in raws.iter_mut().zip(&recorded) {
-            // The connection for payloads carried nothing.
+            // The payload connection carried nothing after its handshake.
             raw.say(&bytes[start(bytes)..]);
             raw.socket.shutdown(std::net::Shutdown::Write).unwrap();
         }
         replay(&mut raws, &mut [&mut one, &mut two]);
-        // A challenge, and a refusal where the claim came.
-        assert!(raws.iter().all(|raw| raw.received.get(8) != Some(&2)), "nobody is welcome");
+        // The acceptor sends a challenge, and a refusal if a claim arrived.
+        assert!(raws.iter().all(|raw| raw.received.get(8) != Some(&2)), "no connection is welcomed");
     }
-    assert_eq!(one.session(2), session, "and the open session goes on");
+    assert_eq!(one.session(2), session, "the open session is unaffected");
     let is_trouble = |event: &TransportEvent| matches!(event, TransportEvent::Trouble { .. });
     assert!(one.events[seen..].iter().all(is_trouble), "{:?}", &one.events[seen..]);
     assert!(one.has_trouble(&["a connection from 127.0.0.1: it does not know the secret"]));

@@ -1,32 +1,32 @@
-//! A forwarder between two transports that records what goes through it, and can do harm.
+//! A TCP forwarder between two transports that records traffic and injects faults.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 
-/// One way of a connection.
+/// One direction of a connection.
 #[derive(Default)]
 pub(super) struct Way {
-    /// All that went this way.
+    /// All bytes forwarded in this direction.
     pub(super) recorded: Vec<u8>,
     waiting: Vec<u8>,
-    /// Nothing goes this way any more, and nobody hears of that.
+    /// Silently stops forwarding in this direction.
     pub(super) is_stuck: bool,
-    /// The next byte that goes this way is another one.
+    /// Corrupts the next byte in this direction.
     pub(super) is_noisy: bool,
     is_over: bool,
 }
 
-/// A connection, in the order in which they were dialed.
+/// A forwarded connection. Links are stored in the order in which they were dialed.
 pub(super) struct Link {
     near: TcpStream,
     far: TcpStream,
-    /// From the end that dialed.
+    /// The direction from the dialer to the acceptor.
     pub(super) there: Way,
     pub(super) back: Way,
 }
 
 impl Link {
-    /// Breaks it.
+    /// Breaks the connection.
     pub(super) fn cut(&mut self) {
         // It may be broken already.
         let _ = (self.near.shutdown(Shutdown::Both), self.far.shutdown(Shutdown::Both));
@@ -51,7 +51,7 @@ impl Tap {
         self.listener.local_addr().unwrap()
     }
 
-    /// Forwards what there is.
+    /// Accepts new connections and forwards all available data.
     pub(super) fn step(&mut self) {
         while let Ok((near, _)) = self.listener.accept() {
             let far = TcpStream::connect(self.to).unwrap();

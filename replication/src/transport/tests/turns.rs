@@ -1,4 +1,4 @@
-//! Bounds, and who comes first.
+//! Tests of queue limits, channel priority and fairness.
 
 use super::cluster::{options, pair_with, replica, tapped, until};
 use crate::transport::{Channel, ChannelLimits, Sent, TransportEvent, TransportOptions};
@@ -6,11 +6,11 @@ use crate::transport::{Channel, ChannelLimits, Sent, TransportEvent, TransportOp
 const LIMITS: ChannelLimits = ChannelLimits { max_body_len: 40_000, max_buffered_len: 100_000 };
 
 #[test]
-fn what_waits_is_bounded_and_what_is_taken_arrives() {
+fn send_queue_is_bounded_and_accepted_messages_arrive() {
     let [first, second] = [1, 2].map(|number| TransportOptions { payload: LIMITS, ..options(number) });
     let (mut one, mut two, mut tap) = tapped(first, second);
     let session = two.session(1).unwrap();
-    // Nobody reads: the system's buffers are full some time, then ours.
+    // The peer does not read, so the kernel buffers fill up, and then the send queue.
     let mut taken = 0_u32;
     loop {
         let body = vec![taken as u8; 30_000];
@@ -24,7 +24,7 @@ fn what_waits_is_bounded_and_what_is_taken_arrives() {
     }
     let backlog = two.transport.backlog(replica(1), Channel::Payload);
     assert!(backlog > LIMITS.max_buffered_len - 30_012);
-    assert_eq!(two.transport.backlog(replica(1), Channel::Control), 0, "other channels have room");
+    assert_eq!(two.transport.backlog(replica(1), Channel::Control), 0, "other channels are unaffected");
     until(&mut [&mut one, &mut two], |members| {
         tap.step();
         members[0].bodies(2, Channel::Payload).len() == taken as usize
@@ -37,7 +37,7 @@ fn what_waits_is_bounded_and_what_is_taken_arrives() {
 }
 
 #[test]
-fn a_body_beyond_the_limit_is_not_taken() {
+fn oversized_message_is_rejected() {
     let [first, second] = [1, 2].map(|number| TransportOptions { payload: LIMITS, ..options(number) });
     let (mut one, mut two) = pair_with(first, second);
     let session = two.session(1).unwrap();
@@ -54,7 +54,7 @@ fn control_and_heartbeats_overtake_payloads() {
         two.send(1, Channel::Payload, &vec![number; 4 << 20]);
     }
     two.transport.flush();
-    assert!(two.transport.backlog(replica(1), Channel::Payload) > 50 << 20, "a turn takes a part");
+    assert!(two.transport.backlog(replica(1), Channel::Payload) > 50 << 20, "one flush writes only a part");
     two.send(1, Channel::Control, b"control");
     two.send(1, Channel::Heartbeat, b"heartbeat");
     until(&mut [&mut one, &mut two], |members| members[0].bodies(2, Channel::Payload).len() == 15);
@@ -69,7 +69,7 @@ fn control_and_heartbeats_overtake_payloads() {
 }
 
 #[test]
-fn a_poll_takes_only_a_turn_of_what_came() {
+fn poll_reads_bounded_amount() {
     let (mut one, mut two) = pair_with(options(1), options(2));
     let count = |member: &super::cluster::Member| member.bodies(2, Channel::Payload).len();
     for _ in 0..64 {

@@ -1,11 +1,11 @@
-//! All replicas execute the same entries at the same instances, and what is executed anywhere, and so may be
-//! acknowledged, is on the disks of a majority: in the log with its payload, or in a checkpoint.
+//! All replicas execute the same entries at the same instances. Any executed entry may have been acknowledged, so it
+//! must be on a majority of disks: in the WAL with its payload, or in a checkpoint.
 
 use crate::disk::Disk;
 use skink_engine::position::Instance;
 use skink_replication::paxos::{Ballot, Entry};
 
-/// The order, as the first that executed it saw it.
+/// The replicated log, as seen by the first replica to execute each entry.
 #[derive(Debug, Default)]
 pub struct Agreement {
     chosen: Vec<Entry>,
@@ -25,12 +25,12 @@ impl Agreement {
         self.chosen.len()
     }
 
-    /// Whether an entry is among the first so many.
+    /// Returns whether `entry` is among the first `count` entries.
     pub fn has_within(&self, count: Instance, entry: &Entry) -> bool {
         self.chosen.iter().take(count.get() as usize).any(|chosen| chosen == entry)
     }
 
-    /// A replica executes an entry.
+    /// Checks an entry that a replica executes.
     pub fn executed<'d>(
         &mut self,
         instance: Instance,
@@ -43,7 +43,7 @@ impl Agreement {
             let digest = self.digests.last().copied().unwrap_or_default();
             self.digests.push(digest_after(digest, entry));
             self.chosen.push(entry.clone());
-            // A lost disk may have held it. It doesn't count again before it has a promise.
+            // A lost disk may have held the entry. Its replacement is exempt until it has a promise.
             let is_held = |disk: &&Disk| {
                 disk.is_new && disk.log.promise == Ballot::NONE
                     || disk.log.holds(instance, entry)
@@ -62,7 +62,7 @@ impl Agreement {
         }
     }
 
-    /// A replica's state after an instance.
+    /// Checks a replica's state digest after an instance.
     pub fn check_state(&self, instance: Instance, digest: u64) -> Result<(), String> {
         let at = instance.get() as usize;
         let expected = if at == 0 { Some(&0) } else { self.digests.get(at - 1) };

@@ -1,4 +1,4 @@
-//! O1: a replica's durable log has no accepted header without its payload, unless the header was decided by then.
+//! O1: a replica's durable WAL has no accepted header without its payload, unless the header was already decided.
 
 use crate::disk::Record;
 use skink_engine::position::Instance;
@@ -6,13 +6,13 @@ use skink_replication::header::BatchId;
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame};
 use std::collections::BTreeMap;
 
-/// What the durable records of a log say.
+/// The state described by the durable records of a WAL.
 #[derive(Debug, Default)]
 pub struct DurableLog {
     pub promise: Ballot,
     pub accepted_round: Ballot,
     entries: BTreeMap<Instance, Entry>,
-    /// How many copies of each there are.
+    /// The number of copies of each payload.
     payloads: BTreeMap<BatchId, usize>,
 }
 
@@ -51,24 +51,24 @@ impl DurableLog {
         self.payloads.get(id).is_some_and(|copies| *copies > 0)
     }
 
-    /// Whether the entry is there, and its payload.
+    /// Returns whether the entry and its payload are present.
     pub fn holds(&self, instance: Instance, entry: &Entry) -> bool {
         let is_complete = entry.payload().is_none_or(|id| self.has_payload(&id));
         is_complete && self.has_entry(instance, entry)
     }
 
-    /// Whether the entry is there, with its payload or without.
+    /// Returns whether the entry is present, with or without its payload.
     pub fn has_entry(&self, instance: Instance, entry: &Entry) -> bool {
         self.entries.get(&instance) == Some(entry)
     }
 
-    /// Why not, in a word.
+    /// Describes which of the entry and its payload are present, for failure messages.
     pub fn describe(&self, instance: Instance, entry: &Entry) -> String {
         let is_complete = entry.payload().is_none_or(|id| self.has_payload(&id));
         format!("payload {is_complete}, entry {}", self.has_entry(instance, entry))
     }
 
-    /// The last entry.
+    /// Returns the instance of the last entry.
     pub fn end(&self) -> Instance {
         self.entries.last_key_value().map_or(Instance::ZERO, |(instance, _)| *instance)
     }

@@ -1,5 +1,5 @@
-//! O2: what a peer will rely on is on the sender's disk when it leaves. And who has what was decided in a ballot gives no vote to a
-//! lower one (rule 3).
+//! O2: any state that a peer will rely on is durable at the sender before the message is sent. Also, a replica with a
+//! checkpoint from one ballot never votes in a lower one (rule 3).
 
 use crate::disk::Disk;
 use skink_replication::paxos::Message;
@@ -20,7 +20,7 @@ pub fn check_sent(message: &Message, disk: &Disk) -> Result<(), String> {
             }
         }
         Message::Accepted { ballot, accepted } => {
-            // What was accepted in a lower round may have been overwritten by now.
+            // A higher round may since have overwritten the accepted entries.
             let is_there = log.end() >= *accepted || covered >= Some(*accepted) || log.accepted_round > *ballot;
             if log.accepted_round < *ballot || !is_there {
                 return Err(format!("O2: {accepted} is accepted in {ballot}, on disk is {}", log.end()));

@@ -1,4 +1,4 @@
-//! Linearizable reads: the index of a read is not below what was executed anywhere when the read arrived.
+//! Linearizable reads: a read's index is at least the highest instance executed on any replica when the read arrived.
 
 use skink_engine::position::Instance;
 use skink_replication::paxos::ReadId;
@@ -12,7 +12,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// A read arrives; so much was executed.
+    /// Registers a read that arrives after `executed` entries have been executed.
     pub fn arrive(&mut self, executed: usize) -> ReadId {
         self.next += 1;
         let read = ReadId::new(self.next);

@@ -1,26 +1,27 @@
-//! What a leader tells one follower, in one session and ballot: no sync takes back entries that went before it, no more is undecided
-//! than there is room for (both rule 10), and syncs are not sent again and again without being asked for (rule 8).
+//! Checks a leader's messages to one follower within one session and ballot. No sync retracts entries sent before it,
+//! undecided entries stay within the limit (both rule 10), and unrequested syncs do not repeat (rule 8).
 
 use skink_replication::paxos::{Ballot, Envelope, Message};
 use std::collections::BTreeMap;
 
-/// Syncs that need no Prepare in their session: one for a promise of the session before, one for that promise said again.
+/// Syncs allowed without a Prepare in their session: one for a promise from the previous session, and one for its
+/// repetition.
 const UNPREPARED_SYNCS: u64 = 2;
 
 #[derive(Debug, Default)]
 struct Stream {
-    /// The last instance that was sent; not known before the first sync.
+    /// The last instance sent; unknown before the first sync.
     end: Option<u64>,
     prepares: u64,
     syncs: u64,
 }
 
-/// By sender, session and ballot.
+/// The streams, keyed by sender, session and ballot.
 #[derive(Debug, Default)]
 pub struct Streams(BTreeMap<(usize, u64, Ballot), Stream>);
 
 impl Streams {
-    /// A message leaves a replica that may have so many entries undecided.
+    /// Checks a message from a replica that may have up to `room` undecided entries.
     pub fn sent(&mut self, from: usize, envelope: &Envelope, room: u64) -> Result<(), String> {
         let key = |ballot: &Ballot| (from, envelope.session.get(), *ballot);
         match &envelope.message {

@@ -1,4 +1,4 @@
-//! From requests to replies through the engine's meaning: that shapes fit what the engine answers.
+//! Runs requests through the engine's command semantics to check that reply shapes match the engine's replies.
 
 use super::super::{Request, encode_reply, parse, table, transaction};
 use super::arguments;
@@ -76,7 +76,7 @@ impl State {
         outcome.reply
     }
 
-    /// What a client that sends this line is answered.
+    /// Returns the reply to a request line.
     fn answer(&mut self, line: &str) -> String {
         let mut out = BytesMut::new();
         match parse(arguments(line)) {
@@ -90,7 +90,7 @@ impl State {
 }
 
 #[test]
-fn a_conversation() {
+fn example_session() {
     let mut state = State { now_ms: 1_000_000, ..State::default() };
     for (line, answer) in [
         ("SET k v", "+OK"),
@@ -125,12 +125,12 @@ fn a_conversation() {
         ("FLUSHALL", "+OK"),
         ("DBSIZE", ":0"),
         ("CREATE a 1 PX 5000", "+OK"),
-        ("CREATE a 1", "-KEYEXISTS the key exists already; use UPDATE to change it"),
+        ("CREATE a 1", "-KEYEXISTS the key already exists; use UPDATE to change it"),
         ("UPDATE a 2 IFVALUE 1", "+OK"),
         ("PTTL a", ":5000"),
         ("UPDATE a 3 IFVALUE 1", "-CONDITIONFAILED the condition does not hold; the key's revision is 34"),
         ("UPDATE a 3 IFREVISION 34", "+OK"),
-        ("UPDATE b 3", "-NOTFOUND the key does not exist; use CREATE to make it"),
+        ("UPDATE b 3", "-NOTFOUND the key does not exist; use CREATE to add it"),
         ("READ a", "$1 3"),
         ("READ a b", "*2 $1 3 $-1"),
         ("DELETE b", ":0"),
@@ -148,7 +148,7 @@ fn a_conversation() {
     }
 }
 
-/// Any command, with arguments that mostly make sense somewhere.
+/// Generates any command, with mostly plausible arguments.
 fn line() -> impl Strategy<Value = String> {
     let names: Vec<&'static str> = table::all().map(|spec| spec.name).collect();
     const WORDS: &[&str] = &[
@@ -187,11 +187,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_the_engine_answers_has_an_encoding(lines in vec(line(), 1..30)) {
+    fn every_engine_reply_has_an_encoding(lines in vec(line(), 1..30)) {
         let mut state = State { now_ms: 50_000, ..State::default() };
         let mut queued = Vec::new();
         for line in lines {
-            // Requests that are refused, or are the connection's, are tested elsewhere.
+            // Invalid requests and connection requests are tested elsewhere.
             let Ok(Request::Execute { command, shape }) = parse(arguments(&line)) else { continue };
             check(&state.execute(&command), &shape);
             queued.push((Some(command), shape));
@@ -201,7 +201,7 @@ proptest! {
     }
 }
 
-/// Others read one whole reply from what is encoded, in both versions.
+/// Checks that an independent decoder reads exactly one reply from the encoding, in both protocol versions.
 fn check(reply: &Reply, shape: &super::super::Shape) {
     let encode = |version| {
         let mut out = BytesMut::new();

@@ -29,7 +29,7 @@ fn pick(shape: Shape) -> Shape {
 }
 
 #[test]
-fn replies_have_these_bytes() {
+fn replies_match_golden_bytes() {
     let written = Reply::Written(Revision::from_raw(7));
     let value = || Reply::Value(version("v", 7, 0));
     let expires = |at_ms, in_ms| Reply::TimeToLive(TimeToLive::Expires { at_ms, in_ms });
@@ -64,7 +64,7 @@ fn replies_have_these_bytes() {
         (
             entries(Some("b")),
             Shape::Entries(3),
-            "-ERR there are more rows than one reply holds, 65536 or 32 MiB: add LIMIT 2, and read on with AND KEY > 'b'\r\n",
+            "-ERR result exceeds the reply limit of 65536 rows or 32 MiB: add LIMIT 2, and continue with AND KEY > 'b'\r\n",
         ),
         (entries(Some("b")), Shape::Entries(2), "*2\r\n*2\r\n$1\r\na\r\n$1\r\n1\r\n*2\r\n$1\r\nb\r\n$1\r\n2\r\n"),
         (
@@ -110,8 +110,8 @@ fn replies_have_these_bytes() {
 fn failures_have_their_codes_in_every_shape() {
     let revision = Some(Revision::from_raw(7));
     let cases = [
-        (CommandError::KeyExists, "-KEYEXISTS the key exists already; use UPDATE to change it\r\n"),
-        (CommandError::KeyMissing, "-NOTFOUND the key does not exist; use CREATE to make it\r\n"),
+        (CommandError::KeyExists, "-KEYEXISTS the key already exists; use UPDATE to change it\r\n"),
+        (CommandError::KeyMissing, "-NOTFOUND the key does not exist; use CREATE to add it\r\n"),
         (
             CommandError::ConditionFailed { revision },
             "-CONDITIONFAILED the condition does not hold; the key's revision is 7\r\n",
@@ -132,7 +132,7 @@ fn failures_have_their_codes_in_every_shape() {
 }
 
 #[test]
-fn a_transaction_takes_pairs_apart_and_counts_commands_as_the_client_does() {
+fn transactions_flatten_pairs_and_use_client_numbering() {
     let read = || Command::Read { key: "k".into() };
     let (pair, _) =
         transaction(vec![(Some(read()), Shape::Value), (Some(Command::Flush), Shape::Status)], vec![], false);
@@ -149,7 +149,7 @@ fn a_transaction_takes_pairs_apart_and_counts_commands_as_the_client_does() {
     for (index, number) in [(0, 1), (1, 2), (2, 2), (3, 4)] {
         let reply = Reply::RolledBack { index, error: CommandError::KeyExists };
         let expected = format!(
-            "-KEYEXISTS transaction rolled back at command {number}: the key exists already; use UPDATE to change it\r\n"
+            "-KEYEXISTS transaction rolled back at command {number}: the key already exists; use UPDATE to change it\r\n"
         );
         assert_eq!(encode(&reply, &shape, ProtocolVersion::Resp2), expected);
     }

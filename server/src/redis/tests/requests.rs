@@ -1,4 +1,4 @@
-//! What each request becomes, and every error text.
+//! Tests of request parsing and of every error text.
 
 use super::super::request::{ClientAttribute, CommandQuery, Credentials, Hello, Password};
 use super::super::{ConnectionRequest, Request, RequestError, Shape, parse};
@@ -34,7 +34,7 @@ fn read_then(then: Command) -> Command {
 }
 
 #[test]
-fn commands_on_the_state() {
+fn parses_data_commands() {
     let first = || Shape::Pick { index: 0, of: 2, shape: Box::new(Shape::Value) };
     let create = |expiry| Command::Put(Put { expiry, ..Put::new(PutMode::Create, "k", "v") });
     let update = |expiry, condition| Command::Put(Put { expiry, condition, ..Put::new(PutMode::Update, "k", "v") });
@@ -154,7 +154,7 @@ fn commands_on_the_state() {
 }
 
 #[test]
-fn requests_about_the_connection_or_the_server() {
+fn parses_connection_and_server_commands() {
     use ConnectionRequest as C;
     let replica = ReplicaId::new(4).unwrap();
     let credentials = |user: Option<&'static str>| Credentials {
@@ -369,7 +369,7 @@ fn errors_have_redis_texts() {
 }
 
 #[test]
-fn unknown_commands_are_repeated_in_part_and_made_harmless() {
+fn unknown_commands_are_truncated_and_sanitized() {
     let text = |arguments: Vec<Vec<u8>>| {
         let arguments: Arguments = arguments.into_iter().map(Bytes::from).collect();
         parse(arguments).unwrap_err().to_string()

@@ -1,11 +1,11 @@
-//! The table, and what `COMMAND` and `HELP` make of it.
+//! Tests of the command table and of the `COMMAND` and `HELP` replies built from it.
 
 use super::super::table::{all, lookup};
 use super::super::{CommandQuery, Flags, catalog};
 use crate::resp::Frame;
 
 #[test]
-fn every_command_is_found_by_its_name_alone() {
+fn lookup_matches_only_exact_names() {
     for spec in all() {
         let upper = spec.name.to_ascii_uppercase();
         assert_eq!(lookup(spec.name.as_bytes()), Some(spec));
@@ -19,7 +19,7 @@ fn every_command_is_found_by_its_name_alone() {
 }
 
 #[test]
-fn the_table_is_consistent() {
+fn table_is_consistent() {
     for spec in all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
         assert_eq!(spec.name, spec.name.to_ascii_lowercase());
         assert!(spec.summary.ends_with('.') && !spec.summary.contains(['\r', '\n']), "{}", spec.name);

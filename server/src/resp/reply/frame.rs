@@ -1,4 +1,4 @@
-//! Replies as values, for what is not on the hot path.
+//! Replies as owned values, for use outside the hot path.
 
 use super::ReplyWriter;
 use bytes::Bytes;
@@ -9,25 +9,25 @@ use std::borrow::Cow;
 pub enum Frame {
     /// A status; one line.
     Simple(Cow<'static, str>),
-    /// An error, its code first.
+    /// An error, starting with its code.
     Error(Cow<'static, str>),
     /// An integer.
     Integer(i64),
-    /// A string of any bytes.
+    /// A binary-safe string.
     Bulk(Bytes),
-    /// There is no value.
+    /// A null value.
     Null,
-    /// There is no array where one could have been.
+    /// A null array.
     NullArray,
     /// A boolean.
     Boolean(bool),
-    /// A number with a fraction.
+    /// A floating-point number.
     Double(f64),
-    /// Replies in order.
+    /// An array of replies.
     Array(Vec<Frame>),
-    /// Pairs of replies.
+    /// A map of key-value pairs.
     Map(Vec<(Frame, Frame)>),
-    /// Replies without order.
+    /// An unordered set of replies.
     Set(Vec<Frame>),
 }
 
@@ -35,22 +35,22 @@ impl Frame {
     /// `+OK`.
     pub const OK: Frame = Frame::Simple(Cow::Borrowed("OK"));
 
-    /// A status.
+    /// Creates a status.
     pub fn simple(text: impl Into<Cow<'static, str>>) -> Frame {
         Frame::Simple(text.into())
     }
 
-    /// An error, its code first.
+    /// Creates an error. The text must start with the error code.
     pub fn error(text: impl Into<Cow<'static, str>>) -> Frame {
         Frame::Error(text.into())
     }
 
-    /// A string of any bytes.
+    /// Creates a binary-safe string.
     pub fn bulk(bytes: impl Into<Bytes>) -> Frame {
         Frame::Bulk(bytes.into())
     }
 
-    /// Writes the reply. Its depth is that of what the server made, never of what a client sent.
+    /// Writes the reply. Recursion is bounded because only the server builds frames, never a client.
     pub fn write(&self, writer: &mut ReplyWriter<'_>) {
         match self {
             Frame::Simple(text) => writer.simple(text),

@@ -1,4 +1,4 @@
-//! Golden bytes for both versions, and what another implementation reads from ours.
+//! Golden bytes for both protocol versions, and cross-checks with an independent decoder.
 
 use super::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
@@ -13,7 +13,7 @@ fn encode(frame: &Frame, version: ProtocolVersion) -> BytesMut {
 }
 
 #[test]
-fn replies_have_these_bytes() {
+fn replies_match_golden_bytes() {
     let cases = [
         (Frame::OK, "+OK\r\n", "+OK\r\n"),
         (Frame::simple("a\r\n+OK\n"), "+a  +OK \r\n", "+a  +OK \r\n"),
@@ -43,7 +43,7 @@ fn replies_have_these_bytes() {
     }
 }
 
-/// What a RESP2 client sees of a reply.
+/// Returns the frame that a RESP2 client should decode.
 fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
     use resp2::types::BytesFrame as Seen;
     let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
@@ -62,7 +62,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
     }
 }
 
-/// What a RESP3 client sees of a reply.
+/// Returns the frame that a RESP3 client should decode.
 fn seen_by_resp3(frame: &Frame) -> resp3::types::BytesFrame {
     use resp3::types::BytesFrame as Seen;
     let attributes = None;
@@ -97,7 +97,7 @@ fn frame() -> impl Strategy<Value = Frame> {
     leaf.prop_recursive(3, 24, 4, |inner| {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Frame::Array),
-            // The other side takes only plain values for a set's elements, and equal ones for one.
+            // The independent decoder accepts only simple set elements and merges duplicates.
             btree_set("[a-z]{0,3}", 0..4)
                 .prop_map(|elements| Frame::Set(elements.into_iter().map(Frame::simple).collect())),
             btree_map(vec(any::<u8>(), 0..9), inner, 0..4).prop_map(|pairs| Frame::Map(
@@ -109,14 +109,14 @@ fn frame() -> impl Strategy<Value = Frame> {
 
 proptest! {
     #[test]
-    fn another_resp2_implementation_reads_what_was_meant(frame in frame()) {
+    fn independent_resp2_decoder_agrees(frame in frame()) {
         let bytes = encode(&frame, ProtocolVersion::Resp2).freeze();
         let decoded = resp2::decode::decode_bytes(&bytes).unwrap();
         assert_eq!(decoded, Some((seen_by_resp2(&frame), bytes.len())));
     }
 
     #[test]
-    fn another_resp3_implementation_reads_what_was_meant(frame in frame()) {
+    fn independent_resp3_decoder_agrees(frame in frame()) {
         let bytes = encode(&frame, ProtocolVersion::Resp3).freeze();
         let (decoded, len) = resp3::decode::complete::decode_bytes(&bytes).unwrap().unwrap();
         assert_eq!((decoded, len), (seen_by_resp3(&frame), bytes.len()));

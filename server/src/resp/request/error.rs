@@ -1,16 +1,16 @@
-//! What a client can do wrong below the level of commands.
+//! Protocol-level errors.
 
 use thiserror::Error;
 
-/// The client does not speak the protocol, or went past a limit; the connection cannot go on.
+/// The client violated the protocol or exceeded a limit; the connection must be closed.
 ///
-/// Its text is that of the reply, code included.
+/// The error's text is the reply, including its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProtocolError {
-    /// The number after `*` is none, or too large.
+    /// The count after `*` is invalid or too large.
     #[error("ERR Protocol error: invalid multibulk length")]
     InvalidCount,
-    /// The number after `$` is none.
+    /// The length after `$` is invalid.
     #[error("ERR Protocol error: invalid bulk length")]
     InvalidBulkLength,
     /// The number after `$` is too large.
@@ -19,25 +19,25 @@ pub enum ProtocolError {
         /// The limit.
         max: usize,
     },
-    /// An argument begins with another byte than `$`.
+    /// An argument does not start with `$`.
     #[error("ERR Protocol error: expected '$', got '{}'", .0.escape_ascii())]
     ExpectedBulk(u8),
-    /// An argument is longer than it claimed.
+    /// An argument is longer than its declared length.
     #[error("ERR Protocol error: expected CRLF after a bulk string")]
     UnterminatedBulk,
-    /// All arguments together are too long.
+    /// The request as a whole is too long.
     #[error("ERR Protocol error: too big request, at most {max} bytes are allowed")]
     RequestTooLong {
         /// The limit.
         max: usize,
     },
-    /// A line does not end.
+    /// An inline command exceeds the line length limit.
     #[error("ERR Protocol error: too big inline request")]
     InlineTooLong,
-    /// A quote has no end, or something follows its end.
+    /// A quote is not closed, or the word continues after the closing quote.
     #[error("ERR Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// It is an HTTP client that speaks.
-    #[error("ERR Protocol error: this is no HTTP server (possible cross protocol scripting)")]
+    /// The client sent an HTTP request.
+    #[error("ERR Protocol error: this is not an HTTP server (possible cross protocol scripting)")]
     CrossProtocol,
 }

@@ -1,21 +1,21 @@
 //! The lines `*N\r\n` and `$N\r\n`.
 
-/// What stands at the front of a buffer that starts with `*` or `$`.
+/// The result of parsing a line that starts with `*` or `$`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Header {
     /// The line's end has not arrived.
     Partial,
-    /// Not a number, or not one of 64 bits.
+    /// Not a valid 64-bit integer.
     Invalid,
-    /// A number, in a line of so many bytes.
+    /// A number, in a line of `len` bytes.
     Number { number: i64, len: usize },
 }
 
-/// Parses the line at the front of `bytes`, whose first byte is the caller's business.
+/// Parses the line at the front of `bytes`. The caller checks the first byte.
 ///
-/// The line is found digit by digit: it has two or three bytes in most requests, for which a call of a
-/// vectorised search costs more than the loop. Numbers are in Redis' strict form, so that a line which goes
-/// on past twenty bytes is invalid and the loop bounded.
+/// The line is scanned digit by digit: it usually has two or three bytes, for which a vectorised search costs more than
+/// the loop. Numbers must be in the strict Redis form, so a line beyond twenty bytes is invalid and the loop is
+/// bounded.
 pub(super) fn parse_header(bytes: &[u8]) -> Header {
     let negative = bytes.get(1) == Some(&b'-');
     let first_digit = 1 + usize::from(negative);
@@ -53,7 +53,7 @@ mod tests {
     use super::{Header, parse_header};
 
     #[test]
-    fn a_number_needs_its_whole_line() {
+    fn number_needs_complete_line() {
         for number in [0, 1, -1, 42, i64::MAX, -i64::MAX] {
             let line = format!("*{number}\r\n");
             for end in 1..line.len() {
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn other_lines_are_refused_as_soon_as_they_differ() {
+    fn invalid_lines_are_rejected_early() {
         for line in [
             "*\r\n",
             "*-\r\n",

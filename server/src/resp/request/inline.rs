@@ -1,13 +1,14 @@
 //! Inline commands: a line of words, as one types them into telnet.
 //!
-//! Words are separated by blanks. A word, or a part of one, may stand in double quotes, where `\n`, `\r`,
-//! `\t`, `\b`, `\a`, `\xHH` and `\` before any other byte are escapes, or in single quotes, where only `\'` is.
-//! A closing quote ends the word.
+//! Words are separated by whitespace. A word, or part of one, may be in double quotes, where `\n`, `\r`, `\t`, `\b`,
+//! `\a`, `\xHH` and `\` before any other byte are escapes, or in single quotes, where `\'` is the only escape. A
+//! closing quote ends the word.
 
 use super::Arguments;
 use bytes::Bytes;
 
-/// The words of a line without its end; `None` if a quote is not closed or the word goes on behind it.
+/// Splits a line, given without its terminator, into words. Returns `None` if a quote is unclosed or a word continues
+/// after its closing quote.
 pub fn split(line: &Bytes) -> Option<Arguments> {
     let mut words = Arguments::new();
     let mut at = 0;
@@ -29,7 +30,7 @@ pub fn split(line: &Bytes) -> Option<Arguments> {
     }
 }
 
-/// The word that starts at `start` and has its quote at `quote`, and where it ends.
+/// Parses the word that starts at `start` and has its opening quote at `quote`. Returns the word and its end offset.
 fn quoted(line: &[u8], start: usize, quote: usize) -> Option<(Vec<u8>, usize)> {
     let mut word = line[start..quote].to_vec();
     let mut at = quote + 1;
@@ -91,7 +92,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_line_is_split_by_redis_rules() {
+    fn lines_are_split_by_redis_rules() {
         let cases: &[(&[u8], &[&[u8]])] = &[
             (b"", &[]),
             (b" \t ", &[]),
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_must_close_at_the_end_of_a_word() {
+    fn closing_quote_must_end_word() {
         for line in
             [r#"GET "key"#, "GET 'key", r#"GET "key"x"#, "GET 'a'b", r#"GET "a""b""#, r#"GET "a\""#, r#"GET "\"#]
         {

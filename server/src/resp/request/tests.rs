@@ -1,4 +1,4 @@
-//! Whole requests: golden bytes, and properties over all ways to cut them.
+//! Decoder tests: golden requests, and properties over arbitrary fragmentation.
 
 use super::{Arguments, MAX_INLINE_LEN, ProtocolError, RequestDecoder, RequestLimits};
 use bytes::BytesMut;
@@ -24,7 +24,7 @@ fn decode_pieces<'a>(
                 }
             }
         }
-        // What a client makes the decoder hold: arguments of an unfinished request, and what lies before the next.
+        // The memory that a client can tie up: an incomplete request's arguments plus the undecoded input.
         let held = decoder.arguments.iter().map(|argument| argument.len()).sum::<usize>() + buffer.len();
         assert!(held <= limits.max_request_len.max(MAX_INLINE_LEN), "{held} bytes are held");
         assert!(decoder.room(&buffer, 16) <= limits.max_bulk_len + 2);
@@ -48,7 +48,7 @@ fn encode(request: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn requests_of_both_kinds_follow_each_other() {
+fn inline_and_array_requests_can_be_mixed() {
     let (requests, error) =
         decode(b"*2\r\n$3\r\nGET\r\n$0\r\n\r\nPING\r\n\n\r\n*0\r\n*-1\r\n  \r\nset k 'v w'\n*1\r\n$4\r\na\r\nb\r\n*1\r\n$4\r\nQU");
     assert_eq!(error, None);
@@ -57,7 +57,7 @@ fn requests_of_both_kinds_follow_each_other() {
 }
 
 #[test]
-fn what_is_no_request_gets_redis_error_texts() {
+fn malformed_requests_get_redis_errors() {
     let long_line = vec![b'a'; MAX_INLINE_LEN + 1];
     let cases: &[(&[u8], &str)] = &[
         (b"*x\r\n", "invalid multibulk length"),
@@ -71,8 +71,8 @@ fn what_is_no_request_gets_redis_error_texts() {
         (b"*1\r\n$3\r\nGETxx", "expected CRLF after a bulk string"),
         (b"GET \"k\r\n", "unbalanced quotes in request"),
         (&long_line, "too big inline request"),
-        (b"POST / HTTP/1.1\r\n", "this is no HTTP server (possible cross protocol scripting)"),
-        (b"host: localhost\r\n", "this is no HTTP server (possible cross protocol scripting)"),
+        (b"POST / HTTP/1.1\r\n", "this is not an HTTP server (possible cross protocol scripting)"),
+        (b"host: localhost\r\n", "this is not an HTTP server (possible cross protocol scripting)"),
     ];
     for (bytes, text) in cases {
         let error = decode(bytes).1.map(|error| error.to_string());
@@ -81,7 +81,7 @@ fn what_is_no_request_gets_redis_error_texts() {
 }
 
 #[test]
-fn a_request_may_be_as_long_as_the_limit_and_no_longer() {
+fn request_length_limit_is_exact() {
     let limits = |max_request_len| RequestLimits { max_request_len, ..LIMITS };
     let request = encode(&[b"SET".to_vec(), vec![7; 900], vec![8; 900]]);
     assert_eq!(decode_pieces(limits(request.len()), [&request[..]]).1, None);
@@ -99,7 +99,7 @@ fn arguments_are_not_copied() {
 }
 
 #[test]
-fn a_claimed_length_takes_no_memory() {
+fn declared_length_allocates_no_memory() {
     let limits = RequestLimits::new(512 << 20, 1 << 40);
     let mut decoder = RequestDecoder::new(limits);
     let mut buffer = BytesMut::from(&b"*1048576\r\n$536870912\r\nab"[..]);
@@ -119,7 +119,7 @@ fn limits_can_change_between_requests() {
     assert_eq!(decoder.decode(&mut buffer), Ok(None));
 }
 
-/// Bytes cut at some points.
+/// Generates split points for the bytes.
 fn pieces(bytes: Vec<u8>) -> impl Strategy<Value = (Vec<u8>, Vec<usize>)> {
     let len = bytes.len();
     (Just(bytes), vec(0..=len, 0..12)).prop_map(|(bytes, mut cuts)| {
@@ -139,7 +139,7 @@ fn request() -> impl Strategy<Value = Vec<Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn requests_come_out_the_same_however_they_are_cut(
+    fn requests_decode_identically_when_fragmented(
         (requests, (bytes, cuts)) in vec(request(), 1..6).prop_flat_map(|requests| {
             let bytes = requests.iter().flat_map(|request| encode(request)).collect();
             (Just(requests), pieces(bytes))
@@ -155,7 +155,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_give_the_same_however_they_are_cut(
+    fn arbitrary_bytes_decode_identically_when_fragmented(
         (bytes, cuts) in vec(
             prop_oneof![
                 4 => vec(any::<u8>(), 0..4),

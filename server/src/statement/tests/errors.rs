@@ -1,4 +1,4 @@
-//! Error texts, as they are shown. Change them here when you change them there, and read them once more.
+//! Golden error texts. When you change a message, update it here and check that it reads well.
 
 use crate::statement::literal::is_printable;
 use crate::statement::{Limits, parse, parse_script};
@@ -9,7 +9,7 @@ fn error(text: impl AsRef<[u8]>) -> String {
 
 /// Each case is a text and its whole error.
 #[test]
-fn errors_say_what_where_and_what_to_do() {
+fn errors_show_problem_position_and_hint() {
     let cases = [
         (
             "DELTE 'user:1'",
@@ -67,14 +67,14 @@ hint: write 500ms, 60s, 5m, 2h or 7d",
         ),
         (
             "DELETE WHERE KEY LIKE '%'",
-            "DELETE takes keys, and no WHERE
+            "DELETE does not support WHERE
 LINE 1: DELETE WHERE KEY LIKE '%'
                ^
-hint: READ WHERE shows which there are; several can be deleted at once: DELETE 'a', 'b'",
+hint: find the keys with READ WHERE, then list them: DELETE 'a', 'b'",
         ),
         (
             "CREATE 'Zoë' = 'unended",
-            "the string that starts here has no end
+            "unterminated string
 LINE 1: CREATE 'Zoë' = 'unended
                        ^
 hint: a quote inside a string is written twice: 'it''s'",
@@ -93,7 +93,7 @@ LINE 1: READ X'123'
         ),
         (
             "DELETE 'a', 'b' IF VALUE = 'c'",
-            "IF stands with one key only
+            "IF requires exactly one key
 LINE 1: DELETE 'a', 'b' IF VALUE = 'c'
                         ^
 hint: delete each key with a condition of its own, between BEGIN and COMMIT",
@@ -106,7 +106,7 @@ LINE 1: READ
         ),
         (
             "READ WHERE KEY LIKE 'a' AND KEY LIKE 'b'",
-            "there can be one LIKE only
+            "only one LIKE is allowed
 LINE 1: READ WHERE KEY LIKE 'a' AND KEY LIKE 'b'
                                         ^",
         ),
@@ -115,7 +115,7 @@ LINE 1: READ WHERE KEY LIKE 'a' AND KEY LIKE 'b'
             "a limit is a number from 0 to 65536
 LINE 1: READ WHERE KEY > 'a' LIMIT 100000
                                    ^
-hint: to read on, add AND KEY > the last key read",
+hint: to continue, add AND KEY > the last key read",
         ),
         (
             "INCREMENT 'k' BY 9223372036854775808",
@@ -150,7 +150,7 @@ LINE 1: COUNT; BEGIN; COUNT;
         ),
         (
             "BACKUP TO ''",
-            "a folder's name is not empty and has no zero byte
+            "a folder name must not be empty or contain a NUL byte
 LINE 1: BACKUP TO ''
                   ^",
         ),
@@ -168,7 +168,7 @@ hint: did you mean READ?",
 }
 
 #[test]
-fn what_is_too_long_is_refused_with_its_place() {
+fn oversized_input_is_rejected_with_position() {
     let key = "k".repeat(4097);
     for text in [
         format!("COUNT; READ 'a', '{key}'"),
@@ -216,7 +216,7 @@ fn hostile_texts_get_a_short_error() {
 }
 
 #[test]
-fn the_caret_stands_below_the_place_in_a_long_line() {
+fn caret_marks_position_in_long_line() {
     let text = format!("READ '{}', banana, '{}'", "é".repeat(500), "b".repeat(500));
     let shown = error(text);
     let lines: Vec<&str> = shown.lines().collect();

@@ -1,4 +1,4 @@
-//! What holds of every text: nothing panics, and what is printed parses to what it was printed from.
+//! Property tests: parsing never panics, and printed statements parse back to the original.
 
 use super::one;
 use crate::statement::{Limits, Literal, ShowTopic, Statement, StatementKind, group, parse, parse_script};
@@ -104,7 +104,7 @@ fn statement() -> impl Strategy<Value = Statement> {
     ]
 }
 
-/// What statements are made of, and what they are not.
+/// Valid and invalid tokens for building random texts.
 const SOUP: &[&str] = &[
     "CREATE",
     "READ",
@@ -170,19 +170,19 @@ const SOUP: &[&str] = &[
 
 proptest! {
     #[test]
-    fn literals_parse_to_what_they_are_of(key in bytes()) {
+    fn literals_round_trip(key in bytes()) {
         let expected = Statement::Command { command: Command::Read { key: key.clone() }, kind: StatementKind::Read, is_stale: false };
         prop_assert_eq!(one(format!("READ {}", Literal(&key))), expected);
     }
 
     #[test]
-    fn what_is_printed_parses_to_what_was_printed(statement in statement()) {
+    fn statements_round_trip(statement in statement()) {
         let text = statement.to_text().unwrap();
         prop_assert_eq!(one(&text), statement, "{}", text);
     }
 
     #[test]
-    fn transactions_are_printed_too(commands in vec(command(), 0..5)) {
+    fn transactions_round_trip(commands in vec(command(), 0..5)) {
         let statements = [vec![Statement::Begin], commands, vec![Statement::Commit]].concat();
         let grouped = group(statements).unwrap();
         let text = grouped[0].to_text().unwrap();
@@ -190,12 +190,12 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_parse_or_fail_with_a_place(text in vec(any::<u8>(), 0..200)) {
+    fn random_bytes_parse_or_fail_with_position(text in vec(any::<u8>(), 0..200)) {
         check(&text)?;
     }
 
     #[test]
-    fn any_soup_of_tokens_parses_or_fails_with_a_place(
+    fn random_tokens_parse_or_fail_with_position(
         tokens in vec((select(SOUP), select(vec!["", " ", " ", "\n"])), 0..20),
     ) {
         let text: String = tokens.into_iter().flat_map(|(token, blank)| [token, blank]).collect();
@@ -203,7 +203,7 @@ proptest! {
     }
 
     #[test]
-    fn a_statement_that_was_damaged_parses_or_fails_with_a_place(
+    fn mutated_statements_parse_or_fail_with_position(
         statements in vec(statement(), 1..4),
         at in any::<proptest::sample::Index>(),
         with in select(SOUP),
@@ -216,7 +216,7 @@ proptest! {
     }
 }
 
-/// The text parses, and so does what is printed of it; or there is an error, whose place is in the text.
+/// Checks that the text and its printed form both parse, or that the error's position lies within the text.
 fn check(text: &[u8]) -> Result<(), proptest::test_runner::TestCaseError> {
     match parse(text, Limits::default()) {
         Ok(statements) => {

@@ -1,4 +1,4 @@
-//! What each statement means.
+//! Tests of what each statement parses to.
 
 use super::one;
 use crate::statement::{
@@ -16,7 +16,7 @@ fn key(text: &'static str) -> Bytes {
 }
 
 #[test]
-fn statements_are_the_commands_that_they_say() {
+fn statements_parse_to_commands() {
     let put = |mode| Put::new(mode, "k", "v");
     let keeping = |mode| Put { expiry: Expiry::Keep, ..put(mode) };
     let value_is = |value| Some(Condition::ValueIs(key(value)));
@@ -137,7 +137,7 @@ fn strings_hold_any_bytes() {
 }
 
 #[test]
-fn a_read_may_ask_for_what_this_replica_has() {
+fn read_stale_parses() {
     for rest in ["'k'", "'a', 'b'", "WHERE KEY LIKE 'a%' LIMIT 3"] {
         let Statement::Command { command, kind, is_stale: false } = one(format!("READ {rest}")) else {
             panic!("{rest}");
@@ -150,7 +150,7 @@ fn a_read_may_ask_for_what_this_replica_has() {
 }
 
 #[test]
-fn what_is_no_command_parses_too() {
+fn administrative_statements_parse() {
     for topic in ShowTopic::ALL {
         assert_eq!(one(format!("SHOW {}", topic.keyword().to_lowercase())), Statement::Show(topic));
     }
@@ -198,7 +198,7 @@ fn begin_to_commit_is_one_command() {
 }
 
 #[test]
-fn statements_that_make_no_transaction_are_refused() {
+fn malformed_transactions_are_rejected() {
     let cases = [
         ("COUNT; COMMIT", 1, GroupProblem::CommitWithoutBegin),
         ("ROLLBACK", 0, GroupProblem::RollbackWithoutBegin),

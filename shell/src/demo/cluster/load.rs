@@ -1,7 +1,7 @@
-//! Clients that write as fast as they are answered, each at its own replica, and elsewhere while that one is dead.
+//! Closed-loop writers. Each uses its home replica and fails over to another while that one is down.
 //!
-//! A write without an answer may have happened. The client sends the same write again, at the next replica, until it
-//! is acknowledged, and then leaves the key alone: see the ledger.
+//! An unanswered write may have been executed. The client resends it to the next replica until it is acknowledged, and
+//! then retires the key; the ledger module explains why.
 
 use super::members::{MEMBERS, TIMEOUTS};
 use super::pace::Pace;
@@ -11,30 +11,30 @@ use crate::demo::{DemoError, is_late, is_not_ready};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a client tries one write.
+/// How long a client keeps retrying one write.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time between two tries, where nothing else makes a client wait.
+/// Delay between attempts when no replica is reachable or no key is writable.
 const BETWEEN_TRIES: Duration = Duration::from_millis(5);
-/// How long a client stays away from its own replica, where that did not acknowledge a write.
+/// How long a client avoids its home replica after a failed write.
 const AWAY: Duration = Duration::from_secs(1);
 
-/// What the clients share.
+/// State shared by all clients.
 #[derive(Debug)]
 pub struct Load {
     addresses: Vec<String>,
-    /// Whether clients can use a replica.
+    /// Whether each replica is ready for clients.
     is_up: [AtomicBool; MEMBERS],
-    /// Whether there is a process.
+    /// Whether each replica's process is running.
     is_alive: [AtomicBool; MEMBERS],
-    /// How it goes.
+    /// Throughput and stall statistics.
     pub pace: Pace,
-    /// The clients are to end with the write that they are at.
+    /// Tells the clients to stop after their current write.
     is_finished: AtomicBool,
-    /// The clients are to end at once.
+    /// Tells the clients to stop immediately.
     is_aborted: AtomicBool,
 }
 
-/// Ends the clients when it is dropped.
+/// A guard that stops the clients when dropped.
 pub struct EndOnDrop<'a>(&'a Load);
 
 impl Drop for EndOnDrop<'_> {
@@ -44,7 +44,7 @@ impl Drop for EndOnDrop<'_> {
 }
 
 impl Load {
-    /// On these replicas, all of which are up.
+    /// Creates a load for the replicas at `addresses`, which must all be up.
     pub fn new(addresses: Vec<String>) -> Load {
         Load {
             addresses,
@@ -56,77 +56,77 @@ impl Load {
         }
     }
 
-    /// A replica's address.
+    /// Returns a replica's client address.
     pub fn address(&self, member: usize) -> &str {
         &self.addresses[member]
     }
 
-    /// Whether clients can use a replica.
+    /// Returns whether a replica is ready for clients.
     pub fn is_up(&self, member: usize) -> bool {
         self.is_up[member].load(Ordering::SeqCst)
     }
 
-    /// Whether a replica has a process, which may not be of use yet.
+    /// Returns whether a replica's process is running, even if it is not ready yet.
     pub fn is_alive(&self, member: usize) -> bool {
         self.is_alive[member].load(Ordering::SeqCst)
     }
 
-    /// A replica is about to be killed.
+    /// Marks a replica as down. Call it before killing the replica.
     pub fn set_dead(&self, member: usize) {
         self.is_up[member].store(false, Ordering::SeqCst);
         self.is_alive[member].store(false, Ordering::SeqCst);
     }
 
-    /// A replica was started again.
+    /// Marks a replica as restarted.
     pub fn set_alive(&self, member: usize) {
         self.is_alive[member].store(true, Ordering::SeqCst);
     }
 
-    /// Clients can use a replica again.
+    /// Marks a replica as ready for clients again.
     pub fn set_up(&self, member: usize) {
         self.is_up[member].store(true, Ordering::SeqCst);
     }
 
-    /// Writes that were acknowledged to all clients so far.
+    /// Returns the total number of acknowledged writes.
     pub fn acknowledged(&self) -> u64 {
         (0..MEMBERS).map(|member| self.pace.acknowledged(member)).sum()
     }
 
-    /// Since the load began.
+    /// Returns the time since the load started.
     pub fn elapsed(&self) -> Duration {
         self.pace.elapsed()
     }
 
-    /// Lets the clients end once their writes are acknowledged.
+    /// Stops the clients once their current writes are acknowledged.
     pub fn finish(&self) {
         self.is_finished.store(true, Ordering::Relaxed);
     }
 
-    /// Ends the clients.
+    /// Stops the clients immediately.
     pub fn abort(&self) {
         self.is_aborted.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the clients end.
+    /// Returns whether the clients were told to stop.
     pub fn is_over(&self) -> bool {
         self.is_finished.load(Ordering::Relaxed) || self.is_aborted.load(Ordering::Relaxed)
     }
 
-    /// Ends the clients when the answer is dropped.
+    /// Returns a guard that stops the clients when dropped.
     pub fn end_on_drop(&self) -> EndOnDrop<'_> {
         EndOnDrop(self)
     }
 
-    /// One client: writes its keys over and over, and notes what is sent and what is acknowledged.
+    /// Runs one client: writes its keys in a loop and records each send and acknowledgement in `ledger`.
     ///
     /// # Errors
-    /// A write is refused for good, or not acknowledged for a long time.
+    /// Fails if a write gets a permanent error or is not acknowledged in time.
     pub fn write(&self, home: usize, mut ledger: Ledger) -> Result<Ledger, DemoError> {
         let mut connection = Connection { load: self, home, next: home, away_until: Instant::now(), client: None };
         loop {
             let writable = ledger.writable();
             if writable.is_empty() {
-                // It has no keys, or none that it knows enough of: others go on.
+                // This client has no keys, or all of them are retired. The other clients continue.
                 if self.is_over() {
                     return Ok(ledger);
                 }
@@ -151,24 +151,24 @@ impl Load {
     }
 }
 
-/// What became of a write.
+/// The outcome of a write.
 enum Outcome {
-    /// It happened.
+    /// The write was executed.
     Acknowledged {
-        /// An earlier try may have happened, too, or may yet.
+        /// An earlier attempt may also have been executed, or may still be in flight.
         was_in_doubt: bool,
     },
-    /// The clients are to end.
+    /// The load was aborted.
     Aborted,
 }
 
-/// A client's connection to one replica or another.
+/// A client's connection, which fails over between replicas.
 struct Connection<'a> {
     load: &'a Load,
     home: usize,
-    /// The replica that is tried next.
+    /// The replica to try next.
     next: usize,
-    /// Its own replica did not acknowledge a write: it stays away until then.
+    /// After a failed write, the client avoids its home replica until this time.
     away_until: Instant,
     client: Option<(usize, Client)>,
 }
@@ -204,11 +204,11 @@ impl Connection<'_> {
             self.next = (member + 1) % MEMBERS;
             self.away_until = Instant::now() + AWAY;
         }
-        let what = format!("a write was not acknowledged at any replica (the last answer: {last})");
+        let what = format!("no replica acknowledged a write (last error: {last})");
         Err(DemoError::TooLate { what, seconds: PATIENCE.as_secs() })
     }
 
-    /// A connection to its own replica if that is up, else to another.
+    /// Returns a connection to the home replica if it is usable, otherwise to another replica.
     fn client(&mut self) -> Option<(usize, &mut Client)> {
         let is_away = self.client.as_ref().is_some_and(|(member, _)| *member != self.home);
         if is_away && self.load.is_up(self.home) && Instant::now() >= self.away_until {

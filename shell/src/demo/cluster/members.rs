@@ -1,4 +1,4 @@
-//! The three replicas: processes with ports and places that they keep over their deaths.
+//! The three replica processes, which keep their ports and data directories across restarts.
 
 use crate::client::{Client, Timeouts};
 use crate::demo::DemoError;
@@ -8,18 +8,18 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
-/// How many replicas there are.
+/// Number of replicas.
 pub const MEMBERS: usize = 3;
-/// How long a server waits for a majority before it lets its client try elsewhere.
+/// How long a server waits for a quorum before it returns an error, so that the client can fail over.
 const REQUEST_TIMEOUT_MS: u32 = 2000;
-/// To a replica of this machine that is up.
+/// Client timeouts for a running local replica.
 pub const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: Duration::from_secs(10) };
 
-/// Ports are taken from here: below those that the system gives to connections that go out. One of these could get
-/// the port of a replica that is down.
+/// Listen ports. They lie below the ephemeral range, so that no outgoing connection can take the port of a replica that
+/// is down.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// The replicas.
+/// The demo's replicas.
 #[derive(Debug)]
 pub struct Members {
     members: Vec<Member>,
@@ -28,18 +28,18 @@ pub struct Members {
 #[derive(Debug)]
 struct Member {
     place: Place,
-    /// Where clients connect.
+    /// The client address.
     address: String,
     arguments: Vec<String>,
-    /// None while it is dead.
+    /// `None` while the replica is down.
     server: Option<Server>,
 }
 
 impl Members {
-    /// Starts three new ones in this folder.
+    /// Starts a new three-replica cluster in `folder`.
     ///
     /// # Errors
-    /// One does not start.
+    /// Fails if a replica does not start.
     pub fn start(folder: &Path) -> Result<Members, DemoError> {
         let ports = free_ports(2 * MEMBERS)?;
         let (clients, peers) = ports.split_at(MEMBERS);
@@ -61,7 +61,7 @@ impl Members {
             Member { place, address, arguments, server: None }
         };
         let mut members = Members { members: clients.iter().enumerate().map(member).collect() };
-        // A new cluster begins when all of its replicas are there: so all are launched before any is waited for.
+        // Bootstrap needs every replica, so launch them all before waiting for any.
         for Member { place, arguments, server, .. } in &mut members.members {
             *server = Some(Server::launch(place, arguments)?);
         }
@@ -71,38 +71,38 @@ impl Members {
         Ok(members)
     }
 
-    /// Where clients connect.
+    /// Returns the client address of each replica.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.address.clone()).collect()
     }
 
-    /// A replica's data directory.
+    /// Returns a replica's data directory.
     pub fn data(&self, member: usize) -> &Path {
         &self.members[member].place.data
     }
 
-    /// Kills a replica as `kill -9` does.
+    /// Kills a replica with SIGKILL.
     ///
     /// # Errors
-    /// It had ended by itself.
+    /// Fails if the replica had already exited.
     pub fn kill(&mut self, member: usize) -> Result<(), DemoError> {
         self.members[member].server.take().map_or(Ok(()), |mut server| Ok(server.kill()?))
     }
 
-    /// Starts a dead replica on what it left, and waits until clients can connect.
+    /// Restarts a killed replica on its data directory, and waits until it accepts connections.
     ///
     /// # Errors
-    /// It does not start.
+    /// Fails if the replica does not start.
     pub fn start_again(&mut self, member: usize) -> Result<(), DemoError> {
         let Member { place, arguments, server, .. } = &mut self.members[member];
         *server = Some(Server::start(place, arguments)?);
         Ok(())
     }
 
-    /// Stops all replicas in order.
+    /// Shuts down all replicas gracefully.
     ///
     /// # Errors
-    /// One does not stop, or not cleanly.
+    /// Fails if a replica does not exit cleanly.
     pub fn stop(&mut self) -> Result<(), DemoError> {
         for member in &mut self.members {
             if let Some(mut server) = member.server.take() {
@@ -112,10 +112,10 @@ impl Members {
         Ok(())
     }
 
-    /// How the replicas that are up stand, each by its own word.
+    /// Asks each running replica for its own status.
     ///
     /// # Errors
-    /// One does not tell.
+    /// Fails if a replica does not report it.
     pub fn ask(&self) -> Result<Vec<ReplicaRow>, DemoError> {
         let up = self.members.iter().enumerate().filter(|(_, member)| member.server.is_some());
         up.map(|(number, member)| {
@@ -126,19 +126,19 @@ impl Members {
     }
 }
 
-/// What a replica says of itself.
+/// Returns a replica's own row of `SHOW REPLICAS`.
 ///
 /// # Errors
-/// It does not tell.
+/// Fails if the request fails or the row is missing.
 pub fn own_row(client: &mut Client, member: usize) -> Result<ReplicaRow, ReplicasError> {
     let rows = replicas::ask(client)?;
     let own = rows.into_iter().find(|row| row.replica == member as u64 + 1);
-    own.ok_or(ReplicasError::Garbled("row of the replica that was asked"))
+    own.ok_or(ReplicasError::Garbled("row for the queried replica"))
 }
 
-/// So many ports of this machine where nothing listens.
+/// Finds `count` unused local ports.
 fn free_ports(count: usize) -> Result<Vec<u16>, DemoError> {
-    // Two demos at the same time begin at different ones.
+    // Start at an offset derived from the PID, so that concurrent demos pick different ports.
     let first = usize::try_from(std::process::id()).unwrap_or_default() * count;
     let all = PORTS.len();
     let mut ports = (0..all)
@@ -154,7 +154,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn ports_are_free_and_their_own() {
+    fn free_ports_skips_ports_in_use() {
         let ports = free_ports(6).unwrap();
         let listeners: Vec<TcpListener> =
             ports.iter().map(|port| TcpListener::bind(("127.0.0.1", *port)).unwrap()).collect();

@@ -1,4 +1,4 @@
-//! How writes go: how many, at which replica, and for how long none did.
+//! Write statistics: acknowledgements per replica, and the longest stalls.
 
 use super::members::MEMBERS;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,26 +10,26 @@ pub struct Pace {
     started: Instant,
     /// Acknowledged writes, by the replica that answered.
     acknowledged: [AtomicU64; MEMBERS],
-    /// Writes that needed more than one try.
+    /// Number of writes that were retried.
     pub retried: AtomicU64,
-    /// When anybody's last write was acknowledged, in microseconds since the start.
+    /// Time of the latest acknowledgement, in microseconds since the start.
     last_us: AtomicU64,
-    /// Since the last [`Pace::pauses`]: the longest time without an acknowledgement, and the longest that a client waited.
+    /// The longest gap between acknowledgements, and the longest write latency, since the last [`Pace::pauses`].
     longest_pause_us: AtomicU64,
     longest_wait_us: AtomicU64,
 }
 
-/// How long writes did not go on.
+/// The longest write stalls in an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pauses {
-    /// Not one was acknowledged for so long.
+    /// The longest time in which no write was acknowledged.
     pub of_all: Duration,
-    /// Some client waited for so long.
+    /// The longest time that one client waited for a write.
     pub of_a_client: Duration,
 }
 
 impl Pace {
-    /// Begins to count.
+    /// Starts the clock with all counters at zero.
     pub fn new() -> Pace {
         Pace {
             started: Instant::now(),
@@ -41,27 +41,27 @@ impl Pace {
         }
     }
 
-    /// Since the start.
+    /// Returns the time since the start.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// A replica acknowledged a write, for which its client waited so long.
+    /// Records that `member` acknowledged a write after `waited`.
     pub fn acknowledge(&self, member: usize, waited: Duration) {
         self.acknowledged[member].fetch_add(1, Ordering::Relaxed);
         let now_us = us(self.started.elapsed());
-        // Of two threads the later one may be first here: its pause is then none.
+        // A thread with a later timestamp may get here first; the pause then saturates to zero.
         let pause_us = now_us.saturating_sub(self.last_us.fetch_max(now_us, Ordering::Relaxed));
         self.longest_pause_us.fetch_max(pause_us, Ordering::Relaxed);
         self.longest_wait_us.fetch_max(us(waited), Ordering::Relaxed);
     }
 
-    /// Writes that a replica acknowledged.
+    /// Returns the number of writes that `member` acknowledged.
     pub fn acknowledged(&self, member: usize) -> u64 {
         self.acknowledged[member].load(Ordering::Relaxed)
     }
 
-    /// The longest pauses since this was last asked, one that goes on included.
+    /// Returns and resets the longest stalls, including one that is still ongoing.
     pub fn pauses(&self) -> Pauses {
         let present_us = us(self.started.elapsed()).saturating_sub(self.last_us.load(Ordering::Relaxed));
         let of_all = self.longest_pause_us.swap(0, Ordering::Relaxed).max(present_us);
@@ -83,7 +83,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_longest_pause_is_that_between_two_acknowledgements() {
+    fn pause_is_gap_between_acknowledgements() {
         let pace = Pace::new();
         pace.acknowledge(0, Duration::from_micros(5));
         pace.pauses();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_that_goes_on_counts() {
+    fn ongoing_pause_is_counted() {
         let pace = Pace::new();
         pace.acknowledge(0, Duration::ZERO);
         pace.pauses();

@@ -1,6 +1,7 @@
-//! One round: a replica is killed under load, stays dead for a while, is started again, and catches up.
+//! One round of the demo: kill a replica under load, leave it down for a while, restart it, and wait for it to catch
+//! up.
 //!
-//! Its first correct answer is one that can't be right by chance: a read of a key that was written while it was dead.
+//! The first correct reply is measured on a key written while the replica was down, so it cannot be correct by chance.
 
 use super::load::Load;
 use super::members::{MEMBERS, Members, TIMEOUTS};
@@ -15,21 +16,21 @@ use std::fmt;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-/// How long a replica stays dead.
+/// How long a replica stays down.
 const DEAD: Duration = Duration::from_secs(3);
-/// How long a replica may take until it answers, or has caught up; and the others, until they have a leader.
+/// Timeout for a restarted replica to answer or catch up, and for a leader election.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two looks at something that is waited for.
+/// Polling interval.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(2);
-/// A key that no client of the load writes.
+/// A key that the load never writes.
 const PROBE: &[u8] = b"demo:probe";
 
-/// Who is killed.
+/// The replica to kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
-    /// The replica that leads.
+    /// The current leader.
     Leader,
-    /// One that does not.
+    /// A follower.
     Follower,
 }
 
@@ -42,10 +43,10 @@ impl fmt::Display for Victim {
     }
 }
 
-/// Plays a round.
+/// Runs one round.
 ///
 /// # Errors
-/// Something is wrong with what a replica answers, or does not come.
+/// Fails if a replica replies incorrectly or a step times out.
 pub fn play(
     victim: Victim,
     members: &mut Members,
@@ -57,49 +58,45 @@ pub fn play(
     let (killed, decided_before) = choose(victim, members, signal)?;
     let number = killed + 1;
     let Pauses { of_all, .. } = load.pace.pauses();
-    screen.step("load", &format!("no pause of all writes was longer than {}", ms(of_all)));
+    screen.step("load", &format!("longest write stall {}", ms(of_all)));
     load.set_dead(killed);
     members.kill(killed)?;
-    screen.step(&format!("kill -9 of {victim}"), &format!("replica {number}; the load goes on"));
+    screen.step(&format!("kill -9 {victim}"), &format!("replica {number}; the load continues"));
     until(DEAD, signal, is_failed)?;
     let Pauses { of_all, of_a_client } = load.pace.pauses();
-    let stopped = format!("writes stopped for {}, and no client waited longer than {}", ms(of_all), ms(of_a_client));
-    screen.step("without it", &stopped);
+    let stopped = format!("longest write stall {}, longest client wait {}", ms(of_all), ms(of_a_client));
+    screen.step("while it is down", &stopped);
 
-    let written = format!("while replica {number} was dead, at {:?}", load.elapsed());
+    let written = format!("while replica {number} was down, at {:?}", load.elapsed());
     write_probe(load, (killed + 1) % MEMBERS, written.as_bytes(), signal)?;
     let decided = members.ask()?.iter().map(|replica| replica.decided).max().unwrap_or_default();
     let started = Instant::now();
     load.set_alive(killed);
     members.start_again(killed)?;
     read_probe(load, killed, &written, signal)?;
-    let answer = format!("first correct answer {} after the process was started", ms(started.elapsed()));
-    screen.step("started again", &answer);
+    let answer = format!("first correct reply {} after process start", ms(started.elapsed()));
+    screen.step("restart", &answer);
     load.set_up(killed);
-    patiently("the replica has not caught up", PATIENCE, signal, || {
+    patiently("the replica did not catch up", PATIENCE, signal, || {
         let replicas = members.ask()?;
         let own = replicas.iter().find(|replica| replica.replica == number as u64);
         Ok(is_failed() || own.is_some_and(|own| own.is_serving() && own.executed >= decided))
     })?;
     let missed = thousands(decided.saturating_sub(decided_before));
-    screen.step(
-        "caught up",
-        &format!("{} after its start, with {missed} batches that it had missed", ms(started.elapsed())),
-    );
+    screen.step("caught up", &format!("{} after process start; it had missed {missed} batches", ms(started.elapsed())));
     if let Some(recovery) = recovery::ask(&mut Client::connect(load.address(killed), TIMEOUTS)?)? {
         screen.step("", &recovery.summary());
     }
     let Pauses { of_all, of_a_client } = load.pace.pauses();
-    let stopped =
-        format!("writes paused for {} at most, and no client waited longer than {}", ms(of_all), ms(of_a_client));
+    let stopped = format!("longest write stall {}, longest client wait {}", ms(of_all), ms(of_a_client));
     screen.step("", &stopped);
     Ok(())
 }
 
-/// The replica that is to be killed, and the last instance that it knows to be decided.
+/// Returns the index of the replica to kill, and its last decided instance.
 fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(usize, u64), DemoError> {
     let mut chosen = None;
-    patiently("the replicas have no leader", PATIENCE, signal, || {
+    patiently("no leader was elected", PATIENCE, signal, || {
         let replicas = members.ask()?;
         let leader = replicas.iter().position(|replica| replica.is_leader());
         let follower = leader.map(|leader| (leader + 1) % MEMBERS);
@@ -110,23 +107,23 @@ fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(us
     chosen.ok_or(DemoError::Panicked)
 }
 
-/// Writes the probe at a replica that is up.
+/// Writes the probe key through a running replica.
 fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -> Result<(), DemoError> {
     patiently("the probe was not acknowledged", PATIENCE, signal, || {
         let mut client = Client::connect(load.address(member), TIMEOUTS)?;
         match client.request(&[b"SET", PROBE, value])? {
             Reply::Status(status) if status == "OK" => Ok(true),
-            // The same value again: it does not matter which of them happened.
+            // Retrying is safe: every attempt writes the same value.
             Reply::Error(error) if is_not_ready(&error) || is_late(&error) => Ok(false),
             reply => Err(DemoError::Unexpected { request: "SET", reply: format!("{reply:?}") }),
         }
     })
 }
 
-/// Reads the probe at a replica that was just started; anything but what was written last is wrong.
+/// Reads the probe key from a restarted replica. Any value other than `written` is a stale read.
 fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -> Result<(), DemoError> {
     let mut client = Client::connect(load.address(member), demo::TIMEOUTS)?;
-    patiently("the replica has not answered", PATIENCE, signal, || match client.request(&[b"GET", PROBE])? {
+    patiently("the replica did not reply", PATIENCE, signal, || match client.request(&[b"GET", PROBE])? {
         Reply::Bulk(value) if value == written.as_bytes() => Ok(true),
         Reply::Error(error) if is_not_ready(&error) => Ok(false),
         Reply::Error(error) => Err(DemoError::Unexpected { request: "GET", reply: error }),
@@ -138,10 +135,10 @@ fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -
     })
 }
 
-/// Looks again and again until it is so.
+/// Polls `is_so` until it returns true.
 ///
 /// # Errors
-/// It does not get so, or looking fails.
+/// Fails with the message `otherwise` after the timeout `patience`, or if `is_so` fails or a signal arrives.
 pub fn patiently(
     otherwise: &str,
     patience: Duration,
@@ -159,10 +156,10 @@ pub fn patiently(
     Err(DemoError::TooLate { what: otherwise.to_string(), seconds: patience.as_secs() })
 }
 
-/// Lets the load go on for a while.
+/// Lets the load run for `duration`.
 ///
 /// # Errors
-/// A client has failed, which its thread tells better, or a signal came.
+/// Fails if a signal arrives or a client has failed. The client's thread returns the detailed error.
 pub fn until(duration: Duration, signal: &AtomicUsize, is_failed: &dyn Fn() -> bool) -> Result<(), DemoError> {
     let began = Instant::now();
     while began.elapsed() < duration {

@@ -1,40 +1,40 @@
-//! What is seen while the load goes on: steps that stay, and below them how the replicas stand.
+//! The demo's display during the load: a permanent line per step, above a live table of the replicas.
 
 use crate::demo::report::step_line;
 use crate::live::LiveArea;
 use std::io::{self, IsTerminal, Stdout};
 use std::sync::{Mutex, PoisonError};
 
-/// The terminal, or what is there in its place.
+/// The demo's output, which may or may not be a terminal.
 pub struct Screen {
     area: Mutex<LiveArea<Stdout>>,
     in_terminal: bool,
 }
 
 impl Screen {
-    /// On stdout.
+    /// Creates a screen on stdout.
     pub fn new() -> Screen {
         let out = io::stdout();
         Screen { in_terminal: out.is_terminal(), area: Mutex::new(LiveArea::new(out)) }
     }
 
-    /// Whether there is a terminal, in which something can be painted again and again.
+    /// Returns whether the output is a terminal, and so can be repainted.
     pub fn in_terminal(&self) -> bool {
         self.in_terminal
     }
 
-    /// Writes a line that stays.
+    /// Prints a permanent line.
     pub fn say(&self, line: &str) {
-        // Whoever closed stdout still gets the exit code.
+        // Ignore a closed stdout: the exit code still reports the result.
         let _ = self.area.lock().unwrap_or_else(PoisonError::into_inner).say(line);
     }
 
-    /// A step, and what came of it.
+    /// Prints a step and its result.
     pub fn step(&self, name: &str, what: &str) {
         self.say(&step_line(name, what));
     }
 
-    /// Shows this in place of what was shown last; in a terminal only.
+    /// Replaces the live area with `text`. Does nothing unless the output is a terminal.
     pub fn paint(&self, text: &str) {
         if self.in_terminal {
             let _ = self.area.lock().unwrap_or_else(PoisonError::into_inner).paint(text);

@@ -1,4 +1,4 @@
-//! The live view: how each replica stands by its own word, and how many writes its clients get acknowledged.
+//! The live view: each replica's self-reported status and write throughput.
 
 use super::load::Load;
 use super::members::{MEMBERS, own_row};
@@ -11,13 +11,13 @@ use crate::table::{Column, table};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-/// Time between two looks, in a terminal and where every look is lines that stay.
+/// Refresh intervals: for a terminal, and for other output, where every refresh appends lines.
 const INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL_OF_LINES: Duration = Duration::from_secs(2);
-/// How soon the end of the load is noticed.
+/// How often to check whether the load has ended.
 const STEP: Duration = Duration::from_millis(25);
 
-/// A replica that is not of use yet must not hold up the view of the others.
+/// Short timeouts, so that a replica that is still starting does not delay the view of the others.
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_millis(100), silence: Duration::from_millis(200) };
 
 const COLUMNS: [Column; 7] = [
@@ -30,7 +30,7 @@ const COLUMNS: [Column; 7] = [
     Column::Left("state"),
 ];
 
-/// Shows how it goes until the load ends.
+/// Refreshes the view until the load ends.
 pub fn watch(load: &Load, screen: &Screen) {
     let interval = if screen.in_terminal() { INTERVAL } else { INTERVAL_OF_LINES };
     let mut clients: [Option<Client>; MEMBERS] = Default::default();
@@ -71,7 +71,7 @@ pub fn watch(load: &Load, screen: &Screen) {
     screen.paint("");
 }
 
-/// What a replica says of itself, if it is there.
+/// Returns a replica's own status, or `None` if it does not answer.
 fn look(load: &Load, member: usize, client: &mut Option<Client>) -> Option<ReplicaRow> {
     if client.is_none() && load.is_alive(member) {
         *client = Client::connect(load.address(member), TIMEOUTS).ok();
@@ -83,7 +83,7 @@ fn look(load: &Load, member: usize, client: &mut Option<Client>) -> Option<Repli
     row.ok()
 }
 
-/// What a replica says of its start, if that goes on.
+/// Returns a replica's recovery progress, if it is recovering.
 fn recover(client: &mut Option<Client>) -> Option<Recovery> {
     let recovery = recovery::ask(client.as_mut()?);
     if recovery.is_err() {
@@ -92,19 +92,19 @@ fn recover(client: &mut Option<Client>) -> Option<Recovery> {
     recovery.ok()?.filter(Recovery::goes_on)
 }
 
-/// How a replica is seen.
+/// One replica's row in the view.
 struct View {
     member: usize,
     writes_per_second: u64,
     is_alive: bool,
-    /// None while it does not answer.
+    /// `None` while the replica does not answer.
     row: Option<ReplicaRow>,
-    /// How it comes back, while it does.
+    /// Progress of the recovery, while the replica is recovering.
     recovery: Option<Recovery>,
 }
 
 impl View {
-    /// How it comes back, if it does.
+    /// Formats the recovery progress, if the replica is recovering.
     fn comes_back(&self, separator: &str) -> Option<String> {
         let recovery = self.recovery.as_ref()?;
         Some(format!("  replica {} is {}", self.member + 1, recovery.progress().join(separator)))
@@ -128,7 +128,7 @@ impl View {
     }
 }
 
-/// All of them in one line, for where there is no terminal.
+/// Formats all replicas on one line, for output that is not a terminal.
 fn line(views: &[View]) -> String {
     let mut line = String::from("   ");
     for view in views {
@@ -150,7 +150,7 @@ mod tests {
     use crate::replicas::tests::replica;
 
     #[test]
-    fn a_replica_that_is_dead_is_seen_as_that() {
+    fn killed_replica_is_shown_as_dead() {
         let alive = View {
             member: 0,
             writes_per_second: 12_345,

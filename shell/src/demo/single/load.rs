@@ -1,22 +1,22 @@
-//! Clients that write as fast as they are answered, until the server is gone.
+//! Closed-loop writers that run until the server is killed.
 
 use crate::client::{Client, Reply};
 use crate::demo::ledger::Ledger;
 use crate::demo::{DemoError, TIMEOUTS};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What the clients share.
+/// State shared by all clients.
 #[derive(Debug)]
 pub struct Load {
     address: String,
     acknowledged: AtomicU64,
-    /// The server is about to be killed: failures are expected.
+    /// Set just before the server is killed, after which connection errors are expected.
     end_is_near: AtomicBool,
-    /// The clients are to end.
+    /// Tells the clients to stop.
     ended: AtomicBool,
 }
 
-/// Ends the clients when it is dropped.
+/// A guard that stops the clients when dropped.
 pub struct EndOnDrop<'a>(&'a Load);
 
 impl Drop for EndOnDrop<'_> {
@@ -26,7 +26,7 @@ impl Drop for EndOnDrop<'_> {
 }
 
 impl Load {
-    /// On the server there.
+    /// Creates a load for the server at `address`.
     pub fn new(address: String) -> Load {
         Load {
             address,
@@ -36,28 +36,28 @@ impl Load {
         }
     }
 
-    /// Writes that were acknowledged to all clients so far.
+    /// Returns the total number of acknowledged writes.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// From now on a failure means that the server was killed.
+    /// Announces that the server is about to be killed, so that clients treat connection errors as the end of the run.
     pub fn expect_the_end(&self) {
         self.end_is_near.store(true, Ordering::SeqCst);
     }
 
-    /// Ends the clients when the answer is dropped.
+    /// Returns a guard that stops the clients when dropped.
     pub fn end_on_drop(&self) -> EndOnDrop<'_> {
         EndOnDrop(self)
     }
 
-    /// One client: writes its keys over and over, and notes what is sent and what is acknowledged.
+    /// Runs one client: writes its keys in a loop and records each send and acknowledgement in `ledger`.
     ///
     /// # Errors
-    /// The server fails, or refuses a write, before it was killed.
+    /// Fails if the server rejects a write, or the connection fails before the kill.
     pub fn write(&self, mut ledger: Ledger) -> Result<Ledger, DemoError> {
         match self.write_until_the_end(&mut ledger) {
-            // The order matters: the flag is set before the kill, so whoever sees the kill's effect sees the flag.
+            // The flag is set before the kill, so a client that sees the kill's effect also sees the flag.
             Err(DemoError::Client(_)) if self.end_is_near.load(Ordering::SeqCst) => Ok(ledger),
             Err(error) => Err(error),
             Ok(()) => Ok(ledger),

@@ -1,14 +1,14 @@
-//! Results that go on somewhere: a row a line, for people and their tools, or JSON, which programs get every byte back from. Nothing is cut.
+//! Output formats for scripts: one row per line, or JSON, which preserves every byte. Neither truncates values.
 
 use super::cell::json_string;
 use super::view::View;
 use std::io::{self, Write};
 
-/// The columns' names, then a row a line, with `|` between the columns.
+/// Writes the column names, then one row per line, with `|` between the columns.
 pub fn write_list(view: &View, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
     match view {
         View::Message(text) => writeln!(out, "{text}"),
-        // Errors go where errors go.
+        // The session prints errors on stderr.
         View::Error(_) => Ok(()),
         View::Grid(grid) => {
             writeln!(out, "{}", grid.columns.join("|"))?;
@@ -21,7 +21,7 @@ pub fn write_list(view: &View, now_ms: u64, out: &mut dyn Write) -> io::Result<(
     }
 }
 
-/// An array of objects in one line; of a message, an object.
+/// Writes one line of JSON: an array of objects for a table, or one object for a message or error.
 pub fn write_json(view: &View, out: &mut dyn Write) -> io::Result<()> {
     match view {
         View::Message(text) => writeln!(out, "{{\"result\":{}}}", json_string(text)),
@@ -42,7 +42,7 @@ pub fn write_json(view: &View, out: &mut dyn Write) -> io::Result<()> {
     }
 }
 
-/// Programs get the time at which a key expires, not how long that is from now.
+/// Returns a column's JSON field name. JSON gives the absolute expiry time instead of the time remaining.
 fn json_name(column: &str) -> String {
     match column {
         "expires in" => "expires_at_ms".to_string(),
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_a_row_a_line() {
+    fn list_has_one_row_per_line() {
         let mut out = Vec::new();
         write_list(&grid(), 0, &mut out).unwrap();
         let expected = "key|value|revision|expires in\na|say \"hi\"|7|never\nb|X'ff'|7|1m 1s\n";

@@ -1,14 +1,14 @@
-//! Replies to commands of Redis' protocol, printed as redis-cli does: for people in a terminal, as they came elsewhere.
+//! Prints replies to Redis commands as redis-cli does: formatted in a terminal, raw otherwise.
 
 use super::cell::{Cell, harmless, json_string};
 use crate::client::Reply;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-/// Writes the reply to a command; `arguments` decide whether its text is meant to be read as it stands.
+/// Writes the reply to a command. `arguments` determine whether a string reply is printed without quoting.
 ///
 /// # Errors
-/// The output fails.
+/// Fails if the write fails.
 pub fn reply_of_command(
     arguments: &[impl AsRef<[u8]>],
     reply: &Reply,
@@ -26,7 +26,7 @@ pub fn reply_of_command(
     }
 }
 
-/// A reply as JSON, in one line.
+/// Formats a reply as one line of JSON.
 pub fn reply_json(reply: &Reply) -> String {
     let list = |values: &[Reply]| format!("[{}]", values.iter().map(reply_json).collect::<Vec<_>>().join(","));
     match reply {
@@ -38,7 +38,7 @@ pub fn reply_json(reply: &Reply) -> String {
         Reply::Double(number) if number.is_finite() => number.to_string(),
         Reply::Double(number) => json_string(&number.to_string()),
         Reply::Array(values) | Reply::Set(values) | Reply::Push(values) => list(values),
-        // Names may be of any kind.
+        // Map keys can have any type, but JSON requires strings.
         Reply::Map(pairs) => {
             let name = |name: &Reply| match name {
                 Reply::Bulk(_) | Reply::Verbatim(_) | Reply::Status(_) => {
@@ -55,7 +55,7 @@ pub fn reply_json(reply: &Reply) -> String {
     }
 }
 
-/// Whether the answer to this command is text of several lines.
+/// Returns whether the command replies with multi-line text.
 fn is_page(arguments: &[impl AsRef<[u8]>]) -> bool {
     let word = |at: usize| arguments.get(at).map(|word| word.as_ref().to_ascii_uppercase()).unwrap_or_default();
     word(0) == b"INFO" || (word(0) == b"CLIENT" && matches!(word(1).as_slice(), b"LIST" | b"INFO"))
@@ -65,7 +65,7 @@ fn page(text: &[u8]) -> String {
     harmless(&String::from_utf8_lossy(text).replace("\r\n", "\n")).trim_end().to_string()
 }
 
-/// A reply for people: a value a line, what is nested numbered and indented.
+/// Formats a reply for a terminal: one value per line, with nested values numbered and indented.
 pub fn tree(reply: &Reply) -> String {
     let mut text = String::new();
     write_tree(reply, 0, &mut text);
@@ -95,7 +95,7 @@ fn write_tree(reply: &Reply, indent: usize, text: &mut String) {
                 let mut shown = String::new();
                 write_tree(key, label, &mut shown);
                 let _ = write!(text, "{} => ", shown.trim_end());
-                // What is nested in a value starts on a line of its own.
+                // A nested aggregate starts on its own line.
                 match value {
                     Reply::Array(inner) | Reply::Set(inner) | Reply::Push(inner) if !inner.is_empty() => {
                         let _ = write!(text, "\n{:label$}", "");
@@ -123,7 +123,7 @@ fn write_numbered(values: &[Reply], sign: char, indent: usize, text: &mut String
     }
 }
 
-/// Writes `12) `; the first stands behind what is on the line already. Returns the indentation of what follows.
+/// Writes a label such as `12) `; the first continues the current line. Returns the indentation for its value.
 fn label(number: usize, of: usize, sign: char, indent: usize, text: &mut String) -> usize {
     let digits = of.to_string().len();
     let before = if number == 0 { 0 } else { indent };
@@ -131,7 +131,7 @@ fn label(number: usize, of: usize, sign: char, indent: usize, text: &mut String)
     indent + digits + 2
 }
 
-/// In double quotes, with Redis' escapes; so what is shown can be typed.
+/// Quotes `bytes` with Redis escapes, so that the output can be typed back in.
 fn quoted(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() + 2);
     text.push('"');
@@ -153,7 +153,7 @@ fn quoted(bytes: &[u8]) -> String {
     text
 }
 
-/// A value a line, as it came.
+/// Writes one value per line, without quoting.
 fn write_raw(reply: &Reply, out: &mut dyn Write) -> io::Result<()> {
     let mut raw_values = |values: &[Reply]| {
         values.iter().enumerate().try_for_each(|(number, value)| {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn single_values_look_as_in_redis_cli() {
+    fn scalars_match_redis_cli() {
         let cases = [
             (Reply::Status("OK".to_string()), "OK\n", "OK\n"),
             (Reply::Integer(3), "(integer) 3\n", "3\n"),
@@ -227,14 +227,14 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_shown_as_they_stand_but_harmless() {
+    fn multiline_text_is_unquoted_but_sanitized() {
         let info = bulk("# Server\r\nversion:1\x1b\r\n");
         assert_eq!(shown(&["info"], &info, true), "# Server\nversion:1\u{fffd}\n");
         assert_eq!(shown(&["CLIENT", "list"], &bulk("id=1\n"), true), "id=1\n");
     }
 
     #[test]
-    fn replies_are_json_too() {
+    fn replies_render_as_json() {
         let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec());
         let map = Reply::Map(vec![(bulk(b"a"), Reply::Null), (Reply::Integer(1), Reply::Double(0.5))]);
         let reply = Reply::Array(vec![bulk(b"x\n"), bulk(b"\xff"), map, Reply::Status("OK".into())]);

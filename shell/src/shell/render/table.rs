@@ -1,4 +1,4 @@
-//! Results for people: a table with lines around its columns, which fits the terminal if there is one.
+//! Renders results as bordered tables, fitted to the terminal's width if there is one.
 
 use super::view::{Grid, View};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
@@ -6,16 +6,16 @@ use comfy_table::{Cell as TableCell, CellAlignment, ContentArrangement, Table};
 use std::io::{self, Write};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// What a column takes besides its text: a line and two blanks. One more line ends the row.
+/// Width overhead per column: one border and two spaces. One more border ends the row.
 const COLUMN_FRAME: usize = 3;
-/// A column is not made narrower than this; a terminal too narrow for that wraps its lines.
+/// Columns are never shrunk below this width; a narrower terminal wraps the lines.
 const MIN_WIDTH: usize = 6;
 
-/// Writes one result; long cells are cut with `…` where there is a width.
+/// Writes one result. If `width` is given, long cells are truncated with `…`.
 pub fn write(view: &View, width: Option<usize>, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
     match view {
         View::Message(text) => writeln!(out, "{text}"),
-        // Errors go where errors go.
+        // The session prints errors on stderr.
         View::Error(_) => Ok(()),
         View::Grid(grid) => {
             writeln!(out, "{}", table(grid, width, now_ms))?;
@@ -29,7 +29,7 @@ pub fn write(view: &View, width: Option<usize>, now_ms: u64, out: &mut dyn Write
 }
 
 fn table(grid: &Grid, width: Option<usize>, now_ms: u64) -> Table {
-    // One more than could ever be shown tells that there is more.
+    // One character more than can be shown is enough to detect truncation.
     let most = width.map(|width| width + 1);
     let mut rows: Vec<Vec<String>> =
         grid.rows.iter().map(|row| row.iter().map(|cell| cell.to_text(most, now_ms)).collect()).collect();
@@ -53,7 +53,7 @@ fn table(grid: &Grid, width: Option<usize>, now_ms: u64) -> Table {
     table
 }
 
-/// How wide each column would be.
+/// Returns the width of each column without truncation.
 fn natural_widths(grid: &Grid, rows: &[Vec<String>]) -> Vec<usize> {
     let mut widths: Vec<usize> = grid.columns.iter().map(|column| column.width()).collect();
     for row in rows {
@@ -64,7 +64,7 @@ fn natural_widths(grid: &Grid, rows: &[Vec<String>]) -> Vec<usize> {
     widths
 }
 
-/// Columns that together fit: narrow ones keep their width, wide ones share what is left.
+/// Fits the column widths into `total`: narrow columns keep their width, and wide ones share the rest.
 fn fit(natural: &[usize], total: usize) -> Vec<usize> {
     let mut room = total.saturating_sub(COLUMN_FRAME * natural.len() + 1);
     let mut columns: Vec<usize> = (0..natural.len()).collect();
@@ -80,7 +80,7 @@ fn fit(natural: &[usize], total: usize) -> Vec<usize> {
     widths
 }
 
-/// Cuts a text to so many columns of the terminal, with `…` at its end.
+/// Truncates `text` to `width` terminal columns, ending it with `…`.
 fn cut(text: &mut String, width: usize) {
     if text.as_str().width() <= width {
         return;
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_its_rows_and_their_number() {
+    fn table_shows_rows_and_count() {
         let expected = "\
 ┌────────┬───────┬──────────┬────────────┐
 │ key    ┆ value ┆ revision ┆ expires in │
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_cut_to_a_terminal_and_nowhere_else() {
+    fn long_values_are_truncated_only_in_terminal() {
         let value = vec![b'x'; 10_000];
         for line in shown(&value, Some(60)).lines() {
             assert!(line.width() <= 60, "{line}");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rows_are_a_table_too() {
+    fn empty_result_is_table() {
         let mut out = Vec::new();
         let grid = Grid { columns: vec!["key".to_string()], rows: vec![], counted: true };
         write(&View::Grid(grid), Some(80), 0, &mut out).unwrap();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_columns_share_what_narrow_ones_leave() {
+    fn wide_columns_share_remaining_width() {
         assert_eq!(fit(&[5, 100, 5], 60), [5, 40, 5]);
         assert_eq!(fit(&[100, 100], 47), [20, 20]);
         assert_eq!(fit(&[100, 100], 3), [6, 6]);

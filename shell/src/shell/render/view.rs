@@ -1,31 +1,31 @@
-//! What a reply to a statement means, by the statement that it answers.
+//! Interprets a reply according to the statement that it answers.
 //!
-//! A reply whose form is not the expected one (a newer server) is shown as it came, never dropped.
+//! A reply of an unexpected shape, as from a newer server, is shown as it is and never dropped.
 
 use super::cell::{Cell, harmless};
 use super::redis;
 use crate::client::Reply;
 use skink_server::statement::{Statement, StatementKind};
 
-/// What is shown of one statement.
+/// The displayable result of one statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum View {
-    /// Rows and columns.
+    /// A table.
     Grid(Grid),
-    /// That something was done.
+    /// A status or other text.
     Message(String),
-    /// That something failed.
+    /// An error.
     Error(String),
 }
 
-/// Rows and columns.
+/// A table of results.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Grid {
-    /// The columns' names.
+    /// The column names.
     pub columns: Vec<String>,
     /// The rows, each as long as `columns`.
     pub rows: Vec<Vec<Cell>>,
-    /// Whether people want to know how many rows there are.
+    /// Whether to print the number of rows.
     pub counted: bool,
 }
 
@@ -35,7 +35,7 @@ impl Grid {
     }
 }
 
-/// What to show of a reply to these statements; they are empty where the shell does not understand the text.
+/// Converts the reply to `statements` into views. `statements` is empty if the shell could not parse the text.
 pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
     match (statements, reply) {
         ([Statement::Command { kind: StatementKind::Transaction(kinds), .. }], Reply::Array(replies))
@@ -88,7 +88,7 @@ fn records(rows: &[Reply]) -> Grid {
     Grid { columns, rows: rows.iter().filter_map(record).collect(), counted: true }
 }
 
-/// A record's cells, if this is key, value, revision and expiry.
+/// Returns the cells of a `[key, value, revision, expiry]` reply, or `None` for any other shape.
 fn record(reply: &Reply) -> Option<Vec<Cell>> {
     let Reply::Array(fields) = reply else { return None };
     let [key @ Reply::Bulk(_), value @ Reply::Bulk(_), revision @ Reply::Integer(_), expiry] = fields.as_slice() else {
@@ -102,7 +102,7 @@ fn record(reply: &Reply) -> Option<Vec<Cell>> {
     Some(vec![cell(key), cell(value), cell(revision), expiry])
 }
 
-/// Rows of texts, the columns' names first.
+/// Builds a table from a `SHOW` reply, whose first row holds the column names.
 fn shown_grid(rows: &[Reply]) -> Option<Grid> {
     let (names, rows) = rows.split_first()?;
     let Reply::Array(names) = names else { return None };
@@ -112,25 +112,25 @@ fn shown_grid(rows: &[Reply]) -> Option<Grid> {
         _ => None,
     };
     let mut rows = rows.iter().map(row).collect::<Option<Vec<Vec<Cell>>>>()?;
-    // Digests are hexadecimal, also where they happen to have no letter.
+    // Right-align numeric columns. Digests are hexadecimal, even when they contain no letter.
     for column in (0..columns.len()).filter(|column| columns[*column] != "digest") {
         let numbers = rows.iter().map(|row| number(&row[column])).collect::<Option<Vec<Cell>>>();
         for (row, number) in rows.iter_mut().zip(numbers.into_iter().flatten()) {
             row[column] = number;
         }
     }
-    // How many settings there are is of no interest, how many segments is.
+    // The row count is useful for lists such as segments, but not for name-value tables.
     let counted = columns != ["name", "value"];
     Some(Grid { rows, counted, columns })
 }
 
-/// A text that is a number, as one.
+/// Converts a cell that holds a decimal number to an integer cell.
 fn number(cell: &Cell) -> Option<Cell> {
     let Cell::Bytes(bytes) = cell else { return None };
     std::str::from_utf8(bytes).ok()?.parse().ok().map(Cell::Integer)
 }
 
-/// The texts, if all of these are.
+/// Returns the replies as text, if all are bulk strings.
 fn texts(replies: &[Reply]) -> Option<Vec<String>> {
     let text = |reply: &Reply| match reply {
         Reply::Bulk(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
@@ -139,13 +139,13 @@ fn texts(replies: &[Reply]) -> Option<Vec<String>> {
     replies.iter().map(text).collect()
 }
 
-/// Name and value a row.
+/// Builds a table with one name and value per row.
 fn pairs_grid(pairs: &[(Reply, Reply)]) -> Grid {
     let rows = pairs.iter().map(|(name, value)| vec![cell(name), cell(value)]).collect();
     Grid { columns: vec!["name".to_string(), "value".to_string()], rows, counted: false }
 }
 
-/// A map a row; its columns are all names, in the order in which they come.
+/// Builds a table with one row per map. The columns are all map keys, in order of first appearance.
 fn maps_grid(maps: &[Reply]) -> Grid {
     let mut columns: Vec<String> = Vec::new();
     for map in maps {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_a_text_whatever_its_digits() {
+    fn all_digit_digest_stays_text() {
         let row = |cells: [&str; 2]| Reply::Array(cells.map(bulk).to_vec());
         let reply = Reply::Array(vec![row(["keys", "digest"]), row(["0", "0000000000000000"])]);
         let [View::Grid(grid)] = &views_of("SHOW SEGMENTS", &reply)[..] else { panic!("no grid") };
@@ -218,21 +218,21 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_named_by_their_statement() {
+    fn integer_column_is_named_by_statement() {
         for (text, name) in [("COUNT", "count"), ("DELETE 'a'", "deleted"), ("INCREMENT 'a'", "value")] {
             assert_eq!(views_of(text, &Reply::Integer(3)), [Grid::one(name, Cell::Integer(3))]);
         }
     }
 
     #[test]
-    fn transactions_have_a_view_for_each_statement() {
+    fn transaction_has_one_view_per_statement() {
         let reply = Reply::Array(vec![Reply::Status("OK".to_string()), Reply::Integer(1)]);
         let expected = [View::Message("OK".to_string()), Grid::one("deleted", Cell::Integer(1))];
         assert_eq!(views_of("BEGIN; CREATE 'a' = 'b'; DELETE 'c'; COMMIT", &reply), expected);
     }
 
     #[test]
-    fn replies_of_another_form_are_shown_all_the_same() {
+    fn unexpected_replies_are_still_shown() {
         let odd = Reply::Array(vec![Reply::Integer(1), bulk("x")]);
         for text in ["READ 'a'", "FROBNICATE", "BEGIN; READ 'a'; COMMIT"] {
             assert_eq!(views_of(text, &odd), [View::Message("1) (integer) 1\n2) \"x\"".to_string())], "{text}");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_show_shows_has_its_columns_names_in_front() {
+    fn show_reply_starts_with_column_names() {
         let row = |cells: [&str; 2]| Reply::Array(cells.map(bulk).to_vec());
         let reply = Reply::Array(vec![row(["replica", "state"]), row(["1", "serving"])]);
         let [View::Grid(grid)] = &views_of("SHOW REPLICAS", &reply)[..] else { panic!("no grid") };
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_has_a_line_for_each_of_its_numbers() {
+    fn backup_reply_has_one_row_per_field() {
         let reply = Reply::Array(vec![bulk("keys"), Reply::Integer(7), bulk("bytes"), Reply::Integer(9)]);
         let [View::Grid(grid)] = &views_of("BACKUP TO '/x'", &reply)[..] else { panic!("no grid") };
         assert_eq!(grid.rows[1], [Cell::Bytes(b"bytes".to_vec()), Cell::Integer(9)]);

@@ -1,4 +1,4 @@
-//! Agreement: what is decided at an instance is the same for all.
+//! Agreement: all replicas decide the same value for each instance.
 
 use crate::disk_log::Slot;
 use skink_engine::position::Instance;

@@ -1,4 +1,4 @@
-//! E1: the outcome is that of executing all commands one by one, in the order of their revisions. The model does so.
+//! E1: the outcome equals that of executing all commands sequentially in revision order, as the model does.
 
 use crate::reference::Reference;
 use skink_engine::command::Reply;
@@ -6,7 +6,7 @@ use skink_engine::testing::model::agree;
 
 pub fn check_replies(reference: &Reference, batch: u64, replies: &[Reply]) -> Result<(), String> {
     let Some(executed) = reference.executed(batch) else {
-        return Err(format!("E1: batch {batch} is answered and was not executed"));
+        return Err(format!("E1: batch {batch} was answered but not executed"));
     };
     let expected = &executed.replies;
     let is_right =
@@ -14,5 +14,5 @@ pub fn check_replies(reference: &Reference, batch: u64, replies: &[Reply]) -> Re
     if is_right {
         return Ok(());
     }
-    Err(format!("E1: batch {batch} at {} is answered with {replies:?}, not {expected:?}", executed.instance))
+    Err(format!("E1: batch {batch} at {} returned {replies:?}, expected {expected:?}", executed.instance))
 }

@@ -1,4 +1,4 @@
-//! E2: execution is deterministic. A replica that executes again what it had executed comes to the same state.
+//! E2: execution is deterministic. A replica that re-executes an instance reaches the same state.
 
 use skink_engine::position::Instance;
 
@@ -6,5 +6,5 @@ pub fn check_again(at: usize, instance: Instance, before: &[u64], now: &[u64]) -
     if before == now {
         return Ok(());
     }
-    Err(format!("E2: {at} executes {instance} again, and its segments are {now:x?} in place of {before:x?}"))
+    Err(format!("E2: {at} re-executed {instance} and got segment digests {now:x?} instead of {before:x?}"))
 }

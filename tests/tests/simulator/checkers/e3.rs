@@ -1,10 +1,10 @@
-//! E3: what a state already reflects is not executed again and not answered again; execution never goes back, and a batch is
-//! answered once, by the process that executed it.
+//! E3: a command that the state already reflects is not executed or answered again. Execution never moves backwards,
+//! and a batch is answered once, by the process that executed it.
 
 use crate::batches::Batch;
 use skink_engine::position::Instance;
 
-/// A batch's proxy hears of it.
+/// Checks that a proxy receives a batch's outcome only once.
 pub fn check_told(number: u64, batch: &Batch) -> Result<(), String> {
     if batch.is_told {
         return Err(format!("E3: batch {number} is answered twice"));
@@ -12,25 +12,25 @@ pub fn check_told(number: u64, batch: &Batch) -> Result<(), String> {
     Ok(())
 }
 
-/// It is answered with replies, at a replica whose state came as a whole up to an instance, and that has
-/// executed something up to another.
+/// Checks that the replica answering `instance` executed it: the instance must be after its snapshot index `came_with`
+/// and at most `last`.
 pub fn check_executed(instance: Instance, came_with: Instance, last: Instance) -> Result<(), String> {
     if came_with < instance && instance <= last {
         return Ok(());
     }
-    Err(format!("E3: {instance} is answered by who executed what is after {came_with} up to {last}"))
+    Err(format!("E3: {instance} was answered by a replica that executed only ({came_with}, {last}]"))
 }
 
-/// A replica goes on.
+/// Checks that a replica's executed instance does not decrease.
 pub fn check_forward(at: usize, before: Instance, now: Instance) -> Result<(), String> {
     if before <= now {
         return Ok(());
     }
-    Err(format!("E3: {at} had executed {before}, and is at {now}"))
+    Err(format!("E3: {at} moved back from executed instance {before} to {now}"))
 }
 
 #[test]
-fn execution_that_goes_back_and_an_answer_of_who_did_not_execute_are_noticed() {
+fn detects_regression_and_answer_without_execution() {
     let [one, two, three, four] = [1, 2, 3, 4].map(|number| Instance::new(number).unwrap());
     assert!(check_forward(0, two, two).is_ok() && check_forward(0, two, one).is_err());
     assert_eq!([one, two, three, four].map(|it| check_executed(it, one, three).is_ok()), [false, true, true, false]);

@@ -1,8 +1,8 @@
-//! Linearizability: what the clients of an object heard is what they would have heard if all calls had taken effect one by
-//! one, each between its beginning and its end.
+//! Linearizability: the replies for each object must match some sequential order in which every call takes effect
+//! between its invocation and its response.
 //!
-//! The search is that of Wing and Gong, with Lowe's memory of what was tried. A call that nobody heard the end of may take
-//! effect at any time after its beginning, or never. What it finds is held to what another program finds.
+//! The search is the Wing and Gong algorithm with Lowe's memoization. A call without a response may take effect at any
+//! time after its invocation, or never. The checker is tested against an independent implementation.
 
 #[cfg(test)]
 mod reference;
@@ -10,11 +10,11 @@ mod reference;
 use crate::history::{Call, Ending, State};
 use std::collections::HashSet;
 
-/// What the search came to.
+/// The result of the search.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    /// No order explains the answers; so many calls were explained at most.
+    /// No order explains the replies; `explained` is the length of the longest valid prefix.
     Wrong {
         explained: usize,
     },
@@ -22,13 +22,13 @@ pub enum Verdict {
     Undecided,
 }
 
-/// Orders that are tried at most.
+/// Maximum number of search steps.
 const MAX_STEPS: u64 = 3_000_000;
 const END: usize = usize::MAX;
 
-/// The beginnings and ends of calls that have no place yet, in the order in which they happened, as a linked list.
+/// The invocations and responses of calls not yet linearized, as a linked list in time order.
 struct Moments {
-    /// Of call `n`, its beginning is at `2n`, its end at `2n + 1`.
+    /// Call `n` has its invocation at index `2n` and its response at `2n + 1`.
     next: Vec<usize>,
     previous: Vec<usize>,
     head: usize,
@@ -41,7 +41,7 @@ impl Moments {
             order.push((call.invoked, 2 * number));
             match call.ending {
                 Ending::Answered(_) => order.push((call.returned, 2 * number + 1)),
-                // It has its place before the end of all.
+                // The call must be linearized before the end of the history.
                 Ending::Happened => order.push((u64::MAX, 2 * number + 1)),
                 Ending::Unknown => {}
             }
@@ -67,7 +67,7 @@ impl Moments {
         }
     }
 
-    /// The reverse of removing it last.
+    /// Undoes the most recent removal.
     fn put_back(&mut self, moment: usize) {
         let (before, after) = (self.previous[moment], self.next[moment]);
         if before == END {
@@ -85,7 +85,7 @@ fn has_end(call: &Call) -> bool {
     call.ending != Ending::Unknown
 }
 
-/// Looks for an order of the calls of one object.
+/// Searches for a linearization of the calls on one object.
 pub fn check(calls: &[Call], initial: State) -> Verdict {
     let mut moments = Moments::new(calls);
     let mut state = initial;
@@ -95,12 +95,12 @@ pub fn check(calls: &[Call], initial: State) -> Verdict {
     let (mut moment, mut steps, mut explained) = (moments.head, 0, 0);
     loop {
         if moment == END {
-            // What is left has no end, and need not have happened.
+            // The remaining calls have no response and need not have taken effect.
             return Verdict::Linearizable;
         }
         let (number, is_end) = (moment / 2, moment % 2 == 1);
         if is_end {
-            // It ended, and has no place: something before it has the wrong one.
+            // A call returned before it was linearized, so backtrack.
             let Some((last, before)) = stack.pop() else { return Verdict::Wrong { explained } };
             state = before;
             placed[last / 64] &= !(1 << (last % 64));
@@ -143,7 +143,7 @@ fn is_answered(call: &Call) -> bool {
     matches!(call.ending, Ending::Answered(_))
 }
 
-/// What was known of the calls at a moment.
+/// Returns the history as it was known at `moment`.
 fn known_by(calls: &[Call], moment: u64) -> Vec<Call> {
     let begun = calls.iter().filter(|call| call.invoked <= moment);
     begun
@@ -154,7 +154,7 @@ fn known_by(calls: &[Call], moment: u64) -> Vec<Call> {
         .collect()
 }
 
-/// The first answer, in the order in which clients heard them, that nothing explains.
+/// Returns the earliest response that makes the history non-linearizable.
 pub fn first_unexplained(calls: &[Call], initial: &State) -> Option<Call> {
     let mut ends: Vec<u64> = calls.iter().filter(|call| is_answered(call)).map(|call| call.returned).collect();
     ends.sort_unstable();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other() {
+    fn sequential_history_is_linearizable() {
         let calls = [
             call(set("a"), 1, 2, Outcome::Done),
             call(Action::Get, 3, 4, got(Some("a"))),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_wrong() {
+    fn stale_read_is_rejected() {
         let calls = [
             call(set("a"), 1, 2, Outcome::Done),
             call(set("b"), 3, 4, Outcome::Done),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_may_come_in_either_order() {
+    fn overlapping_calls_may_take_either_order() {
         let read = |value| {
             [
                 call(set("a"), 1, 10, Outcome::Done),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_do_not_go_back() {
+    fn reads_are_monotonic() {
         let calls = [
             call(set("a"), 1, 100, Outcome::Done),
             call(Action::Get, 2, 3, got(Some("a"))),
@@ -245,13 +245,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_update_is_wrong() {
+    fn lost_update_is_rejected() {
         let calls = [call(Action::Add(1), 1, 5, Outcome::Integer(1)), call(Action::Add(1), 2, 6, Outcome::Integer(1))];
         assert!(!is_linearizable(&calls));
     }
 
     #[test]
-    fn a_write_without_an_answer_may_happen_late_or_never_but_not_twice() {
+    fn unanswered_write_happens_at_most_once() {
         let unknown = lost(Action::Add(1), 1, Ending::Unknown);
         let read = |value, at| call(Action::Get, at, at + 1, got(value));
         assert!(is_linearizable(&[unknown.clone(), read(None, 3), read(None, 5)]));
@@ -263,15 +263,15 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_has_happened_must_be_seen_in_the_end() {
+    fn executed_write_may_take_effect_late() {
         let happened = lost(Action::Add(1), 1, Ending::Happened);
         let add = |sum, at| call(Action::Add(10), at, at + 1, Outcome::Integer(sum));
         assert!(is_linearizable(&[happened.clone(), add(10, 3), add(21, 5)]));
-        assert!(is_linearizable(&[happened, add(10, 3), add(20, 5)]), "after all that was read");
+        assert!(is_linearizable(&[happened, add(10, 3), add(20, 5)]), "it may follow all other calls");
     }
 
     #[test]
-    fn transfers_are_seen_whole() {
+    fn transfers_are_atomic() {
         let accounts = State::Accounts(vec![0, 0]);
         let transfer = call(Action::Transfer { from: 0, to: 1, amount: 5 }, 1, 9, Outcome::Integers(vec![-5, 5]));
         let read = |values: [i64; 2]| call(Action::GetAll, 2, 3, Outcome::Integers(values.to_vec()));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn many_writes_without_answers_are_no_hindrance() {
+    fn handles_many_unanswered_writes() {
         let mut calls: Vec<Call> =
             (0..30).map(|number| lost(set(&format!("lost {number}")), number, Ending::Unknown)).collect();
         for number in 0..50 {

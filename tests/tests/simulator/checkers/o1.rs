@@ -1,5 +1,5 @@
-//! O1: a durable log has no accepted header without its payload, unless the header was decided by then, or is in the
-//! checkpoint from which a start reads the log, or was replaced before that was cut.
+//! O1: a durable WAL holds no accepted header without its payload, unless the header was already decided, is covered by
+//! the checkpoint that recovery starts from, or was replaced before that checkpoint's cut.
 
 use skink_engine::log::{Frame, FrameKind};
 use skink_engine::position::Instance;
@@ -24,12 +24,12 @@ pub fn check_frame(
     Ok(())
 }
 
-/// What a frame says to be a payload is one.
+/// Checks that every payload position in the frame points to a payload frame.
 pub fn check_payloads(frame: &OrderingFrame, frames: &[Frame]) -> Result<(), String> {
     let first = frames.first().map(|frame| frame.position);
     for (id, position) in &frame.payloads {
         let is_here = frames.iter().any(|it| it.position == *position && it.kind == FrameKind::Payload);
-        // What is before may have been read earlier.
+        // Earlier positions may have been covered by a previous scan.
         if Some(*position) >= first && !is_here {
             return Err(format!("O1: the payload of {id:?} is not at {position}"));
         }

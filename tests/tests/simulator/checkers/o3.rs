@@ -1,4 +1,4 @@
-//! O3: a batch executes at most once, in its proxy's sequence. It is known by its own first command, whatever its id is.
+//! O3: a batch executes at most once, in its proxy's sequence. Batches are identified by their tag, not by their ID.
 
 use skink_engine::position::Instance;
 use skink_replication::header::BatchId;
@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Once {
-    /// Of each proxy the last id that was executed.
+    /// The last executed (incarnation, sequence) of each proxy.
     last: BTreeMap<u32, (u64, u64)>,
     executed: BTreeMap<u64, Instance>,
 }
 
 impl Once {
-    /// Whether an id is the next of its proxy; if so, it is over then.
+    /// Returns whether `id` is the next one of its proxy, and if so records it.
     pub fn is_next(&mut self, id: &BatchId) -> bool {
         let (incarnation, sequence) = self.last.get(&id.proxy).copied().unwrap_or_default();
         let is_next = match id.incarnation {
@@ -25,7 +25,7 @@ impl Once {
         is_next
     }
 
-    /// A batch is executed.
+    /// Records a batch's execution, and fails if it was executed before.
     pub fn executed(&mut self, batch: u64, instance: Instance) -> Result<(), String> {
         match self.executed.insert(batch, instance) {
             None => Ok(()),

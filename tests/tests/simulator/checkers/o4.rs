@@ -1,4 +1,4 @@
-//! O4: a replica whose disk was lost has no vote before a barrier for its new disk is decided.
+//! O4: a replica that lost its disk does not vote until a barrier for its new disk is decided.
 
 use crate::machine::Machine;
 use crate::plan::replica;
@@ -10,5 +10,5 @@ pub fn check_sent(message: &Message, machine: &Machine, barriers: &[Barrier]) ->
     if machine.is_founder || !is_vote || barriers.contains(&barrier) {
         return Ok(());
     }
-    Err(format!("O4: {} lost its disk, and says {message:?} without a barrier", machine.index))
+    Err(format!("O4: {} lost its disk and sent {message:?} without a barrier", machine.index))
 }

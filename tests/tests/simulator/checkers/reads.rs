@@ -1,8 +1,10 @@
-//! Reads beside the order, of any kind and over any keys: each has a place in the order at which the model gives its reply.
+//! Linearizability of local reads, of any kind and over any keys: each read must have a position in the replicated log
+//! at which the model gives the same reply.
 //!
-//! That place is behind all that was answered before the read was asked for, reads too, and before every batch that was handed in after it was answered. It is taken at the
-//! order's time there: a key that anybody has found expired is so for all who ask later. As the order is known, nothing is searched: the earliest place that explains
-//! a read leaves most room to those after it.
+//! That position must follow every write and read answered before the read was invoked, and precede every batch
+//! submitted after it returned. Expiry is evaluated at the ordered time of that position, so once any client has seen a
+//! key expired, all later reads must too. Since the log order is known, no search is needed: placing each read at its
+//! earliest valid position leaves the most freedom to later ones.
 
 use crate::reference::Step;
 use skink_engine::command::{Command, Reply};
@@ -10,7 +12,7 @@ use skink_engine::evaluate::Context;
 use skink_engine::testing::model::{Model, agree};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A read that was answered; times are the history's stamps.
+/// A completed read. Times are logical timestamps of the history.
 #[derive(Debug)]
 pub struct Read {
     pub command: Command,
@@ -19,29 +21,29 @@ pub struct Read {
     pub returned: u64,
 }
 
-/// What clients have heard, and when.
+/// The requests and replies that clients observed, with timestamps.
 #[derive(Debug, Default)]
 pub struct Heard {
     pub reads: Vec<Read>,
-    /// By the numbers of batches, when they were handed in.
+    /// The submission time of each batch, by number.
     pub handed_in: BTreeMap<u64, u64>,
-    /// And when those were answered that were.
+    /// The reply time of each answered batch, by number.
     pub answered: BTreeMap<u64, u64>,
 }
 
-/// Reads on their way through the order.
+/// The state of a pass over the log that assigns positions to reads.
 struct Walk<'h> {
-    /// Those that something before them keeps from having a place here, the first to be asked for last.
+    /// Reads that must follow a call which has no position yet, sorted by descending invocation time.
     waiting: Vec<&'h Read>,
-    /// Those that could have one.
+    /// Reads that may take the current position.
     open: Vec<&'h Read>,
-    /// When all that was answered that has no place yet.
+    /// The reply times of all calls that have no position yet.
     unplaced: BTreeSet<u64>,
     model: Model,
 }
 
 impl Walk<'_> {
-    /// Gives the present place to all reads that it explains.
+    /// Assigns the current position to every eligible read that it explains.
     fn place(&mut self, context: Context) {
         let mut tried = 0;
         loop {
@@ -59,14 +61,14 @@ impl Walk<'_> {
         }
     }
 
-    /// No read that was answered before a time is still without a place.
+    /// Checks that every read answered before `before` has a position.
     fn check_placed(&self, before: u64, context: Context) -> Result<(), String> {
         let late = self.open.iter().chain(self.waiting.last()).find(|read| read.returned < before);
-        late.map_or(Ok(()), |read| Err(format!("READS: no place up to {} explains {read:?}", context.revision)))
+        late.map_or(Ok(()), |read| Err(format!("READS: no position up to {} explains {read:?}", context.revision)))
     }
 }
 
-/// `first` is what the state before all steps is read with.
+/// Checks all reads against the log. `first` is the context for reading the initial state.
 pub fn check(heard: &Heard, steps: &[Step], first: Context) -> Result<(), String> {
     let mut waiting: Vec<&Read> = heard.reads.iter().collect();
     waiting.sort_unstable_by_key(|read| std::cmp::Reverse(read.invoked));
@@ -100,7 +102,8 @@ mod tests {
 
     const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 100 };
 
-    /// Batch 1 writes a key that expires at 20, batch 2 nothing, at 30.
+    /// Checks reads against a log in which batch 1 writes a key that expires at time 20 and batch 2 is empty, at time
+    /// 30.
     fn is_right(handed_in: [u64; 2], answered: u64, reads: &[(u64, u64, bool)]) -> bool {
         let put = Command::Put(Put { expiry: Expiry::AtMs(20), ..Put::new(PutMode::Upsert, "k", "v") });
         let (revision, get) = (Instance::new(1).unwrap().revision(0), Command::Read { key: "k".into() });
@@ -123,12 +126,12 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_not_of_the_past_nor_of_the_future_and_nothing_comes_back() {
+    fn rejects_stale_future_and_resurrected_reads() {
         assert!(is_right([10, 50], 20, &[(1, 2, false), (11, 12, false), (13, 14, true), (51, 52, false)]));
-        assert!(!is_right([10, 50], 20, &[(1, 2, true)]), "before the write was handed in");
-        assert!(!is_right([10, 50], 20, &[(21, 22, false)]), "behind its answer");
-        assert!(!is_right([10, 50], 20, &[(11, 12, true), (13, 14, false)]), "behind a read that saw it");
-        assert!(is_right([10, 50], 20, &[(11, 14, true), (12, 13, false)]), "beside that read");
+        assert!(!is_right([10, 50], 20, &[(1, 2, true)]), "before the write was submitted");
+        assert!(!is_right([10, 50], 20, &[(21, 22, false)]), "after the write was answered");
+        assert!(!is_right([10, 50], 20, &[(11, 12, true), (13, 14, false)]), "after a read that saw it");
+        assert!(is_right([10, 50], 20, &[(11, 14, true), (12, 13, false)]), "concurrent with that read");
         assert!(!is_right([10, 50], 20, &[(51, 52, false), (53, 54, true)]), "it had expired");
     }
 }

@@ -1,4 +1,4 @@
-//! Who is told that nothing of a request has happened can rely on that: it never happens.
+//! A request that was reported as not executed is never executed.
 
 use crate::batches::{Batches, Fate};
 use crate::reference::Reference;

@@ -7,7 +7,7 @@ use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
 use skink_engine::position::Instance;
 
-/// What the state adds up to, key by key.
+/// Computes the state's digest by reading every key.
 fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     // At time 0 nothing has expired.
     let context = Context { revision: Instance::ZERO.revision(0), now_ms: 0, max_value_len: 1 << 20 };
@@ -17,7 +17,7 @@ fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     Ok(Ok(sum))
 }
 
-/// A replica that has executed everything up to an instance.
+/// Compares the state of a replica that has executed exactly up to `instance` with the model.
 pub fn check(
     at: usize,
     engine: &Engine,
@@ -32,5 +32,5 @@ pub fn check(
     if expected == Some(found) {
         return Ok(Ok(()));
     }
-    Ok(Err(format!("S2: {at} is at {instance}, and its state is {found:016x} in place of {expected:016x?}")))
+    Ok(Err(format!("S2: {at} at {instance} has state digest {found:016x}, expected {expected:016x?}")))
 }

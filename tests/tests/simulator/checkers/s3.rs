@@ -1,24 +1,24 @@
-//! S3: the segments of all replicas add up to the same at the same instance.
+//! S3: all replicas have the same segment digests at the same instance.
 
 use super::e2;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
-/// What the segments add up to at an instance, and who was there first.
+/// The segment digests at an instance, and the replicas that reported them.
 #[derive(Debug)]
 struct Seen {
     digests: Vec<u64>,
     by: Vec<usize>,
 }
 
-/// All that was seen.
+/// All observed states, by instance.
 #[derive(Debug, Default)]
 pub struct States {
     seen: BTreeMap<Instance, Seen>,
 }
 
 impl States {
-    /// A replica is at an instance.
+    /// Records a replica's digests at an instance and compares them with earlier observations.
     pub fn check(&mut self, at: usize, instance: Instance, digests: Vec<u64>) -> Result<(), String> {
         let Some(seen) = self.seen.get_mut(&instance) else {
             self.seen.insert(instance, Seen { digests, by: vec![at] });
@@ -30,7 +30,7 @@ impl States {
         if seen.digests != digests {
             let Seen { digests: others, by } = seen;
             return Err(format!(
-                "S3: at {instance}, the segments of {at} are {digests:x?}, those of {by:?} {others:x?}"
+                "S3: at {instance}, {at} has segment digests {digests:x?}, but {by:?} have {others:x?}"
             ));
         }
         seen.by.push(at);
@@ -39,7 +39,7 @@ impl States {
 }
 
 #[test]
-fn another_state_at_an_instance_is_noticed_at_another_replica_and_at_the_same_one() {
+fn detects_divergence_across_and_within_replicas() {
     let (mut states, instance) = (States::default(), Instance::ZERO.next());
     for at in [0, 1, 0] {
         assert_eq!(states.check(at, instance, vec![1, 2]), Ok(()));

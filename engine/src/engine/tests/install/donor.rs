@@ -1,4 +1,4 @@
-//! What a donor keeps while it is read, and what it doesn't keep for that.
+//! Which files a donor retains while its checkpoint is being read.
 
 use super::{Replica, donor, receive, receiver, root, sent};
 use crate::engine::PinnedCheckpoint;
@@ -25,14 +25,14 @@ fn folders(replica: &Replica) -> Vec<String> {
 }
 
 #[test]
-fn a_pin_keeps_the_files_of_its_checkpoint_and_nothing_else() {
+fn pin_retains_only_its_checkpoint_files() {
     let mut donor = donor();
     let pinned = donor.engine.newest_checkpoint().unwrap();
     let (expected, at) = (read_all(&pinned), pinned.manifest().instance);
     let log_start = donor.engine.log_files().start().unwrap();
     for round in 0..3 {
         donor.compact();
-        // More than a file of the log, so that the ones before can go.
+        // Write more than one WAL file, so that the earlier ones can be dropped.
         for _ in 0..3 {
             donor.opened.writer.append(FrameKind::Payload, &[&[round; 60_000]]).unwrap();
             donor.opened.writer.flush().unwrap();
@@ -42,13 +42,13 @@ fn a_pin_keeps_the_files_of_its_checkpoint_and_nothing_else() {
         let report = verify(&donor.environment, root()).unwrap();
         assert!(report.is_clean() && report.checkpoints.len() == 2, "{report:?}");
     }
-    assert!(donor.engine.log_files().start().unwrap() > log_start, "log files go nevertheless");
+    assert!(donor.engine.log_files().start().unwrap() > log_start, "the pin does not retain WAL files");
     let kept: Vec<_> = donor.engine.kept_checkpoints().iter().map(|(instance, _)| *instance).collect();
     assert!(kept.len() == 2 && !kept.contains(&at));
     while donor.engine.remove_leftover().unwrap() {}
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
 
-    // What was begun with the pinned checkpoint is ended with it, however far the donor is.
+    // A transfer completes from the pinned checkpoint, however far the donor has advanced.
     let receiver = receiver(2);
     let mut incoming = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
     super::pull(&mut incoming, &pinned).unwrap();
@@ -65,8 +65,8 @@ fn a_pin_keeps_the_files_of_its_checkpoint_and_nothing_else() {
 }
 
 #[test]
-fn a_checkpoint_that_is_replaced_while_it_is_read_stays_readable() {
-    // Nothing is ordered between these: they have one instance, and later ones the files of later generations.
+fn replaced_checkpoint_stays_readable_while_pinned() {
+    // Nothing is ordered between these checkpoints, so they share an instance. The later ones use newer generations.
     let mut donor = donor();
     let mut pins = Vec::new();
     for _ in 0..3 {
@@ -92,7 +92,7 @@ fn a_checkpoint_that_is_replaced_while_it_is_read_stays_readable() {
 }
 
 #[test]
-fn what_was_only_kept_to_be_read_is_a_leftover_after_a_start() {
+fn pinned_checkpoint_is_obsolete_after_restart() {
     let mut donor = donor();
     let pinned = donor.engine.newest_checkpoint().unwrap();
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Receiving and installing, ended by a power cut or a failing sync: the old state or the new one, never a mix.
+//! A transfer or install interrupted by a power cut or a failed sync leaves the old state or the new one, never a mix.
 
 use super::{ORDERING, Replica, donor, receive, receiver, root};
 use crate::engine::PinnedCheckpoint;
@@ -20,7 +20,7 @@ fn follow(receiver: &mut Replica, pinned: &PinnedCheckpoint) -> Result<(), Fault
     receiver.install(incoming).map(drop)
 }
 
-/// Starts again, and says which state is there. It is all there, and can be worked with.
+/// Restarts the receiver, checks that its state is complete and usable, and returns which state it is.
 fn look(receiver: &mut Replica, donor: &Replica, label: &str) -> Found {
     assert!(verify(&receiver.environment, root()).unwrap().is_clean(), "{label}");
     receiver.reopen();
@@ -39,7 +39,7 @@ fn look(receiver: &mut Replica, donor: &Replica, label: &str) -> Found {
     found
 }
 
-/// Where it ended early, it is done again; then life goes on.
+/// Repeats an interrupted install, then checks that normal operation continues.
 fn go_on(receiver: &mut Replica, donor: &Replica, found: Found, label: &str) {
     if found == Found::Old {
         receiver.follow(donor);
@@ -52,7 +52,7 @@ fn go_on(receiver: &mut Replica, donor: &Replica, found: Found, label: &str) {
 }
 
 #[test]
-fn a_power_cut_at_any_moment_leaves_the_old_state_or_the_new_one() {
+fn power_cut_leaves_old_or_new_state() {
     let mut donor = Replica::new(1);
     donor.write(0..60, "of the donor");
     donor.checkpoint();
@@ -62,7 +62,7 @@ fn a_power_cut_at_any_moment_leaves_the_old_state_or_the_new_one() {
         for changes in 0.. {
             let label = format!("seed {seed}, change {changes}");
             let mut receiver = receiver(seed);
-            // What the next checkpoint would drop is dropped by the installation, too.
+            // The install also drops the checkpoint that the next checkpoint would have dropped.
             receiver.write(0..3, "one more");
             receiver.checkpoint();
             receiver.disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
@@ -82,7 +82,7 @@ fn a_power_cut_at_any_moment_leaves_the_old_state_or_the_new_one() {
 }
 
 #[test]
-fn a_failed_sync_is_never_passed_over() {
+fn failed_sync_fails_install() {
     let donor = donor();
     let pinned = donor.engine.newest_checkpoint().unwrap();
     for syncs in 0.. {
@@ -104,14 +104,14 @@ fn a_failed_sync_is_never_passed_over() {
 }
 
 #[test]
-fn what_a_process_received_in_vain_is_put_aside_by_the_next_one() {
+fn restart_discards_unfinished_transfer() {
     let (donor, mut receiver) = (donor(), receiver(2));
     let pinned = donor.engine.newest_checkpoint().unwrap();
     for _ in 0..2 {
         let mut incoming = receiver.engine.begin_incoming(super::sent(pinned.manifest())).unwrap();
         super::pull(&mut incoming, &pinned).unwrap();
         assert!(verify(&receiver.environment, root()).unwrap().incoming > 3 * 4096);
-        // The process ends before it can give back anything.
+        // The process dies before it can clean up.
         std::mem::forget(incoming);
         receiver.reopen();
         assert!(!receiver.disk.list(&root().join("incoming.old")).unwrap().is_empty());

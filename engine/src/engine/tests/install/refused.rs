@@ -1,4 +1,4 @@
-//! What a donor may send that is no good, and a disk without room: refused, and nothing has changed.
+//! Invalid data from a donor, or a full disk, is rejected without changing the receiver.
 
 use super::{Replica, donor, pull, receive, receiver, root, sent};
 use crate::engine::{Engine, EngineOptions, Identity, PinnedCheckpoint};
@@ -11,7 +11,7 @@ use crate::position::Instance;
 use crate::segment::{SegmentCut, Totals};
 use std::path::PathBuf;
 
-/// A refusal that leaves the receiver as it was.
+/// Asserts a rejection that left the receiver's files unchanged, and returns its text.
 fn expect_refused<T>(receiver: &Replica, before: &[PathBuf], result: Result<T, Fault>, label: &str) -> String {
     let Err(Fault::Refused(text)) = result.map(drop) else { panic!("{label}") };
     assert_eq!(receiver.disk.paths(), before, "{label}: {text}");
@@ -19,7 +19,7 @@ fn expect_refused<T>(receiver: &Replica, before: &[PathBuf], result: Result<T, F
 }
 
 #[test]
-fn a_manifest_that_does_not_fit_is_refused() {
+fn incompatible_manifest_is_rejected() {
     let (donor, receiver) = (donor(), receiver(2));
     let good = sent(donor.engine.newest_checkpoint().unwrap().manifest());
     let before = receiver.disk.paths();
@@ -28,21 +28,24 @@ fn a_manifest_that_does_not_fit_is_refused() {
         change(&mut manifest);
         expect_refused(&receiver, &before, receiver.engine.begin_incoming(manifest), "begun")
     };
-    assert!(refusal(&|manifest| manifest.shape.cluster = 7).contains("of cluster 0000000000000007"));
-    assert!(refusal(&|manifest| manifest.shape.seed += 1).contains("one shape"));
-    assert!(refusal(&|manifest| manifest.shape.max_value_len += 1).contains("one shape"));
-    assert!(refusal(&|manifest| manifest.shape.segments += 1).contains("one shape"));
-    assert!(refusal(&|manifest| manifest.instance = receiver.engine.last_checkpoint()).contains("last one here"));
-    assert!(refusal(&|manifest| manifest.instance = Instance::ZERO).contains("last one here"));
-    assert!(refusal(&|manifest| manifest.segments.truncate(2)).contains("not one that Skink makes"));
+    assert!(refusal(&|manifest| manifest.shape.cluster = 7).contains("to cluster 0000000000000007"));
+    assert!(refusal(&|manifest| manifest.shape.seed += 1).contains("same shape"));
+    assert!(refusal(&|manifest| manifest.shape.max_value_len += 1).contains("same shape"));
+    assert!(refusal(&|manifest| manifest.shape.segments += 1).contains("same shape"));
+    assert!(refusal(&|manifest| manifest.instance = receiver.engine.last_checkpoint()).contains("the local one"));
+    assert!(refusal(&|manifest| manifest.instance = Instance::ZERO).contains("the local one"));
+    assert!(refusal(&|manifest| manifest.segments.truncate(2)).contains("manifest is invalid"));
     let too_much = vec![0; MAX_ORDERING_LEN + 1];
-    assert!(refusal(&|manifest| manifest.ordering.clone_from(&too_much)).contains("not one that Skink makes"));
+    assert!(refusal(&|manifest| manifest.ordering.clone_from(&too_much)).contains("manifest is invalid"));
     for length in [1, 4095, 4097, u64::MAX, u64::MAX - 7, 64 << 30] {
-        assert!(refusal(&|manifest| manifest.segments[1].length = length).contains("segment 1 can't have"), "{length}");
+        assert!(
+            refusal(&|manifest| manifest.segments[1].length = length).contains("segment 1 has invalid"),
+            "{length}"
+        );
     }
     let totals = Totals { live_records: 1, ..Totals::default() };
     assert!(
-        refusal(&|manifest| manifest.segments[0] = SegmentCut { totals, ..SegmentCut::default() }).contains("can't")
+        refusal(&|manifest| manifest.segments[0] = SegmentCut { totals, ..SegmentCut::default() }).contains("invalid")
     );
     receiver.check("all refused");
 }
@@ -59,11 +62,11 @@ fn one_checkpoint_is_received_at_a_time() {
     assert!(receiver.engine.begin_incoming(sent(pinned.manifest())).is_err(), "it is not installed yet");
     receiver.install(incoming).unwrap();
     let again = receiver.engine.begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
-    assert!(again.to_string().contains("the last one here"), "{again}");
+    assert!(again.to_string().contains("the local one"), "{again}");
 }
 
 #[test]
-fn pieces_are_taken_in_order_and_no_further_than_the_end() {
+fn chunks_must_be_ordered_and_in_bounds() {
     let (donor, receiver) = (donor(), receiver(2));
     let pinned = donor.engine.newest_checkpoint().unwrap();
     let before = receiver.disk.paths();
@@ -74,11 +77,11 @@ fn pieces_are_taken_in_order_and_no_further_than_the_end() {
         let Err(Fault::Refused(text)) = incoming.write(segment, offset, bytes) else { panic!("{what}") };
         assert!(text.contains(what), "{text}");
     };
-    refuse(id, 8, &bytes[8..16], "where 0 is next");
-    refuse(SegmentId(3), 0, &bytes, "which there is none of");
-    refuse(id, 0, &vec![0; length as usize + 1], &format!("where it ends at {length}"));
-    refuse(id, 0, &bytes[1..], "not those of its header");
-    refuse(SegmentId(0), 0, &bytes, "not those of its header");
+    refuse(id, 8, &bytes[8..16], "expected offset 0");
+    refuse(SegmentId(3), 0, &bytes, "no such segment");
+    refuse(id, 0, &vec![0; length as usize + 1], &format!("segment ends at {length}"));
+    refuse(id, 0, &bytes[1..], "header mismatch");
+    refuse(SegmentId(0), 0, &bytes, "header mismatch");
     incoming.write(id, 0, &bytes[..100]).unwrap();
     incoming.write(id, 100, &[]).unwrap();
     assert!(incoming.write(id, 0, &bytes[..100]).is_err(), "twice");
@@ -88,7 +91,7 @@ fn pieces_are_taken_in_order_and_no_further_than_the_end() {
     assert_eq!((missing.0, missing.1.start), (SegmentId(0), 0));
     let text = expect_refused(&receiver, &before, incoming.finish(), "finished early");
     assert!(text.contains("segment 0000 has 0 of"), "{text}");
-    // Pieces of segments may come in any turn.
+    // Chunks of different segments may be interleaved.
     let mut incoming = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
     let longest = pinned.files().iter().map(|(_, length)| *length).max().unwrap();
     for at in (0..longest).step_by(10_007) {
@@ -100,7 +103,7 @@ fn pieces_are_taken_in_order_and_no_further_than_the_end() {
     assert_eq!(receiver.disk.paths(), before);
 }
 
-/// Receives what a donor sends if this is done to a segment's bytes, and to the manifest.
+/// Receives the donor's files under `manifest`, applying `change` to each segment's bytes.
 fn receive_changed(
     engine: &Engine,
     from: &PinnedCheckpoint,
@@ -117,7 +120,7 @@ fn receive_changed(
 }
 
 #[test]
-fn what_is_not_the_checkpoint_is_refused_when_all_of_it_is_there() {
+fn corrupt_transfer_is_rejected() {
     let (mut donor, receiver) = (Replica::new(1), receiver(2));
     donor.write(0..90, "value");
     donor.checkpoint();
@@ -126,7 +129,7 @@ fn what_is_not_the_checkpoint_is_refused_when_all_of_it_is_there() {
     let before = receiver.disk.paths();
     let refuse = |result, label: &str| expect_refused(&receiver, &before, result, label);
     for (id, length) in pinned.files() {
-        // The first records, where each byte is something of its own, then samples, and the end.
+        // Every byte of the first records, then samples, and the last bytes.
         let offsets = (0..length).filter(|at| (4096..4300).contains(at) || at % 397 == 0 || *at + 3 > length);
         for (number, at) in offsets.enumerate() {
             let label = format!("segment {id}, byte {at} of {length}");
@@ -166,7 +169,7 @@ fn what_is_not_the_checkpoint_is_refused_when_all_of_it_is_there() {
             refuse(receive_changed(&receiver.engine, &pinned, wrong, |_, _| ()), &format!("change {change}"));
         }
     }
-    // A whole file of another segment, or of another checkpoint.
+    // A whole file from another segment or another checkpoint.
     let files = pinned.files();
     let (first, second) = (files[0], files[1]);
     let other = pinned.read(second.0, 0, second.1 as usize).unwrap();
@@ -185,7 +188,7 @@ fn what_is_not_the_checkpoint_is_refused_when_all_of_it_is_there() {
 }
 
 #[test]
-fn a_replica_of_another_cluster_is_no_donor() {
+fn donor_from_another_cluster_is_rejected() {
     let donor = donor();
     let receiver = receiver(2);
     let identity = Some(Identity { cluster: 9, seed: 6 });
@@ -201,11 +204,11 @@ fn a_replica_of_another_cluster_is_no_donor() {
 }
 
 #[test]
-fn a_full_disk_leaves_the_state_that_was_there() {
+fn full_disk_preserves_old_state() {
     let donor = donor();
     let pinned = donor.engine.newest_checkpoint().unwrap();
     let needed: u64 = pinned.files().iter().map(|(_, length)| length).sum();
-    // Refused at once where there is no room, before anything is made.
+    // Without enough space, the transfer is rejected before any file is created.
     let receiver = receiver(2);
     let (before, used) = (receiver.disk.paths(), u64::MAX - receiver.disk.free_bytes(root()).unwrap());
     for free in [0, needed, needed + (4 << 20) - 1] {
@@ -214,7 +217,7 @@ fn a_full_disk_leaves_the_state_that_was_there() {
         assert!(fault.is_transient(), "{fault}");
         assert_eq!(receiver.disk.paths(), before);
     }
-    // The disk fills up meanwhile.
+    // The disk fills up during the transfer.
     let (mut writes, mut installed) = (0, 0);
     for free in (0..).step_by(1900) {
         let label = format!("{free} bytes free");
@@ -231,7 +234,7 @@ fn a_full_disk_leaves_the_state_that_was_there() {
                 assert_eq!(receiver.disk.paths(), before, "{label}");
                 continue;
             }
-            // It goes on where it was when there is room.
+            // The transfer resumes once there is space.
             receiver.disk.set_faults(Faults::default());
             pull(&mut incoming, &pinned).unwrap();
         }
@@ -248,7 +251,7 @@ fn a_full_disk_leaves_the_state_that_was_there() {
 }
 
 #[test]
-fn an_installation_without_room_for_its_manifest_changes_nothing() {
+fn install_without_space_for_manifest_changes_nothing() {
     let donor = donor();
     let pinned = donor.engine.newest_checkpoint().unwrap();
     let len = pinned.manifest().encode().len() as u64;
@@ -271,7 +274,7 @@ fn an_installation_without_room_for_its_manifest_changes_nothing() {
 }
 
 #[test]
-fn the_older_checkpoint_makes_room_for_one_that_has_none_where_that_is_enough() {
+fn older_checkpoint_is_evicted_if_that_suffices() {
     let mut long = sent(donor().engine.newest_checkpoint().unwrap().manifest());
     long.instance = Instance::new(10_000).unwrap();
     long.segments.iter_mut().for_each(|cut| cut.length = 1 << 20);

@@ -1,4 +1,4 @@
-//! Backups that are damaged, incomplete, or none: found, and named.
+//! Corrupt, incomplete and invalid backups are detected, and the error names the file.
 
 use super::{assert_restored, backup, restore, target, with_backup};
 use crate::engine::{Engine, RestoreOptions};
@@ -9,7 +9,7 @@ use crate::manifest::Manifest;
 use crate::verify::verify;
 use std::path::{Path, PathBuf};
 
-/// The backup's files, and up to where each counts.
+/// Returns the backup's files and the significant length of each.
 fn files(disk: &SimDisk) -> Vec<(PathBuf, u64)> {
     let manifest = Manifest::read(disk, backup()).unwrap();
     let names = disk.list(backup()).unwrap().into_iter();
@@ -24,7 +24,7 @@ fn is_image(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "idx")
 }
 
-/// Removes a folder with all that is in it, whatever it is.
+/// Removes a folder recursively.
 pub(super) fn remove_all(disk: &SimDisk, folder: &Path) {
     for name in disk.list(folder).unwrap_or_default() {
         let path = folder.join(name);
@@ -33,13 +33,13 @@ pub(super) fn remove_all(disk: &SimDisk, folder: &Path) {
             false => disk.remove_file(&path).unwrap(),
         }
     }
-    // Synced, so that the disk forgets what was there before the next attempt.
+    // Sync, so that the old contents cannot reappear during the next attempt.
     let _ = disk.sync_folder(folder);
     let _ = disk.remove_folder(folder);
     disk.sync_folder(folder.parent().unwrap()).unwrap();
 }
 
-/// A restore of a backup in which this file is damaged says so; it leaves nothing behind.
+/// Asserts that a restore reports `path` as corrupt and leaves nothing behind.
 fn expect_found(environment: &Environment, path: &Path, label: &str) {
     let error = restore(environment).expect_err(label);
     let Fault::Corrupt { path: named, .. } = &error.fault else { panic!("{label}: {error}") };
@@ -47,7 +47,7 @@ fn expect_found(environment: &Environment, path: &Path, label: &str) {
     assert!(!error.is_half_restored && environment.disk.metadata(target()).is_err(), "{label}");
 }
 
-/// Whoever wants to use the directory is told what it is and what to do.
+/// Asserts that opening or verifying the directory reports the partial restore and how to fix it.
 pub(super) fn expect_half_restored(environment: &Environment, label: &str) {
     let told = [
         super::open(environment, target()).map(drop).unwrap_err().to_string(),
@@ -59,13 +59,13 @@ pub(super) fn expect_half_restored(environment: &Environment, label: &str) {
 }
 
 #[test]
-fn damage_is_found_in_every_file() {
+fn corruption_is_detected_in_every_file() {
     let (environment, disk, model) = with_backup(1);
     for (path, counts) in files(&disk) {
         let bytes = disk.read(&path, u64::MAX).unwrap();
         let len = bytes.len() as u64;
         let header_end = 20 + u64::from(u32::from_le_bytes(bytes[12..16].try_into().unwrap()));
-        // All of the first kilobyte, where each byte is something of its own, then samples, and all ends.
+        // Every byte at the start, then samples, and the bytes around the significant length.
         let offsets = (0..len).filter(|offset| *offset < 300 || offset % 201 == 0 || offset.abs_diff(counts) < 3);
         for (number, offset) in offsets.enumerate() {
             let label = format!("{} at {offset} of {counts}", path.display());
@@ -75,7 +75,7 @@ fn damage_is_found_in_every_file() {
                 let restored = restore(&environment).unwrap();
                 match restored.damaged_images.as_slice() {
                     [Fault::Corrupt { path: named, .. }] => assert_eq!(named, &path, "{label}"),
-                    // The rest of its header's page is never read.
+                    // The rest of the header page is never read.
                     [] => assert!((header_end..4096).contains(&offset), "{label}"),
                     other => panic!("{label}: {other:?}"),
                 }
@@ -95,7 +95,7 @@ fn damage_is_found_in_every_file() {
 }
 
 #[test]
-fn what_is_missing_or_short_is_found_before_anything_is_made() {
+fn missing_or_short_files_fail_up_front() {
     let (environment, disk, model) = with_backup(2);
     for (path, counts) in files(&disk) {
         let bytes = disk.read(&path, u64::MAX).unwrap();
@@ -106,7 +106,7 @@ fn what_is_missing_or_short_is_found_before_anything_is_made() {
         let label = path.display().to_string();
         disk.remove_file(&path).unwrap();
         if is_image(&path) {
-            assert!(restore(&environment).unwrap().damaged_images.is_empty(), "there need not be one");
+            assert!(restore(&environment).unwrap().damaged_images.is_empty(), "images are optional");
             assert_restored(&environment, &model, &label);
             remove_all(&disk, target());
             put_back();
@@ -128,7 +128,7 @@ fn what_is_missing_or_short_is_found_before_anything_is_made() {
 }
 
 #[test]
-fn what_is_no_backup_of_this_version_is_refused() {
+fn invalid_or_incompatible_backup_is_rejected() {
     let (environment, disk, _) = with_backup(3);
     let refusal = |folder: &str| {
         let error = Engine::restore(&environment, Path::new(folder), target(), RestoreOptions::default()).unwrap_err();
@@ -137,7 +137,7 @@ fn what_is_no_backup_of_this_version_is_refused() {
     };
     assert!(refusal("/nothing").contains("there is no folder /nothing"));
     assert!(refusal("/backups").contains("no MANIFEST"));
-    assert!(refusal("/data").contains("name a folder in /data/checkpoints"));
+    assert!(refusal("/data").contains("choose a folder in /data/checkpoints"));
     assert!(refusal("/data/log").contains("no MANIFEST"));
     let path = Manifest::path(backup());
     let manifest = Manifest::read(&disk, backup()).unwrap();
@@ -154,14 +154,14 @@ fn what_is_no_backup_of_this_version_is_refused() {
     assert!(put(&bytes).contains("it has format version 4, this program reads versions 1 to 3"));
     let mut other = manifest.clone();
     other.shape.hash_version += 1;
-    assert!(put(&other.encode()).contains("by hash version 2"));
+    assert!(put(&other.encode()).contains("and hash version 2"));
     let mut none = manifest;
     (none.shape.segments, none.segments) = (0, Vec::new());
     assert!(put(&none.encode()).contains("in 0 segments"));
 }
 
 #[test]
-fn files_of_another_backup_are_found() {
+fn file_from_another_backup_is_detected() {
     let (environment, disk, _) = with_backup(4);
     let (_, other, _) = with_backup(5);
     let path = files(&disk).into_iter().map(|(path, _)| path).find(|path| path.extension().unwrap() == "seg").unwrap();
@@ -172,10 +172,10 @@ fn files_of_another_backup_are_found() {
 }
 
 #[test]
-fn only_an_empty_folder_is_restored_into() {
+fn restore_requires_empty_directory() {
     let (environment, disk, model) = with_backup(6);
     disk.create_folder(target()).unwrap();
-    // A start would take the second for its own, and remove it.
+    // Startup would treat `incoming` as its own and remove it.
     for name in ["notes", "incoming"] {
         disk.create_folder(&target().join(name)).unwrap();
         assert!(restore(&environment).unwrap_err().to_string().contains(name));
@@ -183,6 +183,6 @@ fn only_an_empty_folder_is_restored_into() {
     }
     restore(&environment).unwrap();
     assert_restored(&environment, &model, "an empty folder");
-    assert!(restore(&environment).unwrap_err().to_string().contains("data directory already"));
+    assert!(restore(&environment).unwrap_err().to_string().contains("already a data directory"));
     assert_restored(&environment, &model, "what was there is untouched");
 }

@@ -1,4 +1,5 @@
-//! Restores that end early: by a power cut, a failing sync, a full disk. What they leave is the whole state, or says that it is not.
+//! Restores interrupted by a power cut, a failed sync or a full disk leave either the complete state or a directory
+//! marked incomplete.
 
 use super::damage::expect_half_restored;
 use super::{assert_restored, restore, target, with_backup};
@@ -7,7 +8,7 @@ use crate::env::sim::Faults;
 use crate::env::{Disk, Environment};
 use crate::testing::model::Model;
 
-/// How far a directory got, as the next process finds it.
+/// The progress of the restore, as the next process finds it.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
     Nothing,
@@ -31,12 +32,12 @@ fn look(environment: &Environment, model: &Model, label: &str) -> Found {
             expect_half_restored(environment, label);
             Found::Half
         }
-        Stage::BeingMade => panic!("{label}: a start would make an empty directory of it"),
+        Stage::BeingMade => panic!("{label}: startup would turn this into an empty data directory"),
     }
 }
 
 #[test]
-fn a_power_cut_at_any_moment_leaves_the_whole_state_or_what_says_that_it_is_not() {
+fn power_cut_leaves_complete_or_marked_restore() {
     let mut seen = Vec::new();
     for seed in 0..6 {
         for changes in 0.. {
@@ -62,7 +63,7 @@ fn a_power_cut_at_any_moment_leaves_the_whole_state_or_what_says_that_it_is_not(
 }
 
 #[test]
-fn a_failed_sync_is_never_passed_over() {
+fn failed_sync_fails_restore() {
     for syncs in 0.. {
         let label = format!("sync {syncs}");
         let (environment, disk, model) = with_backup(1);
@@ -81,7 +82,7 @@ fn a_failed_sync_is_never_passed_over() {
 }
 
 #[test]
-fn a_full_disk_fails_the_restore_and_leaves_nothing() {
+fn full_disk_fails_restore_cleanly() {
     let (mut refused, mut half) = (0, 0);
     for free in (0_u64..).step_by(900) {
         let label = format!("{free} bytes free");
@@ -97,7 +98,7 @@ fn a_full_disk_fails_the_restore_and_leaves_nothing() {
             }
             Err(error) if !error.to_string().contains("are needed") => {
                 half += 1;
-                assert!(!error.fault.is_transient(), "nobody goes on when there is room: {error}");
+                assert!(!error.fault.is_transient(), "a failed restore cannot be resumed: {error}");
                 assert_eq!(look(&environment, &model, &label), Found::Nothing, "{label}");
             }
             Err(_) => {

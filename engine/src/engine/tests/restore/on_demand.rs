@@ -1,4 +1,4 @@
-//! Restoring on demand: the state is there at once, and what is in the backup alone comes while it is used.
+//! On-demand restore: the state is available immediately, and segments are copied from the backup while in use.
 
 use super::super::model::{check, instance};
 use super::damage::remove_all;
@@ -25,14 +25,14 @@ fn assert_has(engine: &Engine, model: &Model) {
     check(model, 0, |command| engine.execute(command, context).unwrap());
 }
 
-/// What is in the folder of the only checkpoint.
+/// Returns the number of segment files in the only checkpoint's folder.
 fn linked(disk: &SimDisk) -> usize {
     let folder = crate::manifest::Manifest::folder(&target().join("checkpoints"), instance(50));
     disk.list(&folder).unwrap().iter().filter(|name| name.ends_with(".seg")).count()
 }
 
 #[test]
-fn the_state_is_there_before_it_was_copied_and_after() {
+fn state_is_readable_before_and_after_copy() {
     let (environment, disk, model) = with_backup(1);
     let restored = restore(&environment).unwrap();
     assert_eq!((restored.instance, restored.segment_files), (instance(50), 3));
@@ -50,7 +50,7 @@ fn the_state_is_there_before_it_was_copied_and_after() {
     let report = verify(&environment, target()).unwrap();
     assert!(report.is_clean() && report.lent_files == 2, "{report:?}");
     let engine = open(&environment, target()).unwrap();
-    assert_eq!(engine.lent_count(), 2, "what is here is not copied again");
+    assert_eq!(engine.lent_count(), 2, "restored segments are not copied again");
     while engine.maintain(&|_| ()).unwrap() {}
     assert_eq!((engine.lent_count(), linked(&disk)), (0, 3));
     remove_all(&disk, backup());
@@ -61,7 +61,7 @@ fn the_state_is_there_before_it_was_copied_and_after() {
 }
 
 #[test]
-fn a_checkpoint_brings_the_rest() {
+fn checkpoint_copies_remaining_segments() {
     let (environment, disk, mut model) = with_backup(2);
     restore(&environment).unwrap();
     let (engine, opened) = Engine::open(environment.clone(), target(), super::options()).unwrap();
@@ -77,7 +77,7 @@ fn a_checkpoint_brings_the_rest() {
 }
 
 #[test]
-fn a_power_cut_at_any_moment_loses_nothing_of_the_backup() {
+fn power_cut_loses_no_backup_data() {
     let mut left = Vec::new();
     for changes in 0.. {
         let label = format!("change {changes}");
@@ -108,9 +108,9 @@ fn a_power_cut_at_any_moment_loses_nothing_of_the_backup() {
     assert_eq!(left, [3, 2, 1, 0]);
 }
 
-/// Another encoding is another version: see `docs/formats.md`.
+/// Changing the encoding requires a new version: see `docs/formats.md`.
 #[test]
-fn where_the_backup_is_is_written_as_ever() {
+fn backup_location_is_written_unchanged() {
     let (environment, disk, _) = with_backup(4);
     restore(&environment).unwrap();
     let expected = b"SKINKBAK\x01\x00\x00\x00\x0f\x00\x00\x00\x0e/backups/today8\xa5\xf5J";
@@ -118,7 +118,7 @@ fn where_the_backup_is_is_written_as_ever() {
 }
 
 #[test]
-fn a_checkpoint_that_a_server_would_remove_is_refused() {
+fn live_checkpoint_is_rejected_as_source() {
     let (environment, disk, _) = with_backup(4);
     let own = crate::manifest::Manifest::folder(&super::data().join("checkpoints"), instance(50));
     let refusal = Engine::restore(&environment, &own, target(), ON_DEMAND).unwrap_err();
@@ -127,12 +127,12 @@ fn a_checkpoint_that_a_server_would_remove_is_refused() {
 }
 
 #[test]
-fn what_a_process_began_does_not_come_back_with_a_power_cut() {
+fn power_cut_does_not_resurrect_partial_files() {
     let (environment, disk, model) = with_backup(10);
     for changes in 0..60 {
         remove_all(&disk, target());
         restore(&environment).unwrap();
-        // One process begins files and is killed, the next one makes them anew, and the power goes.
+        // One process creates files and is killed; the next recreates them and loses power.
         open(&environment, target()).unwrap().install_all().unwrap();
         disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
         let attempt = || {
@@ -148,7 +148,7 @@ fn what_a_process_began_does_not_come_back_with_a_power_cut() {
 }
 
 #[test]
-fn a_server_leaves_room_for_what_is_still_to_come() {
+fn space_is_reserved_for_uncopied_segments() {
     let (environment, disk, _) = with_backup(11);
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
@@ -166,7 +166,7 @@ fn a_server_leaves_room_for_what_is_still_to_come() {
 }
 
 #[test]
-fn without_its_backup_nothing_is_opened() {
+fn open_fails_without_backup() {
     let (environment, disk, model) = with_backup(4);
     restore(&environment).unwrap();
     let elsewhere = std::path::Path::new("/elsewhere");
@@ -182,14 +182,14 @@ fn without_its_backup_nothing_is_opened() {
     changed.segments[0].totals.digest ^= 1;
     disk.open(&manifest, Open::CreateNew).unwrap().write_all_at(&changed.encode(), 0).unwrap();
     let refusal = open(&environment, target()).map(drop).unwrap_err().to_string();
-    assert!(refusal.contains("another backup is there"), "{refusal}");
+    assert!(refusal.contains("holds another backup"), "{refusal}");
     remove_all(&disk, backup());
     disk.rename(elsewhere, backup()).unwrap();
     assert_has(&open(&environment, target()).unwrap(), &model);
 }
 
 #[test]
-fn damage_of_the_backup_is_found_and_never_copied() {
+fn corrupt_backup_is_detected_and_not_copied() {
     let (environment, disk, model) = with_backup(6);
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
@@ -207,7 +207,7 @@ fn damage_of_the_backup_is_found_and_never_copied() {
 }
 
 #[test]
-fn what_was_flushed_meanwhile_stays_so() {
+fn flush_during_restore_is_preserved() {
     for copied in 0..4 {
         let (environment, disk, mut model) = with_backup(9);
         restore(&environment).unwrap();
@@ -237,7 +237,7 @@ fn what_was_flushed_meanwhile_stays_so() {
 }
 
 #[test]
-fn damaged_images_are_left_out() {
+fn corrupt_images_are_skipped() {
     let (environment, disk, model) = with_backup(7);
     let images = disk.list(backup()).unwrap().into_iter().filter(|name| name.ends_with(".idx"));
     for name in images {
@@ -255,7 +255,7 @@ proptest! {
     #![proptest_config(Config { cases: 60, ..Config::default() })]
 
     #[test]
-    fn commands_mean_the_same_on_what_is_lent(steps in history(1..=60), copied in 0_usize..4, at in 0_usize..60) {
+    fn backup_backed_segments_match_model(steps in history(1..=60), copied in 0_usize..4, at in 0_usize..60) {
         let (environment, _, mut model) = with_backup(8);
         restore(&environment).unwrap();
         let engine = open(&environment, target()).unwrap();

@@ -1,8 +1,8 @@
-//! A leader under overload and one member, in numbers alone.
+//! Tests of the flow control window with a numeric model of an overloaded leader and one member.
 
 use super::{CALM, CREDIT, Instance, LEFT_ALONE, PATIENCE, ReplicaId, Stage, Standing, TOLERANCE, Window};
 
-/// Batches in a window, and those that a leader can order in a tick.
+/// Batches per window, and batches that the leader can order per tick.
 const SIZE: u64 = 1000;
 const SPEED: u64 = 20;
 const WHO: (ReplicaId, Stage) = (ReplicaId::FIRST, Stage::Execution);
@@ -18,19 +18,19 @@ struct Overload {
     now: u64,
     ordered: u64,
     executed: u64,
-    /// It is not one to wait for.
+    /// Whether the member is exempt from flow control.
     is_exempt: bool,
-    /// The ticks in which it was found too slow.
+    /// The ticks in which the member was found too slow.
     failures: Vec<u64>,
 }
 
 impl Overload {
-    /// So many ticks in which the member can execute so many batches each; answers with those that were ordered.
+    /// Runs `ticks` ticks in which the member can execute `speed` batches each. Returns the number of batches ordered.
     fn run(&mut self, ticks: u64, speed: u64) -> u64 {
         let before = self.ordered;
         for _ in 0..ticks {
             self.now += 1;
-            // It tells of it every tenth tick.
+            // The member reports every tenth tick.
             if self.now.is_multiple_of(10) {
                 self.executed = (self.executed + 10 * speed).min(self.ordered);
             }
@@ -48,14 +48,14 @@ impl Overload {
         self.ordered - before
     }
 
-    /// In windows.
+    /// Returns the member's lag in windows, rounded up.
     fn lag(&self) -> u64 {
         (self.ordered - self.executed).div_ceil(SIZE + 1)
     }
 }
 
 #[test]
-fn a_member_that_keeps_up_costs_nothing_and_a_slower_one_sets_the_pace() {
+fn only_slower_member_limits_throughput() {
     let mut load = Overload::default();
     assert_eq!(load.run(1000, SPEED), 1000 * SPEED);
     load.run(2000, SPEED / 2);
@@ -64,7 +64,7 @@ fn a_member_that_keeps_up_costs_nothing_and_a_slower_one_sets_the_pace() {
 }
 
 #[test]
-fn a_hiccup_costs_nothing_nor_does_one_that_stands_still_or_gains_by_itself() {
+fn hiccups_stalls_and_catching_up_do_not_throttle() {
     let mut load = Overload::default();
     for (ticks, speed) in [(100, SPEED), (70, 1), (2 * CALM, 2 * SPEED), (70, 1), (2 * CALM, 2 * SPEED), (1000, 0)] {
         assert_eq!(load.run(ticks, speed), ticks * SPEED);
@@ -73,7 +73,7 @@ fn a_hiccup_costs_nothing_nor_does_one_that_stands_still_or_gains_by_itself() {
 }
 
 #[test]
-fn one_that_was_waited_for_and_stands_still_is_left_behind_and_has_to_gain_afterwards() {
+fn stalled_member_is_skipped_then_must_catch_up() {
     let mut load = Overload::default();
     load.run(1000, SPEED / 2);
     assert!(load.run(1000, 0) >= (1000 - PATIENCE) * SPEED);
@@ -84,13 +84,13 @@ fn one_that_was_waited_for_and_stands_still_is_left_behind_and_has_to_gain_after
 }
 
 #[test]
-fn one_that_is_exempt_costs_nothing() {
+fn exempt_member_does_not_throttle() {
     let mut load = Overload { is_exempt: true, ..Overload::default() };
     assert_eq!(load.run(1000, SPEED / 2), 1000 * SPEED);
 }
 
 #[test]
-fn only_ticks_in_which_it_is_behind_count_against_it() {
+fn only_lagging_ticks_count_toward_tolerance() {
     let mut window = Window::default();
     let first_hold = (1..).find(|now| {
         // One tick in ten.
@@ -102,7 +102,7 @@ fn only_ticks_in_which_it_is_behind_count_against_it() {
 }
 
 #[test]
-fn one_that_is_far_too_slow_is_tried_ever_more_seldom() {
+fn very_slow_member_is_retried_with_backoff() {
     let mut load = Overload::default();
     let ticks = 8 * LEFT_ALONE;
     assert!(load.run(ticks, 1) >= (ticks - 4 * 2 * CREDIT) * SPEED);
@@ -111,7 +111,7 @@ fn one_that_is_far_too_slow_is_tried_ever_more_seldom() {
 }
 
 #[test]
-fn a_batch_that_is_larger_than_the_window_is_not_due_before_the_next_one() {
+fn oversized_batch_is_due_only_after_next() {
     let mut window = Window::default();
     let due = [1, 2].map(|number| {
         window.push(at(number), 2 * SIZE, SIZE);

@@ -1,4 +1,4 @@
-//! What becomes of cuts: they are made durable at once, late, or never.
+//! Control over checkpoints: cuts become durable immediately, late or never.
 
 use super::Cluster;
 use crate::paxos::ReplicaId;
@@ -13,19 +13,19 @@ impl Cluster {
         info
     }
 
-    /// From now on checkpoints take for ever.
+    /// Makes checkpoints hang from now on.
     pub(in crate::node::tests) fn slow_down(&mut self) {
         self.slow = Some(Vec::new());
     }
 
-    /// Those that are under way are done, and others as ever.
+    /// Completes the pending checkpoints and stops delaying new ones.
     pub(in crate::node::tests) fn speed_up(&mut self) {
         for (own, cut) in self.slow.take().into_iter().flatten() {
             self.save(own, &cut);
         }
     }
 
-    /// Of those that are under way, each replica's first is done.
+    /// Completes each replica's oldest pending checkpoint.
     pub(in crate::node::tests) fn finish_first_checkpoints(&mut self) {
         let (slow, mut seen) = (self.slow.take().unwrap(), BTreeSet::new());
         let (first, rest): (Vec<_>, Vec<_>) = slow.into_iter().partition(|(own, _)| seen.insert(*own));
@@ -35,7 +35,7 @@ impl Cluster {
         }
     }
 
-    /// Of those that are under way, one replica's fail and the others' are done; later ones are as ever.
+    /// Fails one replica's pending checkpoints, completes the others, and stops delaying new ones.
     pub(in crate::node::tests) fn fail_checkpoints_of(&mut self, number: u8) {
         let failed: Vec<_> = self.slow.as_mut().unwrap().extract_if(.., |(own, _)| own.get() == number).collect();
         for (_, cut) in failed {

@@ -1,4 +1,4 @@
-//! What clients ask of the nodes: writes, reads, changes of members; and what happens to disks.
+//! Helpers for client requests (writes, reads, membership changes) and for disk faults.
 
 use super::{Answer, Cluster, Told, id};
 use crate::batch::{BatchOutcome, LocalBatch, LocalCommand, WriteError};
@@ -17,23 +17,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 impl Cluster {
-    /// A write at a replica.
+    /// Submits a blind write at a replica.
     pub(in crate::node::tests) fn write(&mut self, number: u8, key: &str) -> Answer<BatchOutcome> {
         self.execute(number, Command::Put(Put::new(PutMode::Upsert, key.to_owned(), key.to_owned())))
     }
 
-    /// The same, of a write that has its order with all others on its key, as its reply is the value before.
+    /// Submits a write that returns the previous value, and so conflicts with all other commands on its key.
     pub(in crate::node::tests) fn update(&mut self, number: u8, key: &str) -> Answer<BatchOutcome> {
         let put = Put { return_previous: true, ..Put::new(PutMode::Upsert, key.to_owned(), key.to_owned()) };
         self.execute(number, Command::Put(put))
     }
 
-    /// A command at a replica.
+    /// Submits a command at a replica.
     pub(in crate::node::tests) fn execute(&mut self, number: u8, command: Command) -> Answer<BatchOutcome> {
         self.submit(number, vec![LocalCommand { command, is_ordered: true }])
     }
 
-    /// A batch at a replica.
+    /// Submits a batch at a replica.
     pub(in crate::node::tests) fn submit(&mut self, number: u8, commands: Vec<LocalCommand>) -> Answer<BatchOutcome> {
         let node = self.node(number);
         let (content, payload) = node.encoder.encode(&commands, |key| node.engine.hash(key));
@@ -45,7 +45,7 @@ impl Cluster {
         answer
     }
 
-    /// A command at the leader, which is answered. Gives its batch, for [`Cluster::repeat`].
+    /// Executes a command at the leader and returns its batch, for [`Cluster::repeat`].
     pub(in crate::node::tests) fn execute_to_repeat(&mut self, leader: u8, command: Command) -> (Arc<Header>, Bytes) {
         let answer = self.execute(leader, command);
         let node = self.node(leader);
@@ -54,7 +54,7 @@ impl Cluster {
         batch
     }
 
-    /// The leader gives a batch another place in the order.
+    /// Makes the leader propose a batch a second time.
     pub(in crate::node::tests) fn repeat(&mut self, leader: u8, (header, payload): (Arc<Header>, Bytes)) {
         let node = self.node(leader);
         node.payloads.insert(header.id, payload);
@@ -62,14 +62,14 @@ impl Cluster {
         node.protocol.try_propose(header).unwrap();
     }
 
-    /// A write that must be answered.
+    /// Writes a key and waits for success.
     pub(in crate::node::tests) fn put(&mut self, number: u8, key: &str) {
         let answer = self.write(number, key);
         self.until("a write is answered", |_| answer.lock().is_some());
         assert!(answer.lock().take().unwrap().is_ok(), "{key}");
     }
 
-    /// Asks for reads. Gives what is told of them, in order: which ones, and whether they may be answered.
+    /// Submits a read batch. The result collects the callbacks in order.
     pub(in crate::node::tests) fn ask(&mut self, number: u8, touches: Vec<Touches>) -> Told {
         let told = Told::default();
         let teller = Arc::clone(&told);
@@ -79,12 +79,12 @@ impl Cluster {
         told
     }
 
-    /// Moves one machine's clock on.
+    /// Advances one machine's clock.
     pub(in crate::node::tests) fn advance_clock(&self, number: u8, ms: u64) {
         self.machines[&id(number)].clock.advance(ms);
     }
 
-    /// From now on a machine's disk has so many bytes more than it holds.
+    /// Limits a machine's disk to `bytes` of free space.
     pub(in crate::node::tests) fn leave_free(&self, number: u8, bytes: u64) {
         let disk = &self.machines[&id(number)].disk;
         disk.set_faults(Faults::default());
@@ -92,24 +92,24 @@ impl Cluster {
         disk.set_faults(Faults { capacity: used + bytes, ..Faults::default() });
     }
 
-    /// What a read of a key touches.
+    /// Returns the read set of a single-key read.
     pub(in crate::node::tests) fn touches(&mut self, key: &str) -> Touches {
         self.touches_all(&[key])
     }
 
-    /// The same, of several at once.
+    /// Returns the read set of a multi-key read.
     pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> Touches {
         let engine = &self.node(1).engine;
         Touches::keys(keys.iter().map(|key| key.to_string().into()), |key| engine.hash(key))
     }
 
-    /// The disk of a replica that is off says that it was about to jump.
+    /// Stores a fast-forward record on the disk of a stopped replica.
     pub(in crate::node::tests) fn put_jump(&mut self, number: u8, jump: &Jump) {
         let environment = &self.machines[&id(number)].environment;
         jump.store(&Catalog::open(environment, Path::new("/data/catalog")).unwrap()).unwrap();
     }
 
-    /// Damages what was written last to the segments of a replica.
+    /// Corrupts the records in a replica's segment files.
     pub(in crate::node::tests) fn damage(&mut self, number: u8) {
         let disk = self.machines[&id(number)].disk.clone();
         let engine = Arc::clone(&self.node(number).engine);
@@ -121,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// Damages all batches in the log of a replica that are behind its last checkpoint.
+    /// Corrupts all batches in a replica's WAL after its last checkpoint.
     pub(in crate::node::tests) fn damage_log(&mut self, number: u8) {
         let disk = self.machines[&id(number)].disk.clone();
         let node = self.node(number);
@@ -135,7 +135,7 @@ impl Cluster {
         }
     }
 
-    /// Keys that the state of a replica must have.
+    /// Asserts that a replica's local state has these keys.
     pub(in crate::node::tests) fn has(&mut self, number: u8, keys: &[String]) {
         let node = self.node(number);
         for key in keys {
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// Reads that must be current.
+    /// Asserts that a replica has these keys after a linearizable read barrier.
     pub(in crate::node::tests) fn is_there(&mut self, number: u8, keys: &[String]) {
         let told = self.ask(number, vec![Touches::Everything]);
         let is_answered = |told: &Told| told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
@@ -170,7 +170,7 @@ impl Cluster {
         answer
     }
 
-    /// A change of members, until it is answered.
+    /// Requests a membership change and waits for the result.
     pub(in crate::node::tests) fn change(&mut self, number: u8, change: MembershipChange) -> Result<(), String> {
         let answer = self.begin_change(number, change);
         self.until("a change is answered", |_| answer.lock().is_some());

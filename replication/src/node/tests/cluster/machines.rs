@@ -1,4 +1,4 @@
-//! Machines, and the processes that start and end on them.
+//! Helpers to start, stop and crash the cluster's machines.
 
 use super::{Cluster, ENGINE, Machine, id, options};
 use crate::node::{Membership, Node, NodeOptions};
@@ -19,7 +19,7 @@ impl Cluster {
         self.start(own.get());
     }
 
-    /// A machine with an empty disk, of a replica that is a member here.
+    /// Starts a member on an empty disk, with the configuration of replica `knows`.
     pub(in crate::node::tests) fn start_empty(&mut self, number: u8, knows: u8) {
         self.stop(number);
         self.cut_off.remove(&id(number));
@@ -33,7 +33,7 @@ impl Cluster {
 
     pub(in crate::node::tests) fn start(&mut self, number: u8) {
         let options = NodeOptions { recovery: self.recovery, ..options() };
-        // That of a restored cluster is its own.
+        // A restored cluster has its own identity, so take it from an existing disk.
         let format = |machine: &Machine| Directory::at(Path::new("/data")).read_format(&machine.environment).ok();
         let shape = self.machines.values().find_map(format).map(|format| format.shape);
         let identity = shape.map(|Shape { cluster, seed, .. }| Identity { cluster, seed }).or(ENGINE.identity);
@@ -44,7 +44,7 @@ impl Cluster {
         machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());
     }
 
-    /// What a machine that runs no process has on its disk.
+    /// Returns a copy of the files on a stopped machine's disk.
     pub(in crate::node::tests) fn copy_files(&self, number: u8) -> Vec<(PathBuf, Vec<u8>)> {
         let disk = &self.machines[&id(number)].disk;
         let read = |path: PathBuf| {
@@ -85,13 +85,13 @@ impl Cluster {
         self.fix_sessions();
     }
 
-    /// Ends a process as `kill -9` does.
+    /// Kills a process, as `kill -9` does.
     pub(in crate::node::tests) fn kill(&mut self, number: u8) {
         self.machines[&id(number)].disk.kill();
         self.stop(number);
     }
 
-    /// What was not durable is gone, at least in part.
+    /// Cuts the power, losing some or all writes that were not synced.
     pub(in crate::node::tests) fn power_cut(&mut self, number: u8) {
         self.machines[&id(number)].disk.power_cut();
         self.stop(number);

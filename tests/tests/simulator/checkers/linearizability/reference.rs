@@ -1,4 +1,4 @@
-//! The search against another program's: the same verdict on random histories, right and wrong ones.
+//! Differential test: the checker and an independent one must agree on random valid and invalid histories.
 
 use super::{Verdict, check};
 use crate::history::{Action, Call, Ending, Outcome, State};
@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use todc_utils::linearizability::history::{Action as Moment, History};
 use todc_utils::{Specification, WGLChecker};
 
-/// An object's meaning, as ours.
+/// Our sequential specification, adapted to the independent checker.
 struct Object;
 
 impl Specification for Object {
@@ -36,7 +36,7 @@ fn action(random: &mut StdRng) -> Action {
     }
 }
 
-/// Calls of some clients, each one after the other. Now and then, one is answered as if it had taken effect at another time.
+/// Generates sequential calls for a few clients. Some calls are answered from a stale state.
 fn history(random: &mut StdRng) -> Vec<(usize, Call)> {
     let clients = random.random_range(2..5);
     let mut free = vec![0; clients];
@@ -45,7 +45,7 @@ fn history(random: &mut StdRng) -> Vec<(usize, Call)> {
     let mut stale = state.clone();
     for number in 1..random.random_range(3..14) {
         let client = random.random_range(0..clients);
-        // Each takes effect at a moment of its own.
+        // Each call takes effect at a distinct time.
         let effect = 1000 * number;
         let invoked = (effect - random.random_range(1..3000_u64).min(effect)).max(free[client]) + 1;
         let returned = effect + random.random_range(1..3000_u64);
@@ -79,7 +79,7 @@ fn is_right_by_the_other(calls: &[(usize, Call)]) -> bool {
 }
 
 #[test]
-fn both_come_to_the_same_verdict() {
+fn agrees_with_independent_checker() {
     let mut random = StdRng::seed_from_u64(1);
     let (mut right, mut wrong) = (0, 0);
     for _ in 0..3000 {

@@ -23,7 +23,7 @@ impl Engine {
     /// Checks that there is space for a new write, for the writes in flight and for the next WAL file.
     ///
     /// Writes are refused before the disk is completely full, so that accepted writes can still execute and deletes
-    /// still succeed; see `docs/operations.md`.
+    /// still succeed; see `docs/guide/disaster-recovery.md`.
     ///
     /// # Errors
     /// Fails if the disk is nearly full.

@@ -13,7 +13,7 @@
 //! A file that outgrows its mapping is remapped at another address. Earlier mappings refer to the same pages and are
 //! kept until no reader can hold a slice of them.
 //!
-//! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS (`docs/operations.md`).
+//! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS (`docs/guide/disaster-recovery.md`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
 use super::limits::Reservation;

@@ -109,8 +109,9 @@ fn access_errors_are_not_reported_as_corruption() {
     server.stop();
     tools::run("chown", &["-R", &SERVICE.to_string(), data.to_str().unwrap()], "");
     let assert_no_alarm = |(is_ok, text): (bool, String), says: &str| {
-        let is_alarming =
-            ["damaged", "from a backup", "another one", "data-loss"].iter().any(|it| text.to_lowercase().contains(it));
+        let is_alarming = ["damaged", "corrupt", "from a backup", "another one", "data-loss"]
+            .iter()
+            .any(|it| text.to_lowercase().contains(it));
         assert!(!is_ok && text.contains(says) && !is_alarming, "{text}");
     };
     let as_service = |arguments: &[&str]| outcome(machine.skink_as(SERVICE).args(arguments).output().unwrap());

@@ -142,6 +142,7 @@ fn replayed_log_is_truncated_without_new_writes() {
     for stops_in_order in [true, false] {
         cluster.kill(1);
         cluster.heal();
+        cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
         cluster.until("it is up to date", |cluster| cluster.node(1).is_current_alone());
         if stops_in_order {
             let cut = cluster.node(1).last_cut().unwrap();

@@ -212,6 +212,7 @@ fn scanned_keys_count_towards_donor_rate_limit() {
     cluster.check_equal(&[1, 2]);
     cluster.run(30);
     for number in [1, 2] {
+        cluster.node(number).engine.install_all().unwrap();
         // Keys that are not in an index image are scanned all at once.
         cluster.node(number).engine.refresh_images(0).unwrap();
         let options = &mut cluster.node(number).options.handoff;

@@ -107,6 +107,8 @@ pub struct Announcement {
     pub log_file_len: Option<u64>,
     /// The incarnations that the replica knows for current and former members.
     pub incarnations: Vec<(ReplicaId, u64)>,
+    /// The peers that the replica has dialed successfully while it waits to join a cluster.
+    pub reached: Vec<ReplicaId>,
 }
 
 impl Announcement {
@@ -173,7 +175,7 @@ macro_rules! coded {
 
 // Each version since 1 appends one field, so padding an older encoding with one zero byte per missing version decodes
 // those fields as absent.
-coded!(Label: "a label", 3, Announcement: "an announcement", 5);
+coded!(Label: "a label", 3, Announcement: "an announcement", 6);
 
 /// The parameters for a new cluster, used if this replica founds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,6 +233,7 @@ impl Formation {
             restored,
             log_file_len: None,
             incarnations: Vec::new(),
+            reached: Vec::new(),
         }
     }
 
@@ -433,13 +436,13 @@ mod tests {
             assert!(Announcement::decode(&bytes[..len]).is_err(), "cut to {len}");
         }
         assert!(Label::decode(&[9]).unwrap_err().contains("version 9"));
-        assert_eq!(bytes, [5, 2, 1, 2, 11, 0, 0, 0, 0, 0]);
+        assert_eq!(bytes, [6, 2, 1, 2, 11, 0, 0, 0, 0, 0, 0]);
         assert_eq!(Announcement::decode(&[3, 2, 1, 2, 11, 0, 0, 0]).as_ref(), Ok(&announcement), "version 3");
         assert_eq!(Announcement::decode(&[1, 2, 1, 2, 11, 0]).as_ref(), Ok(&announcement), "version 1");
         assert_eq!(Announcement::decode(&[2, 2, 1, 2, 11, 0, 0]).as_ref(), Ok(&announcement), "version 2");
         let restored = Some(restored(300));
         let announcement = Announcement { log_file_len: Some(9), incarnations: vec![(replica(2), 6)], ..announcement };
-        let bytes = [5, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8, 1, 9, 1, 2, 6];
+        let bytes = [6, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8, 1, 9, 1, 2, 6, 0];
         assert_eq!(Announcement { restored, ..announcement.clone() }.encode(), bytes);
         assert_eq!(Announcement::decode(&bytes), Ok(Announcement { restored, ..announcement }));
     }

@@ -277,6 +277,12 @@ impl Node {
     pub fn disconnected(&mut self, peer: ReplicaId, session: SessionNumber) {
         if self.is_in(peer, session) || self.divergence.suspended(peer) == Some(session) {
             self.divergence.forget(peer);
+        }
+        self.close_session(peer, session);
+    }
+
+    fn close_session(&mut self, peer: ReplicaId, session: SessionNumber) {
+        if self.is_in(peer, session) {
             self.sessions.remove(&peer);
             self.piggybacks.remove(&peer);
             self.transfer_session_ended(peer);
@@ -298,8 +304,11 @@ impl Node {
     /// Treats a peer as disconnected while its connection stays open, so that the peer hears why.
     fn isolate(&mut self, peer: ReplicaId, instance: Instance) {
         let Some(session) = self.sessions.get(&peer).map(|open| open.number) else { return };
-        self.disconnected(peer, session);
         self.divergence.suspend(peer, session, instance, self.now);
+        self.close_session(peer, session);
+        // What it reported describes another history, so it must not make this replica believe that it is behind.
+        self.statuses.forget(peer);
+        self.members.forget_ahead(peer);
         self.outputs.push(Output::Diverged { peer, instance });
     }
 

@@ -9,7 +9,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use skink_engine::error::Fault;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 /// Refuses to write to another user's data directory: only root can hand new files over to that user.
@@ -52,7 +52,14 @@ pub fn prepare_target<'a>(source: &Path, target: &'a Path) -> Result<PreparedTar
     let Some(owner) = fs::metadata(source).ok().filter(|source| is_new && source.uid() != 0) else {
         return Ok(PreparedTarget(None));
     };
-    target.parent().map_or(Ok(()), fs::create_dir_all).map_err(Fault::io("creating", target))?;
+    // The owner must be able to reach the folder, whatever root's umask is.
+    let missing = target.ancestors().skip(1).take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists());
+    for folder in missing.collect::<Vec<_>>().into_iter().rev() {
+        let mode = fs::Permissions::from_mode(0o755);
+        fs::create_dir(folder)
+            .and_then(|()| fs::set_permissions(folder, mode))
+            .map_err(Fault::io("creating", folder))?;
+    }
     DirBuilder::new().mode(0o750).create(target).map_err(Fault::io("creating", target))?;
     // Where root may not change owners, the report says that the directory is root's.
     let _ = File::open(target).and_then(|folder| fchown(folder, Some(owner.uid()), Some(owner.gid())));

@@ -5,12 +5,13 @@
 //! only synchronizes the entries after a follower's decided index.
 //!
 //! So the first message of every session is a [`LogSummary`]. The receiver keeps it until its own log has reached the
-//! same length, and looks for two kinds of contradiction:
+//! same length, and looks for three kinds of contradiction:
 //!
 //! - **Different entries.** An instance that both replicas have decided has different fingerprints.
 //! - **Missing entries.** The leader of a ballot has every entry that was decided in lower ballots. If a ballot above the
 //!   peer's promise began with a shorter log than the peer has decided, those entries were lost. This check also works
 //!   after the logs have ceased to overlap.
+//! - **Different memberships.** One replica has decided entries in a configuration that, by the other's log, had ended.
 //!
 //! Two replicas that contradict each other stop exchanging messages, so they never form a quorum together. A replica
 //! that a majority contradicts stops for good and keeps its data.
@@ -21,6 +22,7 @@ use skink_engine::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// Fingerprints in a summary or a checkpoint: about 5 KiB when encoded.
@@ -65,8 +67,8 @@ impl Fingerprints {
 /// What a replica has decided. It is the first message of every session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSummary {
-    /// The configuration that `promise` belongs to.
-    pub configuration: u32,
+    /// The sender's configuration, which `promise` belongs to.
+    pub configuration: Configuration,
     /// The sender's promise. All of its decided entries were decided in this ballot or a lower one.
     pub promise: Ballot,
     /// The end of its decided log.
@@ -96,6 +98,8 @@ struct Conflict {
     session: SessionNumber,
     instance: Instance,
     since_tick: u64,
+    /// The peer's configuration, if its summary arrived.
+    configuration: Option<Configuration>,
 }
 
 /// Compares the summaries of connected peers with this replica's log.
@@ -118,6 +122,11 @@ impl DivergenceDetector {
         self.claims.values_mut().for_each(|claim| claim.checked = None);
     }
 
+    /// Keeps the fingerprints of a configuration's log, which ends at `stop_sign` and is about to be dropped.
+    pub(super) fn configuration_ends(&mut self, protocol: &Protocol, stop_sign: Instance) {
+        self.history.decided = self.fingerprints(protocol, stop_sign);
+    }
+
     /// The history to store in a checkpoint that ends at `cut`.
     pub(super) fn history_at(&self, protocol: &Protocol, cut: Instance) -> LogHistory {
         let LogHistory { configuration, ballots, .. } = &self.history;
@@ -131,7 +140,7 @@ impl DivergenceDetector {
     /// The summary to send to a peer that has just connected.
     pub(super) fn summary(&self, protocol: &Protocol) -> LogSummary {
         LogSummary {
-            configuration: protocol.configuration().id(),
+            configuration: protocol.configuration().clone(),
             promise: protocol.promise(),
             decided: self.fingerprints(protocol, protocol.deliverable()),
         }
@@ -184,8 +193,18 @@ impl DivergenceDetector {
 
     fn contradiction(&self, protocol: &Protocol, claim: &mut Claim) -> Option<Instance> {
         let LogSummary { configuration, promise, decided } = &claim.summary;
+        let own = protocol.configuration();
+        let membership_conflict = match own.id().cmp(&configuration.id()) {
+            Ordering::Less => Some(configuration.start()).filter(|end| protocol.deliverable() > *end),
+            Ordering::Greater => Some(own.start()).filter(|end| decided.last > *end),
+            Ordering::Equal => Some(own.start().min(configuration.start()))
+                .filter(|_| (own.start(), own.members()) != (configuration.start(), configuration.members())),
+        };
+        if membership_conflict.is_some() {
+            return membership_conflict;
+        }
         // Ballots of different configurations cannot be compared.
-        let is_comparable = *configuration == protocol.configuration().id();
+        let is_comparable = configuration.id() == own.id();
         let leads = protocol.leadership() == Leadership::Leads;
         let round = protocol.accepted_round();
         // Such a log holds everything that the peer can know to be decided, even if this replica does not know it yet.
@@ -207,7 +226,8 @@ impl DivergenceDetector {
 
     /// Records that a session is suspended because the logs contradict each other at `instance`.
     pub(super) fn suspend(&mut self, peer: ReplicaId, session: SessionNumber, instance: Instance, now: u64) {
-        self.conflicts.insert(peer, Conflict { session, instance, since_tick: now });
+        let configuration = self.claims.remove(&peer).map(|claim| claim.summary.configuration);
+        self.conflicts.insert(peer, Conflict { session, instance, since_tick: now, configuration });
     }
 
     /// The suspended session with this peer, if there is one.
@@ -226,11 +246,16 @@ impl DivergenceDetector {
         due.map(|(peer, conflict)| (*peer, conflict.session)).collect()
     }
 
-    /// Stops the replica for good if a majority of the members contradicts its log.
-    pub(super) fn check_majority(&self, configuration: &Configuration, engine: &Engine) -> Result<(), Fault> {
-        let conflicts = || self.conflicts.iter().filter(|(peer, _)| configuration.has_member(**peer));
-        match conflicts().map(|(_, conflict)| conflict.instance).min() {
-            Some(instance) if conflicts().count() >= configuration.majority() => Err(mark_diverged(
+    /// Stops the replica for good if a majority of the members contradicts its log. A rolled-back replica may have missed
+    /// membership changes, so a majority of a configuration that one of those peers has moved on to counts as well.
+    pub(super) fn check_majority(&self, own: &Configuration, engine: &Engine) -> Result<(), Fault> {
+        let is_outvoted = |configuration: &Configuration| {
+            self.conflicts.keys().filter(|peer| configuration.has_member(**peer)).count() >= configuration.majority()
+        };
+        let theirs = self.conflicts.values().filter_map(|conflict| conflict.configuration.as_ref());
+        let mut configurations = theirs.filter(|configuration| configuration.id() >= own.id()).chain([own]);
+        match self.conflicts.values().map(|conflict| conflict.instance).min() {
+            Some(instance) if configurations.any(is_outvoted) => Err(mark_diverged(
                 engine,
                 format!(
                     "this replica's log differs from that of a majority at instance {instance}, so it has stopped \

@@ -86,6 +86,10 @@ impl Members {
         !self.ahead.is_empty()
     }
 
+    pub(super) fn forget_ahead(&mut self, peer: ReplicaId) {
+        self.ahead.remove(&peer);
+    }
+
     pub(super) fn earlier_payload(&self, id: &BatchId) -> Option<LogPosition> {
         self.earlier_payloads.get(id).copied()
     }
@@ -268,6 +272,7 @@ impl Node {
             let Some(next) = Configuration::after(stop_sign, start) else {
                 return Err(Fault::Refused(format!("invalid membership in the stop sign at instance {at}")));
             };
+            self.divergence.configuration_ends(&self.protocol, at);
             self.digests.note_end(self.protocol.configuration().clone(), at);
             self.go_over(next, None);
         }
@@ -372,7 +377,8 @@ impl Node {
 
     /// Records that a peer is in the given configuration.
     pub(super) fn heard_of(&mut self, peer: ReplicaId, configuration: u32) {
-        if configuration > self.configuration().id() && !self.is_removed() {
+        if configuration > self.configuration().id() && !self.is_removed() && self.divergence.suspended(peer).is_none()
+        {
             if self.members.ahead.is_empty() {
                 self.members.progress = (self.executed(), self.now);
             }

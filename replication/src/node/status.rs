@@ -53,6 +53,11 @@ impl PeerStatuses {
         }
     }
 
+    /// Discards what a peer has reported.
+    pub(super) fn forget(&mut self, peer: ReplicaId) {
+        self.heard.remove(&peer);
+    }
+
     /// Logs a decode error, unless it equals the peer's previous one: the next session may repeat it.
     pub(super) fn garbled(&mut self, peer: ReplicaId, error: &PeerMessageError) {
         if self.garbled.get(&peer) != Some(error) {

@@ -272,7 +272,13 @@ impl Protocol {
     /// Returns the fingerprint of the entry at `instance`, if the log still holds it.
     pub fn fingerprint(&self, instance: Instance) -> Option<u32> {
         let position = self.configuration.len_at(instance)?.checked_sub(1)?;
-        self.log.lock().entry(position).map(|(entry, _)| entry.fingerprint())
+        let state = self.log.lock();
+        match state.stop_sign() {
+            Some(stop_sign) if position == state.entries_len() => {
+                Some(crc32fast::hash(&crate::encoding::extend(Vec::new(), stop_sign)))
+            }
+            _ => state.entry(position).map(|(entry, _)| entry.fingerprint()),
+        }
     }
 
     /// Returns the batches after `instance` in log order, whether decided or not.

@@ -294,7 +294,7 @@ impl Runner {
                 }
             }
             TransportEvent::Received { peer, session, body, .. } => self.node.received(peer, session, &body)?,
-            TransportEvent::Discovered { peer, blob } => self.discovered(peer, &blob)?,
+            TransportEvent::Discovered { peer, blob, .. } => self.discovered(peer, &blob)?,
             TransportEvent::Trouble { text, .. } => tracing::warn!("{text}"),
         }
         Ok(())

@@ -157,6 +157,7 @@ pub(super) fn join(
         restored: None,
         log_file_len: Some(log_file_len),
         incarnations: Vec::new(),
+        reached: Vec::new(),
     };
     transport.set_discovery(announcement.encode());
     let membership =
@@ -296,7 +297,8 @@ fn form(
     mut formation: Formation,
     transport: &mut Transport,
 ) -> Result<Found, Fault> {
-    transport.set_discovery(formation.announcement().encode());
+    let mut announcement = formation.announcement();
+    transport.set_discovery(announcement.encode());
     let (mut asked, mut said): (Option<Instant>, Instant) = (None, Instant::now());
     let mut troubles: BTreeMap<ReplicaId, String> = BTreeMap::new();
     let mut answered = BTreeSet::new();
@@ -315,7 +317,11 @@ fn form(
         transport.poll(ASK_STEP, &mut events).map_err(transport_fault)?;
         for event in events.drain(..) {
             match event {
-                TransportEvent::Discovered { peer, blob } => {
+                TransportEvent::Discovered { peer, blob, is_outgoing } => {
+                    if is_outgoing && !announcement.reached.contains(&peer) {
+                        announcement.reached.push(peer);
+                        transport.set_discovery(announcement.encode());
+                    }
                     answered.insert(peer);
                     let heard =
                         Announcement::decode(&blob).and_then(|announcement| formation.heard(peer, &announcement));

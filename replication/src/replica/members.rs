@@ -119,7 +119,8 @@ impl Runner {
             return reply(Err(WriteError::rejected(ChangeError::UnderWay)));
         }
         let own = roster.announcement.clone();
-        match Probe::start(self.shared.engine.environment(), cluster, own, *replica, address) {
+        let running = self.sessions.keys().copied().chain([cluster.own]).collect();
+        match Probe::start(self.shared.engine.environment(), cluster, own, running, *replica, address) {
             Ok(probe) => roster.addition = Some((probe, change, reply)),
             Err(reason) => reply(Err(WriteError::rejected(reason))),
         }

@@ -23,18 +23,20 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Probe(JoinHandle<Result<(), String>>);
 
 impl Probe {
-    /// Starts to check `newcomer` at `address`. `own` is what this replica announces.
+    /// Starts to check `newcomer` at `address`. `own` is what this replica announces, and `running` lists the
+    /// replicas that are known to be up.
     pub(super) fn start(
         environment: &Environment,
         cluster: &ClusterOptions,
         own: Announcement,
+        running: Vec<ReplicaId>,
         newcomer: ReplicaId,
         address: &str,
     ) -> Result<Probe, String> {
         let options = transport_options(environment, cluster).map_err(|fault| fault.to_string())?;
         let options = TransportOptions { listen: None, peers: [(newcomer, address.to_owned())].into(), ..options };
         let run = move || {
-            let verdict = handshake(options, &own, newcomer).and_then(|theirs| check(&own, newcomer, &theirs));
+            let verdict = probe(options, &own, &running, newcomer);
             verdict
                 .map_err(|reason| format!("replica {newcomer} was not added, and the cluster is unchanged: {reason}"))
         };
@@ -52,12 +54,17 @@ impl Probe {
     }
 }
 
-/// Fetches the newcomer's announcement.
-fn handshake(options: TransportOptions, own: &Announcement, newcomer: ReplicaId) -> Result<Announcement, String> {
+/// Fetches the newcomer's announcement until it is acceptable, or the time is up.
+fn probe(
+    options: TransportOptions,
+    own: &Announcement,
+    running: &[ReplicaId],
+    newcomer: ReplicaId,
+) -> Result<(), String> {
     let mut transport = Transport::bind(options).map_err(|error| error.to_string())?;
     transport.set_discovery(own.encode());
     let (began, mut events, mut failures) = (Instant::now(), Vec::new(), Vec::new());
-    let mut next_attempt = began;
+    let (mut next_attempt, mut unreached) = (began, Vec::new());
     while began.elapsed() < TIMEOUT {
         if Instant::now() >= next_attempt {
             next_attempt = Instant::now() + RETRY_INTERVAL;
@@ -67,12 +74,29 @@ fn handshake(options: TransportOptions, own: &Announcement, newcomer: ReplicaId)
         for event in events.drain(..) {
             match event {
                 TransportEvent::Discovered { blob, .. } => {
-                    return Announcement::decode(&blob).map_err(|what| format!("its release is incompatible: {what}"));
+                    let theirs =
+                        Announcement::decode(&blob).map_err(|what| format!("its release is incompatible: {what}"))?;
+                    check(own, newcomer, &theirs)?;
+                    // The newcomer dials the members, so its addresses for them must work, too. It may need a moment.
+                    let is_unreached = |peer: &&ReplicaId| {
+                        **peer != newcomer && theirs.members.contains(peer) && !theirs.reached.contains(peer)
+                    };
+                    unreached = running.iter().filter(is_unreached).map(ToString::to_string).collect();
+                    if unreached.is_empty() {
+                        return Ok(());
+                    }
                 }
                 TransportEvent::Trouble { text, .. } => failures.push(text),
                 _ => {}
             }
         }
+    }
+    if !unreached.is_empty() {
+        return Err(format!(
+            "it cannot connect to replica {}. Check that its --cluster setting has the members' peer addresses, not their \
+             client addresses, and see its log",
+            unreached.join(" and replica ")
+        ));
     }
     let failure = if failures.is_empty() { "no answer in time".into() } else { failures.join("; ") };
     Err(format!(

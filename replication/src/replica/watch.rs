@@ -90,7 +90,8 @@ impl Watch {
             return has_news.then(|| self.report.clone());
         }
         let (now, executed) = (Instant::now(), progress_of(node).get() + node.executed_backwards());
-        if self.target.is_none()
+        // The target falls if the peer that reported it turns out to have diverged.
+        if self.target.is_none_or(|target| node.known_decided().is_some_and(|known| known < target))
             && let Some(target) = node.known_decided()
         {
             let old = target.get().saturating_sub(self.from.get());

@@ -22,13 +22,14 @@ pub(super) struct Exchange {
     stream: Stream,
     deadline: Instant,
     is_told: bool,
+    is_outgoing: bool,
 }
 
 impl Exchange {
     pub(super) fn new(peer: ReplicaId, mut stream: Stream, host: &Host, now: Instant) -> Exchange {
         stream.set_max_body_len(MAX_BLOB_LEN);
         stream.push(&[&host.blob]);
-        Exchange { peer, stream, deadline: now + host.options.handshake_deadline, is_told: false }
+        Exchange { peer, stream, deadline: now + host.options.handshake_deadline, is_told: false, is_outgoing: false }
     }
 
     pub(super) fn peer(&self) -> ReplicaId {
@@ -50,7 +51,7 @@ impl Exchange {
             && let Some(blob) = self.stream.receive_one(&mut host.scratch)?
         {
             self.is_told = true;
-            host.events.push(TransportEvent::Discovered { peer: self.peer, blob });
+            host.events.push(TransportEvent::Discovered { peer: self.peer, blob, is_outgoing: self.is_outgoing });
         }
         let is_over = self.is_told && self.stream.backlog() == 0;
         if !is_over && now >= self.deadline { Err(DialError::Late) } else { Ok(is_over) }
@@ -88,7 +89,10 @@ impl Discovery {
                 return Ok(false);
             }
             let Discovery::Dialing(dial) = std::mem::replace(self, Discovery::Wanted) else { return Ok(true) };
-            *self = Discovery::Telling(Exchange::new(peer, dial.into_stream(), host, now));
+            *self = Discovery::Telling(Exchange {
+                is_outgoing: true,
+                ..Exchange::new(peer, dial.into_stream(), host, now)
+            });
         }
         match self {
             Discovery::Telling(exchange) => exchange.progress(host, now).map_err(|error| error.to_string()),

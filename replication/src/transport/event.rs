@@ -58,6 +58,8 @@ pub enum TransportEvent {
         peer: ReplicaId,
         /// The encoded announcement.
         blob: Bytes,
+        /// Whether this replica dialed the peer, which shows that its address for that peer is right.
+        is_outgoing: bool,
     },
     /// A warning for the operator. Each peer and text is reported once, until a session has been stable or ten minutes
     /// have passed.

@@ -79,7 +79,7 @@ fn root_commands_preserve_service_ownership() {
     machine.assert_usable(&data);
     for (target, source, flags) in [
         (machine.service_folder("empty"), newest_checkpoint(&data), &[][..]),
-        (machine.path("new"), data.clone(), &["--force-new-cluster", "--reset-clock"]),
+        (machine.path("absent/new"), data.clone(), &["--force-new-cluster", "--reset-clock"]),
     ] {
         let (is_ok, text) = restore(&source, &target, flags);
         assert!(is_ok, "{text}");

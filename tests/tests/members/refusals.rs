@@ -31,10 +31,15 @@ fn add_is_refused_unless_replica_can_join() {
         ("id", 5, &[1, 2, 3][..], &[][..], "this is replica 5, not replica 4"),
         ("other-secret", 4, &[1, 2, 3], &secret, "has another secret"),
         ("members", 4, &[1, 3], &[], "lacks replica 2"),
+        ("addresses", 4, &[1, 2, 3], &[], "cannot connect to replica 2"),
         ("restored", 4, &[1, 2, 3], &[], "holds a restored backup"),
     ];
     for (data, id, members, options, reason) in newcomers {
-        let members: String = members.iter().map(|member| format!("{member}={},", cluster.peer(*member))).collect();
+        let address_of = |member: usize| match (data, member) {
+            ("addresses", 2) => cluster.server(2).address().to_owned(),
+            _ => cluster.peer(member),
+        };
+        let members: String = members.iter().map(|member| format!("{member}={},", address_of(*member))).collect();
         let mut newcomer = Command::new(binary::skink())
             .args(["serve", "--listen", "127.0.0.1:0", "--end-with-stdin", "--data", &path(data)])
             .args(["--replica", &id.to_string(), "--cluster", &format!("{members}{id}={address}")])

@@ -6,7 +6,9 @@ use crate::golden;
 use crate::header::{BatchId, Content, Header};
 use crate::node::handoff::message::{sample_of_changes, samples as handoffs};
 use crate::node::{Fingerprints, LogSummary};
-use crate::paxos::{Ballot, Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber};
+use crate::paxos::{
+    Ballot, Configuration, Envelope, MembershipChange, Message, ReadId, ReplicaId, Request, SessionNumber,
+};
 use crate::status::{Condition, ReplicaStatus, Role};
 use crate::wire::WireVersion;
 use bytes::Bytes;
@@ -65,7 +67,8 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Handoff(sample_of_changes()));
     let decided = Fingerprints { last: at, newest_first: vec![u32::MAX, 7] };
     let promise = Ballot::new(300, ReplicaId::FIRST);
-    samples.push(PeerMessage::Summary(LogSummary { configuration: 2, promise, decided }));
+    let configuration = Configuration::new(2, vec![ReplicaId::FIRST], at).unwrap();
+    samples.push(PeerMessage::Summary(LogSummary { configuration, promise, decided }));
     samples.push(PeerMessage::Diverged(at));
     samples.push(PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect()));
     samples

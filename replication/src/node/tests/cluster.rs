@@ -71,6 +71,8 @@ pub(super) struct Cluster {
     pub(super) turns: Vec<(u8, u32)>,
     /// Whether a data directory was rolled back, so that logs may differ.
     pub(super) has_rollback: bool,
+    /// Whether two replicas connect even if only one of them counts the other as a member.
+    pub(super) connects_one_sided: bool,
     /// A filter for messages to drop.
     pub(super) loses: Option<fn(&PeerMessage) -> bool>,
 }
@@ -133,6 +135,7 @@ impl Cluster {
             slow: None,
             turns: Vec::new(),
             has_rollback: false,
+            connects_one_sided: false,
             loses: None,
         };
         for own in members.iter().copied() {
@@ -200,7 +203,7 @@ impl Cluster {
                     })
                 };
                 let are_up = is_reached(a) && is_reached(b) && self.runs(a.get()) && self.runs(b.get());
-                let should = are_up && sees(a, b) && sees(b, a);
+                let should = are_up && sees(b, a) && (sees(a, b) || self.connects_one_sided);
                 if should {
                     self.known.insert((a, b), self.ticks);
                 }

@@ -1,7 +1,9 @@
 //! Logs that contradict each other after a data directory was rolled back.
 
 use super::cluster::{Cluster, id};
+use super::members::{add, remove};
 use crate::recovery::RecoveryMode;
+use skink_engine::position::Instance;
 
 /// The roles in a rollback.
 struct Roles {
@@ -97,4 +99,72 @@ fn two_replicas_that_differ_form_no_quorum() {
     cluster.start(roles.rolled_back);
     cluster.until("the witness stops", |cluster| !cluster.runs(roles.witness));
     cluster.check_equal(&[roles.rolled_back, roles.absent]);
+}
+
+/// Removes replica 2 while it is down, and then rolls replica 1 back to before that. The two revive the old
+/// configuration and decide `stale_writes` writes in it, while replica 3 is down.
+fn revive_old_configuration(stale_writes: usize, in_new_configuration: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    cluster.has_rollback = true;
+    cluster.put(3, "shared");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.kill(1);
+    let copy = cluster.copy_files(1);
+    cluster.start(1);
+    cluster.kill(2);
+    cluster.until("two replicas serve", |cluster| cluster.serves(1) && cluster.serves(3));
+    cluster.run(50);
+    assert_eq!(cluster.change(3, remove(2)), Ok(()));
+    in_new_configuration(&mut cluster);
+    cluster.kill(3);
+    cluster.start_on(1, copy);
+    cluster.start(2);
+    cluster.until("the old configuration serves", |cluster| cluster.serves(1) && cluster.serves(2));
+    (0..stale_writes).for_each(|number| cluster.put(2, &format!("stale/{number}")));
+    cluster
+}
+
+#[test]
+fn majority_of_a_later_configuration_stops_a_rolled_back_replica() {
+    let mut cluster = revive_old_configuration(20, |cluster| {
+        assert_eq!(cluster.change(3, add(4)), Ok(()));
+        cluster.start_empty(4, 3);
+        cluster.put(3, "new");
+        cluster.check_equal(&[1, 3, 4]);
+        cluster.kill(4);
+    });
+    cluster.faults.insert(id(1), None);
+    [3, 4].into_iter().for_each(|replica| cluster.start(replica));
+    // Replica 1 does not know replica 4, which has the higher id and dials it.
+    cluster.connects_one_sided = true;
+    cluster.until("the rolled-back replica stops", |cluster| !cluster.runs(1));
+    cluster.run(150);
+    assert!(!cluster.node(2).is_ready());
+    cluster.check_equal(&[3, 4]);
+}
+
+#[test]
+fn checkpoint_of_a_later_configuration_does_not_erase_conflicting_writes() {
+    for stale_writes in [1, 5] {
+        let mut cluster = revive_old_configuration(stale_writes, |cluster| {
+            (0..30).for_each(|number| cluster.put(3, &format!("new/{number}")));
+        });
+        cluster.start(3);
+        cluster.run(400);
+        assert!(cluster.node(1).is_state_disputed() && cluster.node(3).is_state_disputed());
+        assert!(cluster.node(1).engine.revision_of(b"stale/0").is_some());
+        assert!(cluster.node(1).is_ready() && !cluster.node(3).is_ready());
+    }
+}
+
+#[test]
+fn progress_reported_by_a_diverged_peer_is_discarded() {
+    let (mut cluster, roles) = roll_back(RecoveryMode::Handoff, 0, false);
+    let (own, peer) = (roles.absent, id(roles.rolled_back));
+    let mut status = cluster.node(roles.rolled_back).own_status();
+    status.decided = Instance::new(5000).unwrap();
+    cluster.node(own).status_heard(peer, status, 0);
+    assert!(cluster.node(own).lag() > 4000);
+    cluster.node(own).isolate(peer, status.executed);
+    assert_eq!(cluster.node(own).lag(), 0);
 }

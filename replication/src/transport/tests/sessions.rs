@@ -188,7 +188,7 @@ fn discovery_informs_both_ends_before_and_after_sessions() {
     one.transport.set_peers(addresses.clone());
     two.transport.set_peers(addresses);
     let told = |member: &Member, from: u8, text: &[u8]| {
-        member.has(|event| matches!(event, TransportEvent::Discovered { peer, blob } if *peer == replica(from) && blob == text))
+        member.has(|event| matches!(event, TransportEvent::Discovered { peer, blob, .. } if *peer == replica(from) && blob == text))
     };
     one.transport.set_discovery(b"one".to_vec());
     two.transport.set_discovery(vec![2; crate::transport::MAX_BLOB_LEN]);

@@ -62,7 +62,7 @@ pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
             let members = replicas::ask(&mut client)?.iter().filter(|row| row.is_member()).count();
             say(&joined(*replica, members));
             if !no_wait {
-                wait_for(&mut client, *replica, &start_hint(*replica))?;
+                wait_for(&mut client, *replica, "waiting for it to connect")?;
             }
         }
         ReplicaCommand::Remove { replica } => {

@@ -35,8 +35,8 @@ sim-for MINUTES:
 
 # Run a benchmark, for example: just bench server --quick
 bench NAME *ARGUMENTS:
-    cargo build --release -p skink-shell -p skink-benches
-    target/release/bench-{{NAME}} {{ARGUMENTS}}
+    cargo build --profile dist -p skink-shell -p skink-benches
+    target/dist/bench-{{NAME}} {{ARGUMENTS}}
 
 # Check the licenses and sources of dependencies against deny.toml. Requires cargo-deny.
 deny:

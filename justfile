@@ -6,9 +6,13 @@ check:
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
-# Run all tests.
+# Run the first test tier, which needs only Rust.
 test:
     cargo test --workspace
+
+# Run both test tiers. The second needs root and the programs that .ci/run installs.
+test-all:
+    cargo test --workspace -- --include-ignored
 
 # Run the demo: load, kill -9, restart, check.
 demo:
@@ -21,17 +25,17 @@ fuzz TARGET *ARGUMENTS:
 
 # Run one seed in both simulators: consensus only, and whole replicas.
 sim SEED:
-    SKINK_SIM_SEED={{SEED}} cargo test -p skink-replication --test ordering every_rule_on
-    SKINK_SIM_SEED={{SEED}} cargo test -p skink-tests --test simulator whole_replicas -- --nocapture
+    SKINK_SIM_SEED={{SEED}} cargo test --workspace --test ordering every_rule_on -- --ignored --nocapture
+    SKINK_SIM_SEED={{SEED}} cargo test --workspace --test simulator whole_replicas -- --ignored --nocapture
 
 # Record the simulator's trace hashes in FILE, or compare with them if it exists. A refactoring must not change them.
 sim-hashes FILE:
-    SKINK_SIM_HASHES={{absolute_path(FILE)}} cargo test --workspace --test simulator whole_replicas -- --nocapture
+    SKINK_SIM_HASHES={{absolute_path(FILE)}} cargo test --workspace --test simulator whole_replicas -- --ignored --nocapture
 
 # Run both simulators on new seeds, for half of MINUTES each.
 sim-for MINUTES:
-    SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test -p skink-replication --test ordering every_rule_on -- --nocapture
-    SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test -p skink-tests --test simulator whole_replicas -- --nocapture
+    SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test --workspace --test ordering every_rule_on -- --ignored --nocapture
+    SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test --workspace --test simulator whole_replicas -- --ignored --nocapture
 
 # Run a benchmark, for example: just bench server --quick
 bench NAME *ARGUMENTS:

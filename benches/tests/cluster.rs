@@ -58,11 +58,13 @@ fn go_through_everything(contender: Contender) {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_with_replicas_goes_through_everything() {
     go_through_everything(Contender::RedisWait);
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_alone_has_neither_followers_nor_another_leader() {
     let (mut cluster, workload) = start(Contender::RedisAlone);
     assert_complete(&cluster, &workload);
@@ -74,6 +76,7 @@ fn redis_alone_has_neither_followers_nor_another_leader() {
 
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_goes_through_everything_and_finds_another_leader() {
     use skink_benches::cluster::failover;
 

@@ -9,7 +9,7 @@
 //! small_disk    a small file system that can fill up or stall
 //! wire          a client that sends arbitrary bytes and returns the exact bytes of each reply
 //! watchdog      kills a test that hangs, and its servers
-//! tools         external programs that may be missing
+//! tools         runs external programs
 //! redis_server  a real Redis to compare with
 //! ```
 

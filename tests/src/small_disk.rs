@@ -1,6 +1,5 @@
-//! A small private file system that a test can fill or stall. Mounting requires root; without it the test is skipped.
+//! A small private file system that a test can fill or stall. Mounting requires root.
 
-use crate::tools;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,24 +12,24 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a tmpfs of `mb` MiB, or prints why it cannot and returns `None`. The log file of a server on `data` is
-    /// linked outside the disk, so that logging never runs out of space.
+    /// Mounts a tmpfs of `mb` MiB. The log file of a server on `data` is linked outside the disk, so that logging never
+    /// runs out of space.
     ///
     /// # Panics
-    /// Panics if the mount point cannot be created.
-    pub fn mount(mb: u32) -> Option<SmallDisk> {
+    /// Panics if the file system cannot be mounted.
+    pub fn mount(mb: u32) -> SmallDisk {
         let folder = tempfile::tempdir().expect("a folder for the disk");
-        let disk = Self::mount_in(folder, &["-t", "tmpfs", "-o", &format!("size={mb}m"), "skink-test"])?;
+        let disk = Self::mount_in(folder, &["-t", "tmpfs", "-o", &format!("size={mb}m"), "skink-test"]);
         std::os::unix::fs::symlink(disk.folder.path().join("log"), disk.path("data.log"))
             .expect("a link on a new disk");
-        Some(disk)
+        disk
     }
 
     /// Mounts a 300 MiB tmpfs with only `files` inodes, so that creating files fails while existing ones can grow.
     ///
     /// # Panics
     /// As [`SmallDisk::mount`].
-    pub fn mount_of_few_files(files: u32) -> Option<SmallDisk> {
+    pub fn mount_of_few_files(files: u32) -> SmallDisk {
         let folder = tempfile::tempdir().expect("a folder for the disk");
         Self::mount_in(folder, &["-t", "tmpfs", "-o", &format!("size=300m,nr_inodes={files}"), "skink-test"])
     }
@@ -39,29 +38,23 @@ impl SmallDisk {
     ///
     /// # Panics
     /// As [`SmallDisk::mount`].
-    pub fn mount_that_stalls(mb: u32) -> Option<SmallDisk> {
+    pub fn mount_that_stalls(mb: u32) -> SmallDisk {
         let folder = tempfile::tempdir().expect("a folder for the disk");
         let image = folder.path().join("image");
         let file = File::create(&image).expect("a file in a new folder");
         file.set_len(u64::from(mb) << 20).expect("a file with a hole");
         let image = image.to_str().expect("a temporary path is text");
         let made = Command::new("mkfs.ext4").args(["-q", "-F", image]).stdin(Stdio::null()).output();
-        if !made.as_ref().is_ok_and(|output| output.status.success()) {
-            tools::forbidden(&format!("cannot create a file system: {made:?}"));
-            return None;
-        }
+        assert!(made.as_ref().is_ok_and(|output| output.status.success()), "cannot create a file system: {made:?}");
         Self::mount_in(folder, &["-o", "loop", image])
     }
 
-    fn mount_in(folder: TempDir, arguments: &[&str]) -> Option<SmallDisk> {
+    fn mount_in(folder: TempDir, arguments: &[&str]) -> SmallDisk {
         let disk = folder.path().join("disk");
         std::fs::create_dir(&disk).expect("a folder in a folder");
         match Command::new("mount").args(arguments).arg(disk).stdin(Stdio::null()).output() {
-            Ok(output) if output.status.success() => Some(SmallDisk { folder }),
-            other => {
-                tools::forbidden(&format!("cannot mount a file system: {other:?}"));
-                None
-            }
+            Ok(output) if output.status.success() => SmallDisk { folder },
+            other => panic!("cannot mount a file system: {other:?}"),
         }
     }
 

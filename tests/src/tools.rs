@@ -1,59 +1,20 @@
-//! External programs that tests use if they are installed.
+//! Runs external programs. A test that needs one is marked `#[ignore]`, and fails if the program is missing.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-/// If this variable is set, as in CI, a missing program fails the test instead of skipping it.
-const NO_SKIP: &str = "SKINK_TESTS_NO_SKIP";
-
-/// Reports that a test is skipped, and why.
+/// Returns a Python that has `package`, from the `PATH` or the system.
 ///
 /// # Panics
-/// Panics if `SKINK_TESTS_NO_SKIP` is set.
-pub fn skip(why: &str) {
-    assert!(std::env::var_os(NO_SKIP).is_none(), "{NO_SKIP} is set, and {why}");
-    forbidden(why);
-}
-
-/// Reports that a test is skipped for lack of privileges or kernel support. This is allowed even in CI.
-pub fn forbidden(why: &str) {
-    // Bypass `eprintln!`, whose output the test harness shows only for failed tests.
-    let _ = writeln!(std::io::stderr(), "skipped: {why}");
-}
-
-/// Returns whether a program can be run.
-pub fn can_run(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").stdin(Stdio::null()).output();
-    found.is_ok_and(|output| output.status.success())
-}
-
-/// Returns whether a program can be run, and reports the test as skipped if not.
-///
-/// # Panics
-/// Panics if the program is missing and skipping is disabled.
-pub fn is_there(program: &str) -> bool {
-    let is_there = can_run(program);
-    if !is_there {
-        skip(&format!("{program} is not installed"));
-    }
-    is_there
-}
-
-/// Returns a Python that has `package`, from the `PATH` or the system. Reports the test as skipped if there is none.
-///
-/// # Panics
-/// Panics if there is none and skipping is disabled.
-pub fn python_with(package: &str) -> Option<&'static str> {
+/// Panics if there is none.
+pub fn python_with(package: &str) -> &'static str {
     let import = format!("import {package}");
     let has_it = |python: &&str| {
         let found = Command::new(python).args(["-c", &import]).stdin(Stdio::null()).output();
         found.is_ok_and(|output| output.status.success())
     };
     let python = ["python3", "/usr/bin/python3"].into_iter().find(has_it);
-    if python.is_none() {
-        skip(&format!("the Python package {package} is not installed"));
-    }
-    python
+    python.unwrap_or_else(|| panic!("the Python package {package} is not installed"))
 }
 
 /// Runs a program with `input` on stdin, and returns its stdout.

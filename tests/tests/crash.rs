@@ -112,17 +112,20 @@ fn acknowledged_writes_survive_kill() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn writes_survive_kill_during_file_rotation() {
     rounds("writes_survive_kill_during_file_rotation", SMALL_FILES, Mix::Long, 3, 10);
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn writes_survive_kill_with_parallel_workers() {
     let options = ["--workers", "3", "--checkpoint-seconds", "3600"];
     rounds("writes_survive_kill_with_parallel_workers", &options, Mix::Usual, 3, 4);
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn writes_survive_kill_in_first_run() {
     for _ in 0..5 {
         rounds("writes_survive_kill_in_first_run", SMALL_FILES, Mix::Long, 2, 1);
@@ -130,6 +133,7 @@ fn writes_survive_kill_in_first_run() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn deleted_keys_stay_deleted() {
     // Use a single client and no shared counter, because a flush affects all keys.
     let test = "deleted_keys_stay_deleted";
@@ -155,6 +159,7 @@ fn deleted_keys_stay_deleted() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn writes_survive_kill_during_replay() {
     let test = "writes_survive_kill_during_replay";
     let _watchdog = Watchdog::minutes(8, test);
@@ -261,6 +266,7 @@ fn graceful_shutdown_leaves_nothing_to_replay() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn replay_keeps_last_value_of_overwritten_keys() {
     const KEYS: usize = 20;
     const ROUNDS: usize = 40;

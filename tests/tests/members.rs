@@ -13,6 +13,7 @@ use skink_tests::Watchdog;
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow: changes the membership repeatedly under load"]
 fn membership_changes_under_load_preserve_writes() {
     let _watchdog = Watchdog::minutes(8, "membership_changes_under_load_preserve_writes");
     let mut cluster = Cluster::start(3);

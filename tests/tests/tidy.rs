@@ -17,8 +17,13 @@ const UNSAFE_FILES: [&str; 2] = ["benches/src/peers/foreign.rs", "engine/src/env
 
 // These words are split so that this file does not match its own checks.
 const UNSAFE: &str = concat!("un", "safe");
-const BANNED: [&str; 4] =
-    [concat!("to", "do!("), concat!("unimple", "mented!("), concat!("db", "g!("), concat!("#[ig", "nore")];
+const BANNED: [&str; 5] = [
+    concat!("to", "do!("),
+    concat!("unimple", "mented!("),
+    concat!("db", "g!("),
+    concat!("#[ig", "nore]"),
+    concat!("#[ig", "nore = \"\""),
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -106,7 +111,7 @@ fn unsafe_code_is_confined_to_listed_files() {
 }
 
 #[test]
-fn no_placeholders_or_ignored_tests() {
+fn no_placeholders_or_unexplained_ignores() {
     let mut wrong = Vec::new();
     for (path, text) in files("rs") {
         for (number, line) in text.lines().enumerate() {
@@ -115,7 +120,7 @@ fn no_placeholders_or_ignored_tests() {
             }
         }
     }
-    expect_none("no placeholders, no debug output, no tests that don't run", wrong);
+    expect_none("no placeholders, no debug output, no ignored test without a reason", wrong);
 }
 
 #[test]

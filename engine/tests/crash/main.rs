@@ -29,7 +29,10 @@ impl Drop for Reproduce {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let (test, seed) = (self.test, self.seed);
-            eprintln!("SKINK_SEEDS={seed}..{} cargo test -p skink-engine --test crash -- {test}", seed + 1);
+            eprintln!(
+                "SKINK_SEEDS={seed}..{} cargo test -p skink-engine --test crash -- --include-ignored {test}",
+                seed + 1
+            );
         }
     }
 }
@@ -65,14 +68,29 @@ fn for_seeds(test: &'static str, usual: Range<u64>, run: impl Fn(u64) + Sync) {
     });
 }
 
+/// Number of seeds in the first test tier. The second tier continues from there.
+const FEW_SEEDS: u64 = 100;
+
 #[test]
-fn acknowledged_writes_survive_every_crash() {
-    for_seeds("acknowledged_writes_survive_every_crash", 0..3000, runs::crashes);
+fn few_crashes_lose_no_acknowledged_write() {
+    for_seeds("few_crashes_lose_no_acknowledged_write", 0..FEW_SEEDS, runs::crashes);
 }
 
 #[test]
+fn few_bit_flips_are_detected_or_harmless() {
+    for_seeds("few_bit_flips_are_detected_or_harmless", 0..FEW_SEEDS, flips::flips);
+}
+
+#[test]
+#[ignore = "slow: simulates thousands of seeds"]
+fn acknowledged_writes_survive_every_crash() {
+    for_seeds("acknowledged_writes_survive_every_crash", FEW_SEEDS..3000, runs::crashes);
+}
+
+#[test]
+#[ignore = "slow: simulates thousands of seeds"]
 fn bit_flip_is_detected_or_harmless() {
-    for_seeds("bit_flip_is_detected_or_harmless", 0..1500, flips::flips);
+    for_seeds("bit_flip_is_detected_or_harmless", FEW_SEEDS..1500, flips::flips);
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! The consensus simulator. It runs several instances of the protocol on one thread under a virtual clock, and injects
 //! the faults that the rules of `docs/ordering.md` guard against.
 //!
+//! The long runs are in the second test tier, so pass `-- --ignored` to use these variables:
+//!
+//! - `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M` summarizes all failures in that range of seeds.
 //! - `SKINK_SIM_SEED=N` runs one seed, and `SKINK_SIM_WITHOUT=Name,Name` disables rules for it.
 //! - `SKINK_SIM_SECONDS=N` runs fresh seeds for N seconds.
 //! - `SKINK_SIM_RULES=N` prints the table of `docs/ordering.md` with at most N seeds per rule, and
@@ -23,10 +26,22 @@ use skink_replication::paxos::{Rule, Rules};
 use std::time::{Duration, Instant};
 use world::World;
 
-/// The number of seeds in a default test run.
+/// The number of seeds in the full run.
 const FIXED_SEEDS: u64 = 500;
 
+/// Runs one seed with every rule enabled. A failure panics with the command that reproduces it.
+fn run_or_panic(seed: u64) {
+    let command = "cargo test --workspace --test ordering every_rule_on -- --ignored";
+    one_run(seed, Rules::default()).unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_SEED={seed} {command}"));
+}
+
 #[test]
+fn few_seeds_uphold_invariants() {
+    (1..=10).for_each(run_or_panic);
+}
+
+#[test]
+#[ignore = "slow: simulates hundreds of seeds"]
 fn every_rule_on_upholds_invariants() {
     if let Some(seed) = number("SKINK_SIM_SEED") {
         let without = std::env::var("SKINK_SIM_WITHOUT").unwrap_or_default();
@@ -34,16 +49,15 @@ fn every_rule_on_upholds_invariants() {
         let off: Vec<Rule> = Rule::ALL.iter().filter(is_off).copied().collect();
         return one_run(seed, Rules::without(&off)).unwrap_or_else(|what| panic!("{what}"));
     }
+    if let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) {
+        return survey(first, count);
+    }
     let seconds = number("SKINK_SIM_SECONDS").map(Duration::from_secs);
     let first = if seconds.is_some() { campaign::fresh_seed() } else { 1 };
     let started = Instant::now();
     let mut runs = 0;
     while seconds.map_or(runs < FIXED_SEEDS, |seconds| started.elapsed() < seconds) {
-        let seed = first + runs;
-        one_run(seed, Rules::default()).unwrap_or_else(|what| {
-            let command = "cargo test -p skink-replication --test ordering every_rule_on";
-            panic!("{what}\nreproduce: SKINK_SIM_SEED={seed} {command}");
-        });
+        run_or_panic(first + runs);
         runs += 1;
     }
     println!("{runs} runs from seed {first} in {:.1} s", started.elapsed().as_secs_f64());
@@ -93,6 +107,7 @@ const COVERED: [Rule; 7] = [
 const ELSEWHERE: [Rule; 2] = [Rule::VoidPromise, Rule::ContinueInstances];
 
 #[test]
+#[ignore = "slow: searches for a failing seed for each rule"]
 fn disabling_any_rule_causes_a_failure() {
     let rules = Rule::ALL.iter().copied().filter(|rule| !ELSEWHERE.contains(rule));
     // Each of these covers for the other, so only disabling both causes a failure.
@@ -121,6 +136,7 @@ fn disabling_any_rule_causes_a_failure() {
 }
 
 #[test]
+#[ignore = "slow: searches for a failing seed"]
 fn disk_loss_during_partition_requires_void_promise() {
     let mut seeds = (campaign::FIRST_WITH_SPLITS..).filter(|seed| plan_of_seed(*seed, Rules::default()).has_splits);
     let is_caught = |seed: &u64| one_run(*seed, Rules::without(&[Rule::VoidPromise])).is_err();
@@ -129,15 +145,12 @@ fn disk_loss_during_partition_requires_void_promise() {
     let caught = late.take(SOON as usize).find(is_caught).expect("without the rule, something goes wrong");
     println!("without VoidPromise: seed {caught}");
     for seed in seeds.by_ref().take(50).chain([caught]) {
-        one_run(seed, Rules::default()).unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_SEED={seed}"));
+        run_or_panic(seed);
     }
 }
 
-/// With `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`, summarizes all failures in those seeds, for when one is not enough to
-/// diagnose a problem.
-#[test]
-fn survey() {
-    let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) else { return };
+/// Summarizes all failures in `count` seeds from `first`, for when one failure is not enough for a diagnosis.
+fn survey(first: u64, count: u64) {
     for (kind, (times, seed, what)) in campaign::survey(first, count, Rules::default()) {
         println!("{kind}: {times} of {count}, first with seed {seed}: {what}");
     }

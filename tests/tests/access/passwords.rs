@@ -2,17 +2,15 @@
 
 use crate::{PASSWORD, secret};
 use skink_tests::wire::request;
-use skink_tests::{RedisServer, Server, Watchdog, tools};
+use skink_tests::{RedisServer, Server, Watchdog};
 
 const WRONG: &[u8] = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 const UNKNOWN: &[u8] = b"-NOAUTH Authentication required.\r\n";
 
 #[test]
+#[ignore = "needs redis-server"]
 fn authentication_replies_match_redis() {
     let _watchdog = Watchdog::minutes(5, "authentication_replies_match_redis");
-    if !tools::is_there("redis-server") {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let passwords = secret(folder.path(), "passwords", PASSWORD);
     let skink = Server::start(&["--password-file", passwords.to_str().unwrap()]);

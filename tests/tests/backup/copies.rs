@@ -75,11 +75,9 @@ fn assert_usable(checkpoint: &Path, copy: &Path, options: &[&str]) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs rsync"]
 fn incremental_rsync_under_light_writes() {
     let _watchdog = Watchdog::minutes(10, "incremental_rsync_under_light_writes");
-    if !tools::is_there("rsync") {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("copy");
     let mut server = Server::start(SMALL);
@@ -106,11 +104,9 @@ fn incremental_rsync_under_light_writes() {
 }
 
 #[test]
+#[ignore = "needs rsync"]
 fn incremental_rsync_under_heavy_writes() {
     let _watchdog = Watchdog::minutes(10, "incremental_rsync_under_heavy_writes");
-    if !tools::is_there("rsync") {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("copy");
     let server = Server::start(&[SMALL, &["--checkpoint-log-mb", "2"]].concat());
@@ -127,13 +123,9 @@ fn incremental_rsync_under_heavy_writes() {
 }
 
 #[test]
+#[ignore = "needs rsync and restic"]
 fn cp_link_dest_and_restic_copies_are_usable() {
     let _watchdog = Watchdog::minutes(10, "cp_link_dest_and_restic_copies_are_usable");
-    // restic has no --version.
-    let has_restic = std::process::Command::new("restic").arg("version").output().is_ok();
-    if !tools::is_there("rsync") || !has_restic {
-        return tools::skip("rsync and restic are needed");
-    }
     let folder = tempfile::tempdir().unwrap();
     let [copied, repository, password] = ["cp", "repository", "password"].map(|name| folder.path().join(name));
     fs::write(&password, "secret").unwrap();
@@ -164,11 +156,9 @@ fn cp_link_dest_and_restic_copies_are_usable() {
 
 /// After a restore, or on a replica that lost its disk, file names are reused with different contents.
 #[test]
+#[ignore = "needs rsync"]
 fn stale_index_image_in_copy_is_ignored() {
     let _watchdog = Watchdog::minutes(5, "stale_index_image_in_copy_is_ignored");
-    if !tools::is_there("rsync") {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("copy");
     let server = Server::start(SMALL);

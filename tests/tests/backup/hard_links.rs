@@ -108,9 +108,10 @@ fn linked_checkpoint_stays_valid_without_copying() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn hard_link_copy_without_space_is_refused() {
     let _watchdog = Watchdog::minutes(5, "hard_link_copy_without_space_is_refused");
-    let Some(disk) = SmallDisk::mount(32) else { return };
+    let disk = SmallDisk::mount(32);
     let state = fill(&disk.path("copy"));
     link(&disk.path("copy"), &disk.path("data"));
     disk.put("ballast", 32 << 20);

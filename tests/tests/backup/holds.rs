@@ -54,9 +54,10 @@ fn each_hold_has_its_own_timeout() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn low_disk_space_releases_holds() {
     let _watchdog = Watchdog::minutes(5, "low_disk_space_releases_holds");
-    let Some(disk) = SmallDisk::mount(64) else { return };
+    let disk = SmallDisk::mount(64);
     let server = Server::on(&disk.path("data"), SMALL);
     let held = hold(&server, 600);
     rotate(&server);

@@ -68,9 +68,10 @@ fn refused_backup_rotates_no_checkpoint() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn oversized_backup_rotates_no_checkpoint() {
     let _watchdog = Watchdog::minutes(5, "oversized_backup_rotates_no_checkpoint");
-    let Some(disk) = SmallDisk::mount(2) else { return };
+    let disk = SmallDisk::mount(2);
     let server = Server::start(&[SMALL, &["--backup-dir", text(&disk.path("backups"))]].concat());
     assert_eq!(server.wire().say("SET key value"), "+OK\\r\\n");
     let before = checkpoints(server.data());

@@ -47,6 +47,7 @@ fn isolated_leader_refuses_while_majority_continues() {
 }
 
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn partitions_under_load_preserve_writes() {
     let test = "partitions_under_load_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);
@@ -70,6 +71,7 @@ fn partitions_under_load_preserve_writes() {
 }
 
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn one_way_partitions_preserve_writes() {
     let test = "one_way_partitions_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);
@@ -95,6 +97,7 @@ fn one_way_partitions_preserve_writes() {
 }
 
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn partial_partition_keeps_cluster_available() {
     let test = "partial_partition_keeps_cluster_available";
     let _watchdog = Watchdog::minutes(5, test);
@@ -125,6 +128,7 @@ fn partial_partition_keeps_cluster_available() {
 }
 
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn repeated_connection_resets_preserve_writes() {
     let test = "repeated_connection_resets_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);

@@ -133,6 +133,7 @@ fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, rou
 }
 
 #[test]
+#[ignore = "slow: restarts a replica for each corruption"]
 fn flipped_bit_is_never_served() {
     let test = "flipped_bit_is_never_served";
     let _watchdog = Watchdog::minutes(8, test);

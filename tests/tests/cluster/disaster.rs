@@ -198,11 +198,9 @@ fn differently_restored_directories_form_no_cluster() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn reset_clock_repairs_expiry_without_reviving_keys() {
     let _watchdog = Watchdog::minutes(5, "reset_clock_repairs_expiry_without_reviving_keys");
-    if !tools::is_there("faketime") {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let [old, plain, reset, shifted] = ["old", "plain", "reset", "shifted"].map(|name| folder.path().join(name));
     let mut server = Server::on(&old, SMALL);

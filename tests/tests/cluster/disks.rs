@@ -142,6 +142,7 @@ fn superseded_disk_is_refused_and_logged_once() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn all_disks_can_be_replaced_in_turn() {
     let test = "all_disks_can_be_replaced_in_turn";
     let _watchdog = Watchdog::minutes(5, test);
@@ -241,6 +242,7 @@ fn received_checkpoint_is_installed_without_requests() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn kill_during_checkpoint_transfer_loses_nothing() {
     let test = "kill_during_checkpoint_transfer_loses_nothing";
     let _watchdog = Watchdog::minutes(5, test);

@@ -52,10 +52,11 @@ fn leaders_of(cluster: &Cluster, replicas: &[usize]) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn one_full_disk_does_not_stop_cluster() {
     let test = "one_full_disk_does_not_stop_cluster";
     let _watchdog = Watchdog::minutes(5, test);
-    let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
+    let disk = SmallDisk::mount(DISK_MB);
     let mut cluster = Cluster::start_on(&options(), |folder, replica| match replica {
         FULL => disk.path("data"),
         _ => folder.join(format!("data-{replica}")),
@@ -96,9 +97,10 @@ fn one_full_disk_does_not_stop_cluster() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn shutdown_with_full_disk_exits_with_fault() {
     let _watchdog = Watchdog::minutes(5, "shutdown_with_full_disk_exits_with_fault");
-    let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
+    let disk = SmallDisk::mount(DISK_MB);
     let mut cluster = Cluster::start_on(&options(), |folder, replica| match replica {
         FULL => disk.path("data"),
         _ => folder.join(format!("data-{replica}")),
@@ -116,11 +118,11 @@ fn shutdown_with_full_disk_exits_with_fault() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn all_disks_full_refuses_writes_serves_reads() {
     let test = "all_disks_full_refuses_writes_serves_reads";
     let _watchdog = Watchdog::minutes(5, test);
-    let disks: Option<Vec<SmallDisk>> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
-    let Some(disks) = disks else { return };
+    let disks: Vec<SmallDisk> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
     let cluster = Cluster::start_on(&options(), |_, replica| disks[replica - 1].path("data"));
     assert_eq!(cluster.wire(1).say("SET k v"), "+OK\\r\\n");
     let mut load = Load::new(&cluster, 2, seed(test));
@@ -150,11 +152,11 @@ fn all_disks_full_refuses_writes_serves_reads() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn replica_with_earliest_full_wal_refuses_reads() {
     let test = "replica_with_earliest_full_wal_refuses_reads";
     let _watchdog = Watchdog::minutes(5, test);
-    let disks: Option<Vec<SmallDisk>> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
-    let Some(disks) = disks else { return };
+    let disks: Vec<SmallDisk> = REPLICAS.iter().map(|_| SmallDisk::mount(DISK_MB)).collect();
     let cluster = Cluster::start_on(&options(), |_, replica| disks[replica - 1].path("data"));
     assert_eq!(cluster.wire(FULL).say("SET k v"), "+OK\\r\\n");
     let read = |replica| cluster.wire(replica).say("GET k");

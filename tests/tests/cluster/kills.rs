@@ -16,6 +16,7 @@ const CLIENTS: usize = 4;
 const SOME: u64 = 100;
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn killing_one_replica_preserves_writes() {
     let test = "killing_one_replica_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
@@ -71,6 +72,7 @@ fn has_log_thread(pid: u32) -> bool {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn killing_all_during_large_writes_preserves_writes() {
     let _watchdog = Watchdog::minutes(5, "killing_all_during_large_writes_preserves_writes");
     let mut cluster = Cluster::start(SMALL);
@@ -108,6 +110,7 @@ fn killing_all_during_large_writes_preserves_writes() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn rolling_restart_preserves_writes() {
     let test = "rolling_restart_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
@@ -127,6 +130,7 @@ fn rolling_restart_preserves_writes() {
 }
 
 #[test]
+#[ignore = "slow: kills servers repeatedly"]
 fn kills_during_startup_preserve_writes() {
     let test = "kills_during_startup_preserve_writes";
     let _watchdog = Watchdog::minutes(5, test);

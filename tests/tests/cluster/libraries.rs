@@ -126,9 +126,10 @@ print("done", flush=True)
 "#;
 
 #[test]
+#[ignore = "needs redis-py"]
 fn redis_py_survives_failover() {
     let _watchdog = Watchdog::minutes(5, "redis_py_survives_failover");
-    let Some(python) = tools::python_with("redis") else { return };
+    let python = tools::python_with("redis");
     let mut cluster = Cluster::start(SMALL);
     let mut child = Command::new(python)
         .args(["-c", PYTHON])

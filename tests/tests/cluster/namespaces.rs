@@ -4,7 +4,7 @@
 use crate::SMALL;
 use rustix::process::{Pid, Signal, kill_process};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
-use skink_tests::{Watchdog, binary, tools};
+use skink_tests::{Watchdog, binary};
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
@@ -22,10 +22,9 @@ struct Namespaces {
 }
 
 impl Namespaces {
-    /// Creates the namespaces for `test`, or reports it as skipped and returns `None`.
-    fn of_test(test: &str) -> Option<Namespaces> {
-        let made = Namespaces::new(test);
-        made.inspect_err(|why| tools::forbidden(&format!("cannot create network namespaces: {why}"))).ok()
+    /// Creates the namespaces for `test`. Panics if the machine forbids that.
+    fn of_test(test: &str) -> Namespaces {
+        Namespaces::new(test).expect("cannot create network namespaces")
     }
 
     fn new(test: &str) -> Result<Namespaces, String> {
@@ -132,12 +131,10 @@ impl Drop for Replicas {
 }
 
 #[test]
+#[ignore = "needs root and iproute2 for network namespaces, and redis-cli"]
 fn link_failure_causes_no_stale_reads() {
     let _watchdog = Watchdog::minutes(5, "link_failure_causes_no_stale_reads");
-    if !tools::is_there("redis-cli") {
-        return;
-    }
-    let Some(namespaces) = Namespaces::of_test("links") else { return };
+    let namespaces = Namespaces::of_test("links");
     let mut replicas = Replicas::start(namespaces);
     replicas.wait_for(1, "SET k 0", "OK");
     for round in 1..=4 {
@@ -162,9 +159,10 @@ fn link_failure_causes_no_stale_reads() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2 for network namespaces"]
 fn remote_clients_need_password_and_tls() {
     let _watchdog = Watchdog::minutes(5, "remote_clients_need_password_and_tls");
-    let Some(namespaces) = Namespaces::of_test("clients") else { return };
+    let namespaces = Namespaces::of_test("clients");
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = folder.path().join(name);

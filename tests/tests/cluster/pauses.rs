@@ -9,6 +9,7 @@ use skink_tests::{Cluster, Watchdog, seed};
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn paused_leader_gives_no_stale_reply() {
     let _watchdog = Watchdog::minutes(5, "paused_leader_gives_no_stale_reply");
     let cluster = Cluster::start(SMALL);
@@ -43,6 +44,7 @@ fn paused_leader_gives_no_stale_reply() {
 
 /// The replica needs a checkpoint first, and would block all clients if it led without one.
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn paused_leader_needing_checkpoint_stays_follower() {
     let test = "paused_leader_needing_checkpoint_stays_follower";
     let _watchdog = Watchdog::minutes(5, test);
@@ -100,6 +102,7 @@ fn pause_delays_only_paused_replica() {
 }
 
 #[test]
+#[ignore = "slow: injects faults repeatedly under load"]
 fn pausing_all_replicas_is_harmless() {
     let test = "pausing_all_replicas_is_harmless";
     let _watchdog = Watchdog::minutes(5, test);

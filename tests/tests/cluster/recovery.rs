@@ -97,6 +97,7 @@ fn classic_recovery_replies_correctly() {
 /// Two replicas recover, and their donor is killed during both hand-offs. Together they have all the data, but neither
 /// can be a donor for the other.
 #[test]
+#[ignore = "slow: recovers a large state"]
 fn replicas_restart_after_losing_only_donor() {
     let _watchdog = Watchdog::minutes(8, "replicas_restart_after_losing_only_donor");
     let mut cluster = Cluster::start(&[]);
@@ -138,6 +139,7 @@ fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow: recovers a large state"]
 fn full_scan_during_handoff_blocks_no_writes() {
     let _watchdog = Watchdog::minutes(8, "full_scan_during_handoff_blocks_no_writes");
     let mut cluster = Cluster::start(&["--request-timeout-ms", "60000"]);

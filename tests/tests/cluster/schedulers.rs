@@ -120,6 +120,7 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
 }
 
 #[test]
+#[ignore = "slow: runs a long workload"]
 fn different_schedulers_give_equal_states() {
     let each: [&[&str]; 3] = [
         &["--scheduler", "table", "--workers", "3"],
@@ -131,6 +132,7 @@ fn different_schedulers_give_equal_states() {
 }
 
 #[test]
+#[ignore = "slow: runs a long workload"]
 fn different_worker_counts_give_equal_states() {
     let each: [&[&str]; 3] = [
         &["--scheduler", "sequential", "--workers", "2"],

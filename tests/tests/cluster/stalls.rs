@@ -6,16 +6,17 @@ use skink_tests::cluster::{others, wait_until};
 use skink_tests::server::run;
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::request;
-use skink_tests::{Cluster, Server, Watchdog, tools};
+use skink_tests::{Cluster, Server, Watchdog};
 use std::time::Duration;
 
 /// The replica whose disk stalls.
 const STALLED: usize = 2;
 
 #[test]
+#[ignore = "needs root and mkfs.ext4 to mount and freeze a file system"]
 fn stalled_replica_refuses_clients_while_others_serve() {
     let _watchdog = Watchdog::minutes(5, "stalled_replica_refuses_clients_while_others_serve");
-    let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
+    let disk = SmallDisk::mount_that_stalls(400);
     let options = [SMALL, &["--request-timeout-ms", "1000"]].concat();
     let mut cluster = Cluster::start_on(&options, |folder, replica| match replica {
         STALLED => disk.path("data"),
@@ -26,9 +27,7 @@ fn stalled_replica_refuses_clients_while_others_serve() {
         cluster.make_leader(STALLED);
         assert_eq!(cluster.wire(STALLED).say("SET k before"), "+OK\\r\\n");
         cluster.wait_for_info(STALLED, "replica_state", |state| state == "serving");
-        if !disk.stall(true) {
-            return tools::forbidden("cannot freeze a file system");
-        }
+        assert!(disk.stall(true), "cannot freeze the file system");
         let mut asked = cluster.wire(STALLED);
         [[b"SET".as_slice(), b"k", b"unknown"].as_slice(), &[b"GET", b"k"], &[b"GET", b"k"]]
             .iter()
@@ -77,9 +76,10 @@ fn stalled_replica_refuses_clients_while_others_serve() {
 
 /// Closed connections trigger an immediate election. Otherwise the peers would wait for the election timeout.
 #[test]
+#[ignore = "needs root and mkfs.ext4 to mount and freeze a file system"]
 fn shutdown_disconnects_peers_before_final_checkpoint() {
     let _watchdog = Watchdog::minutes(2, "shutdown_disconnects_peers_before_final_checkpoint");
-    let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
+    let disk = SmallDisk::mount_that_stalls(400);
     // The server's log file must not be on the stalled disk.
     let log = tempfile::NamedTempFile::new().unwrap();
     std::os::unix::fs::symlink(log.path(), disk.path("data.log")).unwrap();
@@ -97,9 +97,7 @@ fn shutdown_disconnects_peers_before_final_checkpoint() {
         cluster.server(STALLED).log() == before
     };
     wait_until("calm", is_calm, || cluster.server(STALLED).log());
-    if !disk.stall(true) {
-        return tools::forbidden("cannot freeze a file system");
-    }
+    assert!(disk.stall(true), "cannot freeze the file system");
     cluster.server(STALLED).ask_to_stop();
     // Poll slowly: an open port that accepts nothing blocks new connections once its backlog is full.
     let is_gone = || std::net::TcpStream::connect(cluster.addresses().peer(STALLED)).is_err();
@@ -113,15 +111,14 @@ fn shutdown_disconnects_peers_before_final_checkpoint() {
 }
 
 #[test]
+#[ignore = "needs root and mkfs.ext4 to mount and freeze a file system"]
 fn shutdown_does_not_wait_for_backup() {
     let _watchdog = Watchdog::minutes(2, "shutdown_does_not_wait_for_backup");
-    let Some(disk) = SmallDisk::mount_that_stalls(400) else { return };
+    let disk = SmallDisk::mount_that_stalls(400);
     let mut server = Server::start(&[SMALL, &["--backup-dir", disk.path("backups").to_str().unwrap()]].concat());
     let mut wire = server.wire();
     assert_eq!(wire.say("SET k v"), "+OK\\r\\n");
-    if !disk.stall(true) {
-        return tools::forbidden("cannot freeze a file system");
-    }
+    assert!(disk.stall(true), "cannot freeze the file system");
     wire.send(&request(&[b"STATEMENT", b"BACKUP TO 'today'"]));
     wait_until("the backup", || server.log().contains("backup started"), || server.log());
     server.ask_to_stop();

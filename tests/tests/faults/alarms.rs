@@ -62,9 +62,10 @@ fn corruption_alarm_clears_after_repair() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn low_disk_space_raises_alarm() {
     let _watchdog = Watchdog::minutes(3, "low_disk_space_raises_alarm");
-    let Some(disk) = SmallDisk::mount(40) else { return };
+    let disk = SmallDisk::mount(40);
     let server = single(&disk.path("data"));
     server.wait_for_status(&[], 0, &[]);
     let metrics = server.http("/metrics");

@@ -2,9 +2,9 @@
 
 use crate::process::Process;
 use rustix::process::Signal;
+use skink_tests::Watchdog;
 use skink_tests::cluster::{Addresses, REPLICAS};
 use skink_tests::wire::pipeline;
-use skink_tests::{Watchdog, tools};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
@@ -18,15 +18,12 @@ struct Machines {
 }
 
 impl Machines {
-    fn new() -> Option<Machines> {
+    fn new() -> Machines {
         let folders =
             [format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib".into(), "/usr/lib64".into()];
         let libraries = folders.map(|folder| PathBuf::from(folder).join("faketime/libfaketimeMT.so.1"));
-        let Some(library) = libraries.into_iter().find(|library| library.exists()) else {
-            tools::skip("libfaketime is not installed");
-            return None;
-        };
-        Some(Machines { library, folder: tempfile::tempdir().unwrap(), addresses: Addresses::free() })
+        let library = libraries.into_iter().find(|library| library.exists()).expect("libfaketime is not installed");
+        Machines { library, folder: tempfile::tempdir().unwrap(), addresses: Addresses::free() }
     }
 
     fn clock_file(&self, replica: usize) -> PathBuf {
@@ -56,9 +53,10 @@ fn is_refused(reply: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn standalone_refuses_expiry_after_clock_was_ahead() {
     let _watchdog = Watchdog::minutes(3, "standalone_refuses_expiry_after_clock_was_ahead");
-    let Some(machines) = Machines::new() else { return };
+    let machines = Machines::new();
     let server = machines.start(1, "+365d", false);
     assert_eq!(server.wire().say("SET k v EX 100"), OK);
     // Kill the server, so that only the WAL records the time.
@@ -90,9 +88,10 @@ fn standalone_refuses_expiry_after_clock_was_ahead() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn expiry_is_refused_only_if_majority_is_behind() {
     let _watchdog = Watchdog::minutes(5, "expiry_is_refused_only_if_majority_is_behind");
-    let Some(machines) = Machines::new() else { return };
+    let machines = Machines::new();
     let servers = REPLICAS.map(|replica| machines.start(replica, if replica == 3 { "-365d" } else { "+0" }, true));
     servers[0].wait_for_status(&[], 0, &[]);
     for offset in ["-365d", "+365d"] {
@@ -121,9 +120,10 @@ fn expiry_is_refused_only_if_majority_is_behind() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn replica_that_missed_clock_jump_refuses_expiry() {
     let _watchdog = Watchdog::minutes(5, "replica_that_missed_clock_jump_refuses_expiry");
-    let Some(machines) = Machines::new() else { return };
+    let machines = Machines::new();
     let [first, second, mut third] = REPLICAS.map(|replica| machines.start(replica, "+0", true));
     first.wait_for_status(&[], 0, &[]);
     third.signal(Signal::TERM);

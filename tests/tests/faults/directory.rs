@@ -4,7 +4,7 @@ use super::{OPTIONS, State, copy, files, load, newest_checkpoint, read_all};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skink_tests::server::verify;
-use skink_tests::{Server, Watchdog, binary, tools};
+use skink_tests::{Server, Watchdog, binary};
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -180,10 +180,6 @@ fn directory_without_permission_is_refused() {
     let (folder, data, state) = original();
     // Root bypasses permission checks, so run as another user, with a copy of the binary that it can execute.
     let is_root = rustix::process::geteuid().is_root();
-    if is_root && !tools::can_run("setpriv") {
-        tools::forbidden("root bypasses permission checks, and setpriv is not installed");
-        return;
-    }
     let program = folder.path().join("skink");
     fs::copy(binary::skink(), &program).unwrap();
     let allow = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();

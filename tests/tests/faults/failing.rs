@@ -3,8 +3,8 @@
 use super::{OPTIONS, State, load, read_all};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use skink_tests::Server;
 use skink_tests::wire::request;
-use skink_tests::{Server, tools};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
@@ -18,27 +18,20 @@ impl Drop for Tracer {
     }
 }
 
-/// Makes the server's system calls in `calls` fail with EIO. Returns `None`, skipping the test, if tracing is
-/// unavailable.
-fn fail(server: &Server, calls: &str) -> Option<Tracer> {
-    if !tools::is_there("strace") {
-        return None;
-    }
+/// Makes the server's system calls in `calls` fail with EIO.
+fn fail(server: &Server, calls: &str) -> Tracer {
     let (pid, trace, inject) =
         (server.pid().to_string(), format!("trace={calls}"), format!("inject={calls}:error=EIO"));
     let mut command = Command::new("strace");
     command.args(["-f", "-p", &pid, "-e", &trace, "-e", &inject]).stdin(Stdio::null()).stderr(Stdio::piped());
-    let mut tracer = Tracer(command.spawn().unwrap());
+    let mut tracer = Tracer(command.spawn().expect("cannot run strace"));
     let mut said = BufReader::new(tracer.0.stderr.take().unwrap()).lines();
     let first = said.next().transpose().unwrap().unwrap_or_default();
-    if !first.contains("attached") {
-        // Containers may forbid ptrace, and so may the kernel for non-root users.
-        tools::forbidden(&format!("strace cannot attach: {first}"));
-        return None;
-    }
+    // Containers may forbid ptrace, and so may the kernel for non-root users.
+    assert!(first.contains("attached"), "strace cannot attach: {first}");
     // Drain the output, or strace blocks.
     std::thread::spawn(move || said.for_each(drop));
-    Some(tracer)
+    tracer
 }
 
 fn loaded() -> (Server, State) {
@@ -64,10 +57,11 @@ fn has_all(server: Server, state: &State) {
 }
 
 #[test]
+#[ignore = "needs strace and permission to trace"]
 fn wal_write_failure_stops_server_without_acknowledging() {
     let (mut server, state) = loaded();
     let mut wire = server.wire();
-    let Some(tracer) = fail(&server, "pwrite64") else { return };
+    let tracer = fail(&server, "pwrite64");
     wire.send(&request(&[b"SET", b"new", b"value"]));
     // The reply is an error, or the connection closes.
     let reply = wire.try_reply().unwrap_or_default();
@@ -77,10 +71,11 @@ fn wal_write_failure_stops_server_without_acknowledging() {
 }
 
 #[test]
+#[ignore = "needs strace and permission to trace"]
 fn failed_sync_is_not_retried() {
     let (mut server, state) = loaded();
     let mut wire = server.wire();
-    let Some(tracer) = fail(&server, "fsync,fdatasync,msync,syncfs") else { return };
+    let tracer = fail(&server, "fsync,fdatasync,msync,syncfs");
     // The kernel may have dropped the dirty pages, so a retry could succeed without them. The WAL still has the data.
     wire.send(&request(&[b"STATEMENT", b"CHECKPOINT"]));
     let reply = wire.try_reply().unwrap_or_default();
@@ -91,10 +86,11 @@ fn failed_sync_is_not_retried() {
 
 /// The kernel reports such a failure only once, so the next checkpoint's sync would wrongly succeed.
 #[test]
+#[ignore = "needs strace and permission to trace"]
 fn segment_writeback_failure_stops_server() {
     let (mut server, mut state) = loaded();
     let mut wire = server.wire();
-    let Some(tracer) = fail(&server, "sync_file_range") else { return };
+    let tracer = fail(&server, "sync_file_range");
     let value = vec![7; 100_000];
     // Write far more than the limit on dirty segment data.
     let unanswered = (0..2_000).map(|number| format!("long:{number}").into_bytes()).find(|key| {

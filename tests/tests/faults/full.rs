@@ -1,4 +1,4 @@
-//! A full disk, using a small private file system. Mounting requires root; without it these tests are skipped.
+//! A full disk, using a small private file system. Mounting requires root.
 
 use super::{OPTIONS, State, load, read_all};
 use rand::rngs::StdRng;
@@ -36,16 +36,18 @@ fn fill(wire: &mut Wire, state: &mut State, random: &mut StdRng) {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn full_disk_refuses_writes_until_space_is_freed() {
     refuses_writes("full_disk_refuses_writes_until_space_is_freed", OPTIONS);
 }
 
 /// As with a quota: the next WAL file cannot be created, although the disk reports free space.
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn exhausted_inodes_refuse_writes() {
     let test = "exhausted_inodes_refuse_writes";
     let _watchdog = Watchdog::minutes(5, test);
-    let Some(disk) = SmallDisk::mount_of_few_files(200) else { return };
+    let disk = SmallDisk::mount_of_few_files(200);
     let server = Server::on(&disk.path("data"), &["--log-file-mb", "2", "--max-value-mb", "1", "--segments", "4"]);
     let mut wire = server.wire();
     let value = [b'v'; 2000];
@@ -68,9 +70,10 @@ fn exhausted_inodes_refuse_writes() {
 
 /// Operators copy the latest checkpoint after a shutdown, so a clean exit must mean that it has every write.
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn failed_final_checkpoint_sets_exit_code() {
     let _watchdog = Watchdog::minutes(5, "failed_final_checkpoint_sets_exit_code");
-    let Some(disk) = SmallDisk::mount_of_few_files(200) else { return };
+    let disk = SmallDisk::mount_of_few_files(200);
     let options = ["--log-file-mb", "2", "--max-value-mb", "1", "--segments", "4"];
     let mut server = Server::on(&disk.path("data"), &options);
     assert_eq!(server.wire().say("SET k v"), "+OK\\r\\n");
@@ -84,13 +87,14 @@ fn failed_final_checkpoint_sets_exit_code() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn full_disk_refuses_writes_with_workers() {
     refuses_writes("full_disk_refuses_writes_with_workers", &[OPTIONS, &["--workers", "3"]].concat());
 }
 
 fn refuses_writes(test: &'static str, options: &[&str]) {
     let _watchdog = Watchdog::minutes(5, test);
-    let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
+    let disk = SmallDisk::mount(DISK_MB);
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     disk.put("ballast", BALLAST);
     let mut server = Server::on(&disk.path("data"), options);
@@ -147,10 +151,11 @@ fn refuses_writes(test: &'static str, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn deletes_free_a_full_disk() {
     let test = "deletes_free_a_full_disk";
     let _watchdog = Watchdog::minutes(5, test);
-    let Some(disk) = SmallDisk::mount(120) else { return };
+    let disk = SmallDisk::mount(120);
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     // Recycled WAL files also take up part of the disk.
     let options = ["--segments", "16", "--log-file-mb", "10", "--max-value-mb", "1", "--checkpoint-log-mb", "20"];
@@ -192,10 +197,11 @@ fn deletes_free_a_full_disk() {
 }
 
 #[test]
+#[ignore = "needs root to mount a file system"]
 fn startup_on_full_disk_serves_or_reports_it() {
     let test = "startup_on_full_disk_serves_or_reports_it";
     let _watchdog = Watchdog::minutes(5, test);
-    let Some(disk) = SmallDisk::mount(DISK_MB) else { return };
+    let disk = SmallDisk::mount(DISK_MB);
     let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
     disk.put("ballast", BALLAST);
     // A new directory.

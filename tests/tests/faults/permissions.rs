@@ -16,15 +16,12 @@ const SERVICE: u32 = 65_534;
 struct Machine(TempDir);
 
 impl Machine {
-    fn new() -> Option<Machine> {
-        if !rustix::process::geteuid().is_root() || !tools::can_run("setpriv") {
-            tools::forbidden("acting as two users needs root and setpriv");
-            return None;
-        }
+    fn new() -> Machine {
+        assert!(rustix::process::geteuid().is_root(), "acting as two users needs root");
         let machine = Machine(tempfile::tempdir().unwrap());
         allow(machine.0.path(), 0o755);
         fs::copy(binary::skink(), machine.path("skink")).unwrap();
-        Some(machine)
+        machine
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -70,9 +67,10 @@ fn restore(source: &Path, data: &Path, flags: &[&str]) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "needs root and setpriv"]
 fn root_commands_preserve_service_ownership() {
     let _watchdog = Watchdog::minutes(5, "root_commands_preserve_service_ownership");
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let data = machine.service_folder("data");
     Server::on(&data, OPTIONS).kill9();
     assert!(machine.shell(0, &data, "SET k by-root").0);
@@ -98,9 +96,10 @@ fn root_commands_preserve_service_ownership() {
 }
 
 #[test]
+#[ignore = "needs root and setpriv"]
 fn access_errors_are_not_reported_as_corruption() {
     let _watchdog = Watchdog::minutes(5, "access_errors_are_not_reported_as_corruption");
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let data = machine.service_folder("data");
     let mut server = Server::on(&data, OPTIONS);
     assert_eq!(server.wire().say("SET k by-root"), "+OK\\r\\n");
@@ -141,9 +140,10 @@ fn access_errors_are_not_reported_as_corruption() {
 }
 
 #[test]
+#[ignore = "needs root and setpriv"]
 fn checkpoint_permission_error_is_not_fatal() {
     let _watchdog = Watchdog::minutes(5, "checkpoint_permission_error_is_not_fatal");
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let data = machine.service_folder("data");
     let mut command = machine.skink_as(SERVICE);
     command.args(["serve", "--end-with-stdin", "--listen", "127.0.0.1:0", "--data"]).arg(&data).args(OPTIONS);
@@ -162,11 +162,9 @@ fn checkpoint_permission_error_is_not_fatal() {
 }
 
 #[test]
+#[ignore = "needs strace and permission to trace"]
 fn interrupted_restore_can_be_repeated() {
     let _watchdog = Watchdog::minutes(5, "interrupted_restore_can_be_repeated");
-    if !tools::is_there("strace") {
-        return;
-    }
     let mut server = Server::start(OPTIONS);
     assert_eq!(server.wire().say("SET k v"), "+OK\\r\\n");
     server.stop();
@@ -179,9 +177,6 @@ fn interrupted_restore_can_be_repeated() {
         outcome(strace.arg("restore").arg(&backup).arg("--data").arg(&data).output().unwrap())
     };
     let (is_ok, text) = restore_until("INT");
-    if text.contains("ptrace") {
-        return tools::forbidden("this machine does not allow tracing");
-    }
     assert!(!is_ok && text.contains("interrupted") && !data.exists(), "{text}");
     assert!(!restore_until("KILL").0);
     let refusal = Server::try_on(&data, &[]).err().expect("a partial restore is not served");

@@ -25,11 +25,9 @@ fn run(server: &Server, arguments: &[&str]) -> Vec<(String, f64)> {
 }
 
 #[test]
+#[ignore = "needs redis-benchmark"]
 fn redis_benchmark_succeeds_and_its_writes_persist() {
     let _watchdog = Watchdog::minutes(5, "redis_benchmark_succeeds_and_its_writes_persist");
-    if !tools::is_there("redis-benchmark") {
-        return;
-    }
     let mut server = Server::start(&["--io-threads", "2"]);
     let rows = run(&server, &["-t", "ping,set,get,incr,mset", "-P", "16"]);
     let names: Vec<&str> = rows.iter().map(|(name, _)| name.as_str()).collect();

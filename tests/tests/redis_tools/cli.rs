@@ -10,11 +10,9 @@ fn cli(server: &Server, arguments: &[&str], input: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_shows_resp2_and_resp3_replies() {
     let _watchdog = Watchdog::minutes(5, "redis_cli_shows_resp2_and_resp3_replies");
-    if !tools::is_there("redis-cli") {
-        return;
-    }
     let server = Server::start(&[]);
     for version in ["-2", "-3"] {
         let say =
@@ -36,11 +34,9 @@ fn redis_cli_shows_resp2_and_resp3_replies() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_runs_piped_transactions() {
     let _watchdog = Watchdog::minutes(5, "redis_cli_runs_piped_transactions");
-    if !tools::is_there("redis-cli") {
-        return;
-    }
     let server = Server::start(&[]);
     let input = "MULTI\nSET k \"two words\"\nINCR n\nINCR k\nPING\nSET k v WHAT\nEXEC\nGET k\n\
                  WATCH k\nSET k w\nMULTI\nSET k x\nEXEC\nGET k\nMULTI\nDISCARD\n";
@@ -52,11 +48,9 @@ fn redis_cli_runs_piped_transactions() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_bulk_loads_and_scans() {
     let _watchdog = Watchdog::minutes(5, "redis_cli_bulk_loads_and_scans");
-    if !tools::is_there("redis-cli") {
-        return;
-    }
     const KEYS: usize = 20_000;
     let mut server = Server::start(&["--io-threads", "2"]);
     let mut mass = String::new();

@@ -22,7 +22,7 @@ use super::random::{self, Words};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_tests::wire::request;
-use skink_tests::{RedisServer, Server, Watchdog, Wire, seed, tools};
+use skink_tests::{RedisServer, Server, Watchdog, Wire, seed};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Number of commands sent per protocol version.
@@ -208,12 +208,10 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn replies_match_redis_byte_for_byte() {
     let test = "replies_match_redis_byte_for_byte";
     let _watchdog = Watchdog::minutes(5, test);
-    if !tools::is_there("redis-server") {
-        return;
-    }
     let mut random = StdRng::seed_from_u64(seed(test));
     let (redis, skink) = (RedisServer::start(), Server::start(&["--io-threads", "2"]));
     for version in ["2", "3"] {

@@ -124,9 +124,10 @@ print("done")
 "#;
 
 #[test]
+#[ignore = "needs redis-py"]
 fn redis_py_works() {
     let _watchdog = Watchdog::minutes(5, "redis_py_works");
-    let Some(python) = tools::python_with("redis") else { return };
+    let python = tools::python_with("redis");
     let server = Server::start(&[]);
     assert_eq!(tools::run(python, &["-c", PYTHON, server.port()], ""), "done\n");
 }

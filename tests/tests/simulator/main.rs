@@ -1,7 +1,10 @@
 //! Deterministic simulation of whole replicas: nodes and their runtime on simulated disks and a simulated network, in
 //! one thread under a virtual clock, with every fault that they must tolerate. See `docs/simulator.md`.
 //!
+//! The long runs are in the second test tier, so pass `-- --ignored` to use these variables:
+//!
 //! - `SKINK_SIM_SEED=N` runs one seed.
+//! - `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M` summarizes all failures in that range of seeds.
 //! - `SKINK_SIM_WITHOUT=Name,Name` disables these protocol rules or injects this bug.
 //! - `SKINK_SIM_SECONDS=N` runs fresh seeds for N seconds; `SKINK_SIM_STORMS=1` makes them more aggressive.
 //! - `SKINK_SIM_RULES=N` prints the tables of `docs/simulator.md`, trying at most N seeds per row;
@@ -49,7 +52,7 @@ use skink_replication::recovery::RecoveryMode;
 use std::time::{Duration, Instant};
 use world::World;
 
-/// Number of consecutive seeds that every test run uses.
+/// Number of consecutive seeds that the full run uses.
 const FIXED_SEEDS: u64 = 20;
 
 /// Seeds for rare cases: all replicas use speedy recovery, or classic recovery. The last two have few enough faults for
@@ -93,12 +96,29 @@ fn switches() -> (Rules, Option<Mistake>) {
     (Rules::without(&off), Mistake::ALL.into_iter().find(|mistake| is_named(mistake)))
 }
 
+/// Runs one seed. A failure panics with the command that reproduces it.
+fn run_or_panic(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Done {
+    let command = "cargo test --workspace --test simulator whole_replicas -- --ignored";
+    one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_SEED={seed} {command}"))
+}
+
 #[test]
+fn few_seeds_uphold_invariants() {
+    for seed in 1..=2 {
+        run_or_panic(seed, Rules::default(), None);
+    }
+}
+
+#[test]
+#[ignore = "slow: simulates dozens of seeds"]
 fn whole_replicas_uphold_invariants() {
     let (rules, mistake) = switches();
     if let Some(seed) = number("SKINK_SIM_SEED") {
         let done = one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}"));
         return println!("{done:?}");
+    }
+    if let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) {
+        return survey(first, count, rules);
     }
     let seconds = number("SKINK_SIM_SECONDS").map(Duration::from_secs);
     let storms = number("SKINK_SIM_STORMS").map_or(0, |_| FIRST_STORM);
@@ -107,11 +127,7 @@ fn whole_replicas_uphold_invariants() {
     let (mut runs, mut operations, mut changes, mut lies, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
     let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
     let is_fixed = seconds.is_none();
-    let run = |seed: u64| {
-        let again =
-            format!("reproduce: SKINK_SIM_SEED={seed} cargo test -p skink-tests --test simulator whole_replicas");
-        (seed, one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\n{again}")))
-    };
+    let run = |seed: u64| (seed, run_or_panic(seed, rules, mistake));
     let all: Vec<(u64, Done)> = match seconds {
         Some(seconds) => (first..).take_while(|_| started.elapsed() < seconds).map(run).collect(),
         // These runs take longer than all other tests here, so use two threads.
@@ -215,11 +231,13 @@ fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], mistake: Option<Mistake>) 
 }
 
 #[test]
+#[ignore = "slow: searches for a failing seed for each bug"]
 fn injected_bugs_are_detected() {
     Mistake::ALL.into_iter().for_each(|mistake| notice(&mistake, &[], Some(mistake)));
 }
 
 #[test]
+#[ignore = "slow: searches for a failing seed for each rule"]
 fn disabled_rules_are_detected() {
     let rules: &[Rule] = if number("SKINK_SIM_RULES").is_some() { Rule::ALL } else { &SHOWN };
     let only = std::env::var("SKINK_SIM_RULE").ok();
@@ -227,12 +245,8 @@ fn disabled_rules_are_detected() {
     rules.iter().filter(is_meant).for_each(|rule| notice(rule, &[*rule], None));
 }
 
-/// With `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M`, summarizes all failures in that range of seeds. Useful when one failure
-/// is not enough for a diagnosis.
-#[test]
-fn survey() {
-    let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) else { return };
-    let (rules, _) = switches();
+/// Summarizes all failures in `count` seeds from `first`, for when one failure is not enough for a diagnosis.
+fn survey(first: u64, count: u64, rules: Rules) {
     for (kind, (times, seed, what)) in campaign::survey(first, count, rules) {
         println!("{kind}: {times} of {count}, first with seed {seed}: {what}");
     }

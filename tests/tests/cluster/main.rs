@@ -19,6 +19,7 @@ mod kills;
 mod libraries;
 mod load;
 mod majority;
+mod members;
 mod memory;
 mod namespaces;
 mod pace;

@@ -1,11 +1,7 @@
 //! Hostile clients: each uses bounded memory and harms only itself, while other clients are still served.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-#[path = "hostile/limits.rs"]
 mod limits;
-#[path = "hostile/malformed.rs"]
 mod malformed;
-#[path = "hostile/memory.rs"]
 mod memory;
 
 use skink_tests::{Server, Wire};

@@ -1,6 +1,6 @@
 //! Checkpoints copied by other programs, once and repeatedly, while the server takes writes.
 
-use crate::{SMALL, State, assert_holds, checkpoints, hold, load, text};
+use super::{SMALL, State, assert_holds, checkpoints, hold, load, text};
 use skink_tests::server::{run, verify};
 use skink_tests::{Server, Watchdog, Wire, tools};
 use std::fs;

@@ -1,18 +1,11 @@
 //! Tests every command through a real client library, in RESP2 and RESP3, and the ordering guarantees within and
 //! between connections.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-#[path = "commands/catalog.rs"]
 mod catalog;
-#[path = "commands/expiry.rs"]
 mod expiry;
-#[path = "commands/order.rs"]
 mod order;
-#[path = "commands/statements.rs"]
 mod statements;
-#[path = "commands/transactions.rs"]
 mod transactions;
-#[path = "commands/values.rs"]
 mod values;
 
 use redis::{Connection, Value};

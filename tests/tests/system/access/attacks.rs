@@ -1,6 +1,6 @@
 //! Attempts to bypass the password or to lock out authenticated clients.
 
-use crate::{PASSWORD, monitoring, secret, tls};
+use super::{PASSWORD, monitoring, secret, tls};
 use skink_tests::cluster::wait_until;
 use skink_tests::limited::LimitedServer;
 use skink_tests::wire::pipeline;

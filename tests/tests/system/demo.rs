@@ -1,5 +1,4 @@
 //! Short runs of `skink demo`: its output, its exit code, and that it leaves nothing behind.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use skink_tests::cluster::wait_until;

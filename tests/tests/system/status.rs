@@ -1,5 +1,4 @@
 //! `skink status`, and server configuration through flags and the configuration file.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use skink_tests::cluster::{REPLICAS, wait_until};

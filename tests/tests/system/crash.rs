@@ -1,7 +1,5 @@
 //! `kill -9` at random moments under load: every acknowledged write survives, and `skink verify` is clean.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-#[path = "crash/client.rs"]
 mod client;
 
 use client::{Client, Mix};

@@ -1,6 +1,6 @@
 //! Data directories and checkpoints that were copied with hard links.
 
-use crate::{SMALL, State, assert_holds, checkpoints, load, restore_well, rotate, text};
+use super::{SMALL, State, assert_holds, checkpoints, load, restore_well, rotate, text};
 use skink_tests::cluster::wait_until;
 use skink_tests::server::{run, verify};
 use skink_tests::small_disk::SmallDisk;

@@ -1,6 +1,6 @@
 //! TLS with the shell, with long pipelines, and with incomplete handshakes.
 
-use crate::{PASSWORD, all_are_gone, secret};
+use super::{PASSWORD, all_are_gone, secret};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use skink_tests::wire::request;

@@ -1,5 +1,4 @@
 //! Non-interactive `skink shell`: input from `-c` or a pipe, with a private server or a remote one.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use skink_tests::server::verify;
 use skink_tests::{Server, Watchdog, Wire, binary};

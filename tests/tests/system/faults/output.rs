@@ -1,6 +1,6 @@
 //! Blocked or closed output and SIGHUP neither stall nor stop a server.
 
-use crate::process::Process;
+use super::process::Process;
 use rustix::process::Signal;
 use skink_tests::Watchdog;
 use skink_tests::cluster::{Addresses, wait_until};

@@ -1,13 +1,8 @@
 //! Client authentication, TLS and the monitoring endpoints.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-#[path = "access/attacks.rs"]
 mod attacks;
-#[path = "access/monitoring.rs"]
 mod monitoring;
-#[path = "access/passwords.rs"]
 mod passwords;
-#[path = "access/tls.rs"]
 mod tls;
 
 use skink_tests::Server;

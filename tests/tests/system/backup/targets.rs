@@ -1,6 +1,6 @@
 //! Where `BACKUP TO` may write, and what a refusal leaves behind.
 
-use crate::{SMALL, checkpoints, text};
+use super::{SMALL, checkpoints, text};
 use skink_tests::cluster::wait_until;
 use skink_tests::server::verify;
 use skink_tests::small_disk::SmallDisk;

@@ -1,6 +1,6 @@
 //! Passwords: replies before authentication, and password rotation.
 
-use crate::{PASSWORD, secret};
+use super::{PASSWORD, secret};
 use skink_tests::wire::request;
 use skink_tests::{RedisServer, Server, Watchdog};
 

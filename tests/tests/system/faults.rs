@@ -1,27 +1,15 @@
 //! Faults in the disk, the data directory and the environment. The server must report them and never reply incorrectly.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-#[path = "faults/alarms.rs"]
 mod alarms;
-#[path = "faults/clocks.rs"]
 mod clocks;
-#[path = "faults/damage.rs"]
 mod damage;
-#[path = "faults/directory.rs"]
 mod directory;
-#[path = "faults/failing.rs"]
 mod failing;
-#[path = "faults/full.rs"]
 mod full;
-#[path = "faults/output.rs"]
 mod output;
-#[path = "faults/permissions.rs"]
 mod permissions;
-#[path = "faults/process.rs"]
 mod process;
-#[path = "faults/scrubbing.rs"]
 mod scrubbing;
-#[path = "faults/shrinking.rs"]
 mod shrinking;
 
 use rand::RngExt;

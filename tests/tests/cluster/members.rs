@@ -1,14 +1,11 @@
 //! Membership changes with real processes under load: no acknowledged write is lost, and all states stay equal.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-mod members {
-    pub mod cluster;
-    pub mod load;
-    mod refusals;
-}
+mod cluster;
+mod load;
+mod refusals;
 
-use members::cluster::Cluster;
-use members::load::Load;
+use cluster::Cluster;
+use load::Load;
 use skink_tests::Watchdog;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `CHECKPOINT HOLD` and `CHECKPOINT RELEASE`.
 
-use crate::{SMALL, State, assert_holds, hold, load, restore_well, rotate};
+use super::{SMALL, State, assert_holds, hold, load, restore_well, rotate};
 use skink_tests::cluster::wait_until;
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Server, Watchdog};

@@ -1,13 +1,8 @@
 //! Online backups and restores: a restored directory holds the state at the backup's cut and supports a working server.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-#[path = "backup/copies.rs"]
 mod copies;
-#[path = "backup/hard_links.rs"]
 mod hard_links;
-#[path = "backup/holds.rs"]
 mod holds;
-#[path = "backup/targets.rs"]
 mod targets;
 
 use skink_tests::server::{Ended, run, verify};

@@ -32,7 +32,7 @@ impl Process {
     ) -> Process {
         let log = data.with_extension("log");
         command.args(["serve", "--log", "info", "--listen", address, "--metrics-listen", &metrics_address(address)]);
-        command.args(crate::OPTIONS).arg("--data").arg(data).stdin(Stdio::null()).stdout(Stdio::null());
+        command.args(super::OPTIONS).arg("--data").arg(data).stdin(Stdio::null()).stdout(Stdio::null());
         let child = configure(command.stderr(std::fs::File::create(&log).unwrap())).spawn().unwrap();
         watchdog::adopt(Pid::from_child(&child));
         Process { child, log, address: address.to_string() }

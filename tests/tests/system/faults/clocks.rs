@@ -1,6 +1,6 @@
 //! Clocks that were ahead: writes that set an expiry are refused until the clocks catch up, and everything else works.
 
-use crate::process::Process;
+use super::process::Process;
 use rustix::process::Signal;
 use skink_tests::Watchdog;
 use skink_tests::cluster::{Addresses, REPLICAS};

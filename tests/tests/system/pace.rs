@@ -1,5 +1,4 @@
 //! Automatic checkpoints, batching and group commit on a standalone server.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

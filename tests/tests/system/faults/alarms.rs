@@ -1,7 +1,7 @@
 //! Each alarm appears in the log, the metrics and `skink status` without a client request, and clears with its cause.
 
-use crate::files;
-use crate::process::Process;
+use super::files;
+use super::process::Process;
 use rustix::process::Signal;
 use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::small_disk::SmallDisk;

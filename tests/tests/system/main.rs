@@ -1,0 +1,15 @@
+//! Tests of the real binary, mostly as a standalone server. They share one executable, because each executable takes
+//! seconds to link. A test that changes process-wide state, such as a resource limit, does not belong here.
+#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
+
+mod access;
+mod backup;
+mod commands;
+mod crash;
+mod demo;
+mod faults;
+mod hostile;
+mod pace;
+mod redis_tools;
+mod shell;
+mod status;

@@ -1,0 +1,7 @@
+//! Compatibility with Redis tools and client libraries, and differential tests against Redis itself.
+
+mod benchmark;
+mod cli;
+mod equality;
+mod libraries;
+mod random;

@@ -3,7 +3,7 @@
 # Check formatting, lints and docs.
 check:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
+    cargo clippy --workspace --all-targets --features skink-benches/competitors -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
 # Run the first test tier, which needs only Rust.
@@ -39,8 +39,8 @@ sim-for MINUTES:
 
 # Run a benchmark, for example: just bench server --quick
 bench NAME *ARGUMENTS:
-    cargo build --profile dist -p skink-shell -p skink-benches
-    target/dist/bench-{{NAME}} {{ARGUMENTS}}
+    cargo build --profile dist -p skink-shell -p skink-benches --features skink-benches/competitors
+    target/dist/skink-bench {{NAME}} {{ARGUMENTS}}
 
 # Check the licenses and sources of dependencies against deny.toml. Requires cargo-deny.
 deny:

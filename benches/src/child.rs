@@ -32,8 +32,9 @@ pub struct Subject {
     seed: u64,
 }
 
-/// What a child does. Not for use by hand.
+/// The hidden subcommands that a child process runs.
 #[derive(Debug, Clone, Subcommand)]
+#[command(about = None, long_about = None)]
 pub enum Task {
     /// Opens and reads one key.
     #[command(hide = true)]

@@ -336,10 +336,6 @@ impl Cluster {
         if !self.contender.speaks_redis() {
             return self.is_etcd_ready();
         }
-        if self.contender.is_bare() {
-            // They listen when they have met.
-            return self.servers().all(|server| server.client().is_ok());
-        }
         let is_led = !self.contender.is_led_by_any() || (0..self.replicas.len()).any(|replica| self.leads(replica));
         is_led && self.servers().all(|server| is_in_step(server).unwrap_or(false))
     }

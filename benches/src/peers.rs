@@ -15,15 +15,19 @@
 //!
 //! To add an engine: a file here that implements [`Embedded`] and has an `open`, and a line in [`ENGINES`].
 
-pub mod bare;
 pub mod etcd_server;
+#[cfg(feature = "competitors")]
 mod fjall;
+#[cfg(feature = "competitors")]
 mod foreign;
+#[cfg(feature = "competitors")]
 mod lmdb;
+#[cfg(feature = "competitors")]
 mod redb;
 pub mod redis_server;
 pub mod server;
 mod skink;
+#[cfg(feature = "competitors")]
 mod sled;
 
 use std::error::Error;
@@ -95,9 +99,13 @@ pub struct Engine {
 /// All embedded contenders that were built in.
 pub const ENGINES: &[Engine] = &[
     Engine { name: "skink", open: skink::open },
+    #[cfg(feature = "competitors")]
     Engine { name: "sled", open: sled::open },
+    #[cfg(feature = "competitors")]
     Engine { name: "redb", open: redb::open },
+    #[cfg(feature = "competitors")]
     Engine { name: "fjall", open: fjall::open },
+    #[cfg(feature = "competitors")]
     Engine { name: "lmdb", open: lmdb::open },
     #[cfg(feature = "rocksdb")]
     Engine { name: "rocksdb", open: foreign::rocksdb::open },

@@ -1,4 +1,4 @@
-//! The contenders of `bench-cluster`: how their replicas are started, where their clients go, and what load stands for
+//! The contenders of `skink-bench cluster`: how their replicas are started, where their clients go, and what load stands for
 //! the same request.
 //!
 //! | contender | replicas | clients go to | a write counts when |
@@ -11,13 +11,10 @@
 //! | `redis-wait` | 3 | the master | it is on the master's and on a replica's disk (`WAIT 1`) |
 //! | `redis-alone` | 1 | it | it is on disk |
 //! | `etcd` | 3 | all | a majority has it on disk |
-//! | `bare-three` | 3, which keep no state ([`bare`]) | all | a majority has it on disk |
-//! | `bare-table` | the same, with the last value of each key in memory | all | a majority has it on disk |
-//! | `bare-engine` | the same, with Skink's log and segments, and no checkpoints | all | a majority has it on disk |
 
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait};
 use crate::peers::server::ServerCommand;
-use crate::peers::{bare, etcd_server, redis_server};
+use crate::peers::{etcd_server, redis_server};
 use crate::workload::Workload;
 use std::env;
 use std::path::{Path, PathBuf};
@@ -44,12 +41,10 @@ pub enum Contender {
     RedisAlone,
     /// Three members of etcd.
     Etcd,
-    /// Three servers that order and write requests, and keep this.
-    Bare(bare::State),
 }
 
 /// All, in the order in which they are reported.
-pub const CONTENDERS: [Contender; 11] = [
+pub const CONTENDERS: [Contender; 8] = [
     Contender::Skink,
     Contender::SkinkSequential,
     Contender::SkinkThreads,
@@ -58,9 +53,6 @@ pub const CONTENDERS: [Contender; 11] = [
     Contender::RedisWait,
     Contender::RedisAlone,
     Contender::Etcd,
-    Contender::Bare(bare::State::Nothing),
-    Contender::Bare(bare::State::Table),
-    Contender::Bare(bare::State::Engine),
 ];
 
 /// Ports of a contender's replicas.
@@ -84,7 +76,6 @@ impl Contender {
             Self::RedisWait => "redis-wait",
             Self::RedisAlone => "redis-alone",
             Self::Etcd => etcd_server::NAME,
-            Self::Bare(state) => state.name(),
         }
     }
 
@@ -96,20 +87,14 @@ impl Contender {
             | Self::SkinkSequential
             | Self::SkinkThreads
             | Self::RedisWait
-            | Self::Etcd
-            | Self::Bare(_) => 3,
+            | Self::Etcd => 3,
             Self::SkinkAlone | Self::RedisAlone => 1,
         }
     }
 
-    /// Whether it only tells what the machine leaves to others.
-    pub fn is_bare(self) -> bool {
-        matches!(self, Self::Bare(_))
-    }
-
     /// Whether any replica takes requests, and another one leads when the leader is gone.
     pub fn is_led_by_any(self) -> bool {
-        !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone) && !self.is_bare()
+        !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone)
     }
 
     /// How many of its replicas take requests: the first so many.
@@ -126,7 +111,6 @@ impl Contender {
     pub fn obstacle(self, skink: &Path) -> Option<String> {
         let program = match self {
             Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
-            Self::Bare(_) => return None,
             Self::RedisWait | Self::RedisAlone => Path::new(redis_server::PROGRAM),
             Self::Etcd if !cfg!(feature = "etcd") => return Some("this program was built without `etcd`".to_owned()),
             Self::Etcd => Path::new(etcd_server::PROGRAM),
@@ -134,7 +118,7 @@ impl Contender {
         (!is_there(program)).then(|| format!("{} is not there", program.display()))
     }
 
-    /// How to start replica `replica` (from 0). `skink` is Skink's binary, or the program that has the bare servers.
+    /// How to start replica `replica` (from 0). `skink` is Skink's binary.
     pub fn command(self, skink: &Path, replica: usize, ports: &Ports) -> ServerCommand {
         let skink_command = || {
             let arguments = ["serve", "--data", "{dir}", "--listen", "127.0.0.1:{port}"].map(str::to_owned);
@@ -159,7 +143,6 @@ impl Contender {
             Self::RedisWait if replica == 0 => redis_server::master_command(),
             Self::RedisWait => redis_server::replica_command(ports.clients.first().copied().unwrap_or_default()),
             Self::Etcd => etcd_server::command(replica, &ports.peers),
-            Self::Bare(state) => bare::member_command(skink, replica, &ports.peers, state),
         }
     }
 

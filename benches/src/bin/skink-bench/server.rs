@@ -5,10 +5,9 @@
 //! the other, so that the values that are compared lie seconds apart. A pause before each lets the previous
 //! server finish what it does in the background.
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Common, Servers};
 use skink_benches::load::{self, Keys, Load, Outcome};
-use skink_benches::peers::bare;
 use skink_benches::peers::server::{Server, ServerCommand};
 use skink_benches::report::{Measurement, Report, interleave};
 use skink_benches::workload::{Pick, Workload};
@@ -17,10 +16,8 @@ use std::thread;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Measures servers.
-#[derive(Parser)]
-#[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -34,12 +31,6 @@ struct Arguments {
     /// Draw keys by Zipf's law with this exponent, between 0 and 1, instead of uniformly.
     #[arg(long, value_parser = parse_exponent)]
     zipf: Option<f64>,
-    /// Beside them two servers that keep nothing and answer everything with OK, as a limit: one at once, one when the
-    /// request is on disk. Reads leave them out.
-    #[arg(long)]
-    bare: bool,
-    #[command(subcommand)]
-    task: Option<bare::Task>,
 }
 
 fn parse_exponent(text: &str) -> Result<f64, String> {
@@ -67,23 +58,18 @@ const SCENARIOS: &[Scenario] = &[
 struct Contender {
     name: String,
     server: Server,
-    is_bare: bool,
     _folder: TempDir,
 }
 
 impl Contender {
-    fn start(command: &ServerCommand, common: &Common, is_bare: bool) -> Result<Self, Box<dyn Error>> {
+    fn start(command: &ServerCommand, common: &Common) -> Result<Self, Box<dyn Error>> {
         let name = command.name().to_owned();
         let folder = common.temporary_folder(&name)?;
-        Ok(Self { name, server: command.start(folder.path())?, is_bare, _folder: folder })
+        Ok(Self { name, server: command.start(folder.path())?, _folder: folder })
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
-    if let Some(task) = &arguments.task {
-        return bare::perform(task);
-    }
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let mut report = Report::new("server");
@@ -94,22 +80,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut contenders = Vec::new();
     for command in arguments.servers.commands() {
         eprintln!("loading {}", command.name());
-        let contender = Contender::start(&command, common, false)?;
+        let contender = Contender::start(&command, common)?;
         load::run(&Load::fill(contender.server.address()), &workload)?;
         contenders.push(contender);
-    }
-    if arguments.bare {
-        for durable in [false, true] {
-            contenders.push(Contender::start(&bare::command(durable)?, common, true)?);
-        }
     }
     for round in 0..common.rounds() {
         let chosen = |(_, scenario): &(usize, &Scenario)| scenario.label.contains(&arguments.only);
         for (index, scenario) in SCENARIOS.iter().enumerate().filter(chosen) {
             eprintln!("round {round}: {}", scenario.label);
             let first_version = ((round * SCENARIOS.len() + index + 1) as u64) << 40;
-            let mut in_turn: Vec<_> = (0..contenders.len()).map(|turn| (round + turn) % contenders.len()).collect();
-            in_turn.retain(|contender| scenario.read_share == 0.0 || !contenders[*contender].is_bare);
+            let in_turn: Vec<_> = (0..contenders.len()).map(|turn| (round + turn) % contenders.len()).collect();
             interleave(&in_turn, 1, |contender, _| {
                 let contender = &contenders[*contender];
                 let outcome = measure(scenario, contender, &arguments, &workload, first_version)?;

@@ -13,7 +13,7 @@
 //! process' own leaves out its children (as Redis uses them) and counts mapped pages when they are dirtied, not
 //! when they are written: each tells the truth where the other doesn't.
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Common, Servers};
 use skink_benches::figures::{device_written_bytes, written_bytes};
 use skink_benches::load::{self, Control, Load, Timeline};
@@ -35,9 +35,8 @@ const CHANGED_ONE_IN: u64 = 100;
 /// Replies to requests that a checkpoint delayed come until a little after its end.
 const AFTERMATH: Duration = Duration::from_millis(50);
 
-/// Measures checkpoints.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -72,8 +71,7 @@ struct Windows {
     with: Range<Duration>,
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let mut report = Report::new("checkpoint");

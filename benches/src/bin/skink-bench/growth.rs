@@ -1,10 +1,10 @@
 //! How a replica's way back grows: with the state, with what it missed, with the number of segments, the length of values,
-//! skewed keys, and transactions. The rest is as in `bench-recovery`, but the peak is the best stretch without
+//! skewed keys, and transactions. The rest is as in `skink-bench recovery`, but the peak is the best stretch without
 //! checkpoints, which is higher, and so the load is a smaller share of it.
 //!
 //! A point differs from the base in one thing alone. A contender is a point with a way of recovery.
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::contender::Contender;
@@ -22,9 +22,8 @@ const MISSING: u64 = 200_000;
 /// MB that are missed at the most: of long values fewer are missed.
 const MISSING_MB: u64 = 1_000;
 
-/// Measures how it grows.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -110,8 +109,7 @@ fn points(arguments: &Arguments) -> Vec<Point> {
     points
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let mut report = Report::new("growth");
     report.note(format!(

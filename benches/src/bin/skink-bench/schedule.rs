@@ -1,7 +1,7 @@
 //! Schedulers: what scheduling costs on one core, what commands of a certain cost gain on this machine's cores and on simulated
 //! ones, batches that wait in vain, and memory.
 
-use clap::{Parser, ValueEnum};
+use clap::{Args, ValueEnum};
 use skink_benches::plot::{Chart, Curve, Scale};
 use skink_benches::report::{Goal, Measurement, Reach, Report, interleave};
 use skink_benches::schedule::batches::{COMMANDS, Mix, digest};
@@ -32,9 +32,8 @@ enum Part {
     Mixes,
 }
 
-/// Measures schedulers.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     /// Only see that everything runs. The figures mean nothing.
     #[arg(long)]
     quick: bool,
@@ -84,8 +83,7 @@ impl Arguments {
 const CONFLICTS: [Mix; 3] = [Mix::Conflicts(0), Mix::Conflicts(5), Mix::Conflicts(50)];
 const TABLE: &str = "table";
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let mut report = Report::new("schedule");
     report.note(format!(
         "batches of {COMMANDS} commands{}",

@@ -6,13 +6,12 @@
 //! or stop replicas, after each of which a cluster is whole again before anything else happens. One that can't
 //! take part, as its program isn't there, is left out with a message.
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::contender::{CONTENDERS, Contender};
 use skink_benches::cluster::steady::{self, Scenario, updates_label};
 use skink_benches::cluster::{Cluster, ClusterError, failover, memory, outage, pause};
 use skink_benches::figures::MachineTime;
-use skink_benches::peers::bare;
 use skink_benches::plot::{Chart, Curve, Scale};
 use skink_benches::report::{Goal, Measurement, Reach, Report, interleave};
 use skink_benches::workload::Workload;
@@ -26,9 +25,8 @@ const READS: &str = "linearizable GET, 64 clients (Redis: at the master)";
 const CLIENTS: &[usize] = &[1, 64, 512];
 const CLIENTS_OF_PLOTS: &[usize] = &[1, 4, 16, 64, 256, 512];
 
-/// Measures three replicas.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -42,9 +40,6 @@ struct Arguments {
     /// Also measure Skink with all commands executed one after the other, and with two threads a replica that execute them.
     #[arg(long)]
     schedulers: bool,
-    /// Also measure three servers that order and write requests and keep no state, three that keep the least, and three with Skink's engine: what this machine leaves to any.
-    #[arg(long)]
-    bare: bool,
     /// Also measure three replicas of this binary of Skink, to see what a change brings.
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
@@ -63,8 +58,6 @@ struct Arguments {
     /// Folder for plots over the number of clients, as SVG and CSV; more numbers of clients are measured for them.
     #[arg(long, value_name = "FOLDER")]
     plots: Option<PathBuf>,
-    #[command(subcommand)]
-    task: Option<bare::Task>,
 }
 
 /// What is done in every round, in this order.
@@ -89,18 +82,14 @@ impl Step {
 
     fn concerns(&self, contender: Contender) -> bool {
         match self {
-            Self::Steady(scenario) => !contender.is_bare() || scenario.read_share == 0.0,
+            Self::Steady(_) => true,
             Self::Failover => contender.is_led_by_any(),
-            Self::Pause | Self::Outage | Self::Memory => contender.replicas() > 1 && !contender.is_bare(),
+            Self::Pause | Self::Outage | Self::Memory => contender.replicas() > 1,
         }
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
-    if let Some(task) = &arguments.task {
-        return bare::perform(task);
-    }
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let mut report = Report::new("cluster");
@@ -178,7 +167,6 @@ impl Arguments {
             Contender::RedisWait | Contender::RedisAlone => self.no_redis,
             Contender::SkinkSequential | Contender::SkinkThreads => !self.schedulers,
             Contender::SkinkBaseline => self.baseline.is_none(),
-            Contender::Bare(_) => !self.bare,
             Contender::Skink | Contender::SkinkAlone => false,
         };
         by_flag || self.without.iter().any(|name| name == contender.name())
@@ -193,12 +181,11 @@ fn start(arguments: &Arguments, workload: &Workload) -> Result<Vec<Cluster>, Box
             format!("no contender named {unknown}; there are {}", CONTENDERS.map(Contender::name).join(", ")).into()
         );
     }
-    let (skink, this) = (arguments.binary.path()?, std::env::current_exe()?);
+    let skink = arguments.binary.path()?;
     let mut clusters = Vec::new();
     for contender in CONTENDERS.into_iter().filter(|contender| !arguments.leaves_out(*contender)) {
         let skink = match (contender, &arguments.baseline) {
             (Contender::SkinkBaseline, Some(baseline)) => baseline,
-            (Contender::Bare(_), _) => &this,
             _ => &skink,
         };
         if let Some(obstacle) = contender.obstacle(skink) {

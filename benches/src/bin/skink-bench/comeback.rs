@@ -1,7 +1,7 @@
 //! A follower of three comes back under a load that is the same for Skink, for etcd and for Redis with replicas: first
 //! correct answer, in step, and what the others' clients notice. See [`comeback`].
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::comeback::{self, Away};
@@ -11,9 +11,8 @@ use skink_benches::report::{Report, interleave};
 use std::error::Error;
 use std::time::Duration;
 
-/// Measures how followers come back.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -32,8 +31,7 @@ struct Arguments {
     away_seconds: f64,
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let skink = arguments.binary.path()?;

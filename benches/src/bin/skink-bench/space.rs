@@ -4,8 +4,8 @@
 //! in a child process; the generator's own part in it is about 2 MiB. Their own caches count as memory, as it is
 //! the engine that decides to keep them there.
 
-use clap::Parser;
-use skink_benches::child::{self, Subject, Task};
+use clap::Args;
+use skink_benches::child::Subject;
 use skink_benches::cli::{Common, Engines, Servers};
 use skink_benches::figures::{anonymous_bytes, disk_bytes};
 use skink_benches::load::{self, Load};
@@ -17,10 +17,8 @@ use std::thread;
 
 const MIB: f64 = (1 << 20) as f64;
 
-/// Measures space.
-#[derive(Parser)]
-#[command(args_conflicts_with_subcommands = true)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -33,8 +31,6 @@ struct Arguments {
     /// Entries of a server's data folder that hold its log and are left out of "log aside", separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "log,wal,journal")]
     log_entries: Vec<String>,
-    #[command(subcommand)]
-    child: Option<Task>,
 }
 
 enum Contender {
@@ -42,11 +38,7 @@ enum Contender {
     Engine(&'static str),
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
-    if let Some(task) = &arguments.child {
-        return child::perform(task);
-    }
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let mut report = Report::new("space");

@@ -4,7 +4,7 @@
 //! Each engine is loaded once; then in every round each is opened, its caches filled, measured, flushed and
 //! closed before the next has its turn, so that only one engine's threads and dirty pages exist at a time.
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Common, Engines};
 use skink_benches::embedded::{self, Operation, Plan};
 use skink_benches::figures::tree_bytes;
@@ -20,9 +20,8 @@ const WARM_UP_LIMIT: Duration = Duration::from_secs(30);
 /// One megabyte as disks count it.
 const MB: f64 = 1e6;
 
-/// Measures embedded engines.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -40,8 +39,7 @@ struct Contender {
     folder: TempDir,
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let mut report = Report::new("embedded");

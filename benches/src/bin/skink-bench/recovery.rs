@@ -5,7 +5,7 @@
 //! recovery and each dependency, at one share of that peak: a new cluster, a checkpoint, `kill -9` of a follower, its restart when it has missed so many
 //! commands. See [`recovery`].
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::contender::Contender;
@@ -24,9 +24,8 @@ const INTERVAL: u64 = 1_000_000;
 /// Points of a curve over time, about.
 const POINTS: usize = 40;
 
-/// Measures how replicas come back.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -95,8 +94,7 @@ impl Case {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let workload = common.workload();
     let dependencies = if common.quick { &arguments.dependencies[..1] } else { &arguments.dependencies[..] };

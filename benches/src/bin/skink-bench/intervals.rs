@@ -1,7 +1,7 @@
 //! Checkpoints of three replicas under load: the paper's figure 1 (throughput against the time between two of them) and
 //! table I (how long one takes, and the shortest log, for states of several sizes). See [`intervals`].
 
-use clap::Parser;
+use clap::Args;
 use skink_benches::cli::{Binary, Common};
 use skink_benches::cluster::Cluster;
 use skink_benches::cluster::contender::Contender;
@@ -12,9 +12,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Measures checkpoints of replicas under load.
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -49,8 +48,7 @@ impl Arguments {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let (common, skink) = (&arguments.common, arguments.binary.path()?);
     if arguments.share.is_some_and(|share| !(share > 0.0 && share <= 1.0 && arguments.intervals.contains(&0.0))) {
         return Err("--share is above 0 and at most 1, and needs 0 among the --intervals, for the peak".into());

@@ -13,8 +13,8 @@
 //! Embedded engines run in child processes: one is killed while 64 threads update durably, another opens the
 //! folder and reads a key.
 
-use clap::Parser;
-use skink_benches::child::{self, Subject, Task};
+use clap::Args;
+use skink_benches::child::{self, Subject};
 use skink_benches::cli::{Common, Engines, Servers};
 use skink_benches::load::{self, Load, OnLoss, Outcome};
 use skink_benches::peers::redis_server;
@@ -35,10 +35,8 @@ const CLIENTS: usize = 64;
 /// Longest time that a server may replay.
 const REPLAY_LIMIT: Duration = Duration::from_secs(120);
 
-/// Measures restarts.
-#[derive(Parser)]
-#[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -54,8 +52,6 @@ struct Arguments {
     /// Restore nothing: that copies the whole state in each round.
     #[arg(long)]
     no_restore: bool,
-    #[command(subcommand)]
-    child: Option<Task>,
 }
 
 enum Kind {
@@ -89,11 +85,7 @@ struct Setting<'a> {
     restores: bool,
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments = Arguments::parse();
-    if let Some(task) = &arguments.child {
-        return child::perform(task);
-    }
+pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let common = &arguments.common;
     let mut report = Report::new("restart");
     let sizes = if common.quick { &arguments.sizes_mb[..1] } else { &arguments.sizes_mb };

@@ -21,7 +21,7 @@ demo:
 # Run a coverage-guided fuzz target: resp_request, redis_command, statement, payload, page, segment, image, frame_head, log,
 # outline, ordering, transport_frames, transport_handshake.
 fuzz TARGET *ARGUMENTS:
-    RUSTC_BOOTSTRAP=1 cargo fuzz run {{TARGET}} {{ARGUMENTS}}
+    RUSTC_BOOTSTRAP=1 cargo fuzz run --fuzz-dir tests/fuzz {{TARGET}} {{ARGUMENTS}}
 
 # Run one seed in both simulators: consensus only, and whole replicas.
 sim SEED:

@@ -1,7 +1,7 @@
 //! Runs the fuzz targets on random mutations of their seeds. Each run tries new inputs unless `SKINK_FUZZ_SEED` is set.
 //! `SKINK_FUZZ_SECONDS` sets the time per target, one second by default.
 //!
-//! `cargo fuzz run TARGET` is coverage-guided and finds more, but needs a separate instrumented build. This test keeps
+//! `just fuzz TARGET` is coverage-guided and finds more, but needs a separate instrumented build. This test keeps
 //! the targets exercised by every ordinary test run.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 

@@ -78,7 +78,8 @@ fn files_are_short() {
 fn crates_depend_inwards() {
     let mut wrong = Vec::new();
     for (number, layer) in LAYERS.iter().enumerate() {
-        let Ok(manifest) = fs::read_to_string(root().join(layer).join("Cargo.toml")) else {
+        let folder = if *layer == "fuzz" { "tests/fuzz" } else { layer };
+        let Ok(manifest) = fs::read_to_string(root().join(folder).join("Cargo.toml")) else {
             panic!("there is no crate {layer}");
         };
         for line in manifest.lines().filter(|line| line.starts_with("skink-")) {
@@ -274,7 +275,7 @@ fn architecture_doc_is_complete() {
 fn fuzz_target_lists_agree() {
     let in_the_tests: BTreeSet<String> = skink_fuzz::TARGETS.iter().map(|target| target.name.to_string()).collect();
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("the file is there");
-    let manifest = read("fuzz/Cargo.toml");
+    let manifest = read("tests/fuzz/Cargo.toml");
     let binaries = manifest.split("[[bin]]").skip(1).map(|binary| {
         let value = |key: &str| {
             let line = binary.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = \""));
@@ -283,16 +284,16 @@ fn fuzz_target_lists_agree() {
         assert_eq!(value("path"), format!("fuzz_targets/{}.rs", value("name")));
         value("name")
     });
-    assert_eq!(binaries.collect::<BTreeSet<String>>(), in_the_tests, "binaries of fuzz/Cargo.toml");
+    assert_eq!(binaries.collect::<BTreeSet<String>>(), in_the_tests, "binaries of tests/fuzz/Cargo.toml");
     let mut sources = BTreeSet::new();
     for (path, text) in files("rs") {
-        if let Some(name) = path.strip_prefix("fuzz/fuzz_targets/") {
+        if let Some(name) = path.strip_prefix("tests/fuzz/fuzz_targets/") {
             let name = name.trim_end_matches(".rs").to_string();
             assert!(text.contains(&format!("\"{name}\"")), "{path} runs another target");
             sources.insert(name);
         }
     }
-    assert_eq!(sources, in_the_tests, "files of fuzz/fuzz_targets");
+    assert_eq!(sources, in_the_tests, "files of tests/fuzz/fuzz_targets");
     let justfile = read("justfile");
     let (before, _) = justfile.split_once("\nfuzz TARGET").expect("there is a recipe");
     let comment: Vec<&str> = before.lines().rev().take_while(|line| line.starts_with('#')).collect();

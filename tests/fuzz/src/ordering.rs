@@ -42,8 +42,8 @@ pub fn ordering(data: &[u8]) {
 /// Returns seeds for [`ordering`]: the golden examples of each format, without the version byte.
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
-        include_str!("../../replication/tests/golden/peer-messages.txt"),
-        include_str!("../../replication/tests/golden/ordering-frames-3.txt"),
+        include_str!("../../../replication/tests/golden/peer-messages.txt"),
+        include_str!("../../../replication/tests/golden/ordering-frames-3.txt"),
     ];
     let lines = golden.iter().flat_map(|text| text.lines());
     lines.filter_map(|line| Some(bytes_of(line.split_once(' ')?.1)?.split_first()?.1.to_vec())).collect()

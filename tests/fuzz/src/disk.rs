@@ -36,7 +36,7 @@ pub fn outline(data: &[u8]) {
 
 /// Returns the contents, from offset `from`, of the engine's golden files whose paths end with `ending`.
 fn golden(ending: &str, from: usize) -> Vec<Vec<u8>> {
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/tests/golden")];
+    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../../engine/tests/golden")];
     let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! Links the system's RocksDB where that contender is asked for.
+//! Links the system's RocksDB if the `rocksdb` feature is enabled.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");

@@ -1,11 +1,11 @@
-//! An embedded engine in a process of its own: the program starts itself again, so that a restart includes all
-//! that a process start costs, a kill hits the engine alone, and memory is the engine's.
+//! Runs an embedded engine in a child process by re-executing this program. A restart then includes the full cost of
+//! starting a process, a kill affects only the engine, and the measured memory is the engine's.
 //!
 //! | subcommand | does | prints |
 //! | --- | --- | --- |
 //! | `child-open` | opens, reads one key, checks it, closes | `answered` after the check |
 //! | `child-load` | opens, updates durably from many threads until killed or its time is over | `loading` once it is open |
-//! | `child-space` | fills, overwrites everything some times | a figure a line: its name, a tab, its value |
+//! | `child-space` | fills, overwrites every key several times | one figure per line: name, tab, value |
 
 use crate::cli::engine;
 use crate::embedded::{self, EmbeddedError, Operation, Plan};
@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 /// Threads of `child-load`.
 const LOAD_THREADS: u64 = 64;
 
-/// What a child works on.
+/// The engine, folder and workload that a child process uses.
 #[derive(Debug, Clone, Args)]
 pub struct Subject {
     engine: String,
@@ -39,30 +39,30 @@ pub enum Task {
     /// Opens and reads one key.
     #[command(hide = true)]
     ChildOpen {
-        /// On what.
+        /// The engine and its data.
         #[command(flatten)]
         subject: Subject,
-        /// Which key.
+        /// The number of the key to read.
         number: u64,
     },
     /// Updates until killed.
     #[command(hide = true)]
     ChildLoad {
-        /// On what.
+        /// The engine and its data.
         #[command(flatten)]
         subject: Subject,
-        /// Sets apart the versions of several loads.
+        /// Distinguishes the versions written by different loads.
         stretch: u64,
-        /// Ends by itself after this time.
+        /// Time limit, in case the process is not killed.
         limit_seconds: u64,
     },
     /// Fills and overwrites.
     #[command(hide = true)]
     ChildSpace {
-        /// On what.
+        /// The engine and its data.
         #[command(flatten)]
         subject: Subject,
-        /// How often to overwrite everything.
+        /// How many times to overwrite every key.
         overwrites: u64,
     },
 }
@@ -95,7 +95,7 @@ impl Subject {
         Ok(command)
     }
 
-    /// Time from the start of a process until it has opened the engine, read the key and checked its value.
+    /// Returns the time from process start until the child has opened the engine, read the key and checked its value.
     pub fn time_open(&self, number: u64) -> io::Result<Duration> {
         let mut command = self.command("child-open", &[number])?;
         let start = Instant::now();
@@ -115,7 +115,7 @@ impl Subject {
         child.0.kill()
     }
 
-    /// Figures of an engine that was filled and overwritten, by name.
+    /// Fills and overwrites the engine in a child process, and returns its figures by name.
     pub fn space(&self, overwrites: u64) -> io::Result<Vec<(String, f64)>> {
         let mut child = Running(self.command("child-space", &[overwrites])?.spawn()?);
         let output = child.0.stdout.take().ok_or_else(|| io::Error::other("the child has no output"))?;
@@ -149,7 +149,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Where it has ended already, both do nothing.
+        // Both calls are harmless if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -162,7 +162,7 @@ pub fn perform(task: &Task) -> Result<(), Box<dyn Error>> {
             let (engine, workload) = subject.open(true)?;
             embedded::read_checked(engine.as_ref(), &workload, *number)?;
             say("answered")?;
-            // So that the next start is one after a clean stop.
+            // Flush, so that the next start follows a clean shutdown.
             engine.flush()?;
         }
         Task::ChildLoad { subject, stretch, limit_seconds } => {

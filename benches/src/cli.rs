@@ -1,4 +1,4 @@
-//! Arguments that all programs share, and what follows from them.
+//! Command-line arguments that the benchmarks share.
 
 use crate::peers::server::ServerCommand;
 use crate::peers::{ENGINES, Engine, redis_server};
@@ -13,13 +13,13 @@ use tempfile::TempDir;
 /// `TMPFS_MAGIC` of `linux/magic.h`.
 const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
-/// The workload, the rounds and the places.
+/// The workload, the number of rounds, and the folders.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
-    /// Only see that everything runs: little data, one round, fractions of a second. The figures mean nothing.
+    /// Run a smoke test with little data and one short round. Its figures are meaningless.
     #[arg(long)]
     pub quick: bool,
-    /// Rounds; in each, every contender is measured once.
+    /// Number of rounds. Each round measures every contender once.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Number of keys.
@@ -28,14 +28,13 @@ pub struct Common {
     /// Length of values in bytes.
     #[arg(long, default_value_t = 1024)]
     value_bytes: usize,
-    /// Seconds of each measured stretch.
+    /// Length of each measurement window, in seconds.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
     /// Seed of keys, values and pickers.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Folder for the contenders' data; must be on the disk that is to be measured. Each contender gets a
-    /// temporary folder in it.
+    /// Folder for the contenders' data, on the disk under test. Each contender gets a temporary folder in it.
     #[arg(long, default_value = "target/bench-data")]
     data_folder: PathBuf,
     /// Folder for the results as Markdown and CSV.
@@ -49,7 +48,7 @@ impl Common {
         if self.quick { 1 } else { self.rounds.max(1) }
     }
 
-    /// Length of a measured stretch.
+    /// Returns the length of a measurement window.
     pub fn stretch(&self) -> Duration {
         if self.quick { Duration::from_millis(100) } else { Duration::from_secs_f64(self.seconds.clamp(0.01, 3600.0)) }
     }
@@ -74,7 +73,7 @@ impl Common {
         self.seed
     }
 
-    /// A folder that goes away with its guard.
+    /// Creates a temporary folder for a contender, which is removed on drop.
     pub fn temporary_folder(&self, contender: &str) -> io::Result<TempDir> {
         fs::create_dir_all(&self.data_folder)?;
         if rustix::fs::statfs(&self.data_folder)?.f_type == TMPFS_MAGIC {
@@ -83,7 +82,7 @@ impl Common {
         tempfile::Builder::new().prefix(&format!("{contender}-")).tempdir_in(&self.data_folder)
     }
 
-    /// A line for the report that says what was run.
+    /// Returns a line for the report that describes the run.
     pub fn describe(&self, workload: &Workload) -> String {
         format!(
             "{} keys, values of {} bytes, stretches of {:.1} s, seed {}{}",
@@ -96,16 +95,16 @@ impl Common {
     }
 }
 
-/// Skink's program, for those who start whole clusters of it.
+/// The Skink binary, for benchmarks that start clusters.
 #[derive(Debug, Clone, Args)]
 pub struct Binary {
-    /// Skink's binary [default: the one beside this program].
+    /// The Skink binary [default: the one in this program's folder].
     #[arg(long)]
     skink: Option<PathBuf>,
 }
 
 impl Binary {
-    /// Where it is; it need not be there.
+    /// Returns the binary's path, without checking that it exists.
     pub fn path(&self) -> io::Result<PathBuf> {
         match &self.skink {
             Some(path) => Ok(path.clone()),
@@ -114,11 +113,11 @@ impl Binary {
     }
 }
 
-/// Which servers take part.
+/// The servers to measure.
 #[derive(Debug, Clone, Args)]
 pub struct Servers {
-    /// A server, as NAME=COMMAND. `{port}` and `{dir}` in the command stand for the port and the data folder;
-    /// words are split at spaces, quoting has no meaning. Default: `skink` beside this program, if it was built.
+    /// A server, as NAME=COMMAND. `{port}` and `{dir}` in the command stand for the port and the data folder. The
+    /// command is split at spaces, without quoting. Default: `skink` in this program's folder, if it exists.
     #[arg(long = "contender", value_name = "NAME=COMMAND")]
     contenders: Vec<ServerCommand>,
     /// Leave out redis-server.
@@ -127,7 +126,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// The servers under test first, redis-server last.
+    /// Returns the servers under test, followed by redis-server.
     pub fn commands(&self) -> Vec<ServerCommand> {
         let mut commands = self.contenders.clone();
         if commands.is_empty() {
@@ -150,10 +149,10 @@ fn skink_beside_this_program() -> Option<ServerCommand> {
     Some(ServerCommand::new("skink", binary, arguments))
 }
 
-/// Which embedded engines take part.
+/// The embedded engines to measure.
 #[derive(Debug, Clone, Args)]
 pub struct Engines {
-    /// Engines to measure, separated by commas; all that were built in by default.
+    /// Engines to measure, separated by commas [default: all that are compiled in; see the `competitors` feature].
     #[arg(long = "engines", value_delimiter = ',', value_name = "NAME")]
     names: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! A contender that runs: its replicas as processes, who leads, and what is done to them.
+//! A running contender: its replica processes, its leader, and the faults that can be injected.
 //!
 //! ```text
 //!  start ──► ready ◄──► load
@@ -6,20 +6,20 @@
 //!              └── pause ──► resume ──► await_ready
 //! ```
 //!
-//! *Ready* means that every replica answers a read and says that it is in step, so that what one scenario did to
-//! a cluster is over before the next one measures it.
+//! A cluster is *ready* when every replica answers a read and reports that it is up to date. Waiting for that keeps one
+//! scenario's effects out of the next.
 //!
 //! | module | what it holds |
 //! | --- | --- |
-//! | [`contender`] | who takes part, and what a load is in its terms |
-//! | [`steady`] | throughput, latency and processor time while all goes well |
+//! | [`contender`] | the contenders, and how a load is adapted to each |
+//! | [`steady`] | throughput, latency and CPU time without faults |
 //! | [`pause`] | the first write after a burst and a pause |
 //! | [`failover`] | the leader is killed |
-//! | [`outage`] | another replica is killed and comes back |
-//! | [`recovery`] | the same, after it missed many commands: how it answers |
-//! | [`memory`] | overload, and a replica that stands still |
+//! | [`outage`] | a follower is killed and restarted |
+//! | [`recovery`] | how a follower that missed many commands serves during recovery |
+//! | [`memory`] | overload, and a paused replica |
 //! | [`intervals`] | checkpoints under load |
-//! | [`comeback`] | the same load for all contenders, and a follower that comes back |
+//! | [`comeback`] | a follower's restart, under the same load for all contenders |
 
 pub mod comeback;
 pub mod contender;
@@ -46,39 +46,39 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use thiserror::Error;
 
-/// How long a single question may take before it is asked again.
+/// Timeout after which a single query is retried.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between two looks at a cluster that isn't ready.
+/// Polling interval while a cluster is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a load goes without any reply before it fails; elections take etcd seconds.
+/// A load fails after this long without any reply. etcd's elections take seconds.
 const LOAD_PATIENCE: Duration = Duration::from_secs(30);
-/// A replica of etcd is in step when it lacks fewer log entries than this.
+/// An etcd member is up to date when it lags by fewer log entries than this.
 #[cfg(feature = "etcd")]
 const ETCD_STEP: u64 = 1000;
 
-/// A scenario couldn't be carried out.
+/// A scenario failed.
 #[derive(Debug, Error)]
 pub enum ClusterError {
-    /// A replica.
+    /// A replica failed.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// The load.
+    /// The load failed.
     #[error("{contender}: {source}")]
     Load {
-        /// Under which contender.
+        /// The contender's name.
         contender: &'static str,
-        /// Why.
+        /// The cause.
         source: LoadError,
     },
-    /// The system.
+    /// A system call failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The cluster isn't what the scenario needs.
+    /// The cluster is not in the state that the scenario needs.
     #[error("{contender}: {what}")]
     State {
-        /// Which contender.
+        /// The contender's name.
         contender: &'static str,
-        /// What is the matter.
+        /// A description of the problem.
         what: String,
     },
 }
@@ -88,7 +88,7 @@ pub enum ClusterError {
 pub struct Cluster {
     contender: Contender,
     replicas: Vec<Replica>,
-    // Last, so that the processes end before their data goes.
+    // Declared last, so that the processes end before their data is removed.
     _folder: TempDir,
 }
 
@@ -107,7 +107,7 @@ impl Cluster {
         Self::start_with(contender, skink, folder, &[])
     }
 
-    /// The same, with more arguments for each replica.
+    /// Like [`Cluster::start`], with extra arguments for each replica.
     pub fn start_with(
         contender: Contender,
         skink: &Path,
@@ -130,17 +130,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Who it is.
+    /// Returns the contender.
     pub fn contender(&self) -> Contender {
         self.contender
     }
 
-    /// Process ids of the replicas that run.
+    /// Returns the process IDs of the running replicas.
     pub fn pids(&self) -> Vec<u32> {
         self.servers().map(Server::pid).collect()
     }
 
-    /// Those of all but one.
+    /// Returns the process IDs of the running replicas other than `replica`.
     fn pids_without(&self, replica: usize) -> Vec<u32> {
         let others = self.replicas.iter().enumerate().filter(|(index, _)| *index != replica);
         others.filter_map(|(_, replica)| replica.server.as_ref()).map(Server::pid).collect()
@@ -150,18 +150,18 @@ impl Cluster {
         self.replicas.iter().filter_map(|replica| replica.server.as_ref())
     }
 
-    /// Where clients go.
+    /// Returns the addresses that clients connect to.
     fn addresses(&self) -> Vec<SocketAddr> {
         self.replicas.iter().take(self.contender.takers()).map(|replica| replica.address).collect()
     }
 
-    /// Where clients go who stay clear of a follower.
+    /// Returns the client addresses other than that of `follower`.
     fn addresses_without(&self, follower: usize) -> Vec<SocketAddr> {
         let avoided = self.replicas[follower].address;
         self.addresses().into_iter().filter(|address| *address != avoided).collect()
     }
 
-    /// Uniform updates over all replicas, without bound yet and not yet in the contender's terms.
+    /// Returns a load of uniform updates over all replicas. It is not yet bounded or adapted to the contender.
     pub fn updates(&self) -> Load {
         let load = Load::updates(self.replicas[0].address).over(self.addresses());
         Load { patience: LOAD_PATIENCE, ..load }
@@ -180,7 +180,7 @@ impl Cluster {
         outcome.map_err(|source| ClusterError::Load { contender: self.contender.name(), source })
     }
 
-    /// Does `action` while `load` runs; the load ends with it.
+    /// Runs `action` under `load`, and stops the load when the action ends.
     fn under_load<T>(
         &mut self,
         load: &Load,
@@ -195,12 +195,12 @@ impl Cluster {
             control.stop();
             (running.join().expect("the load generator panicked"), result)
         });
-        // What the load says comes first: it is why the action saw nothing.
+        // Report the load's error first, because it explains why the action failed.
         let outcome = outcome.map_err(|source| ClusterError::Load { contender: contender.name(), source })?;
         Ok((outcome, result?))
     }
 
-    /// The replica that leads. Waits for one.
+    /// Waits for a leader, and returns its index.
     pub fn leader(&mut self) -> Result<usize, ClusterError> {
         if !self.contender.is_led_by_any() {
             return Ok(0);
@@ -213,13 +213,13 @@ impl Cluster {
         leader.ok_or_else(|| self.state("no leader"))
     }
 
-    /// A replica that doesn't lead.
+    /// Returns the index of a follower.
     pub fn follower(&mut self) -> Result<usize, ClusterError> {
         let count = self.replicas.len();
         if count < 2 { Err(self.state("there is no follower")) } else { Ok((self.leader()? + 1) % count) }
     }
 
-    /// Ends a replica without warning (SIGKILL).
+    /// Kills a replica with SIGKILL.
     pub fn kill(&mut self, replica: usize) -> Result<(), ClusterError> {
         Ok(self.replicas[replica].server.take().map_or(Ok(()), Server::kill)?)
     }
@@ -229,25 +229,24 @@ impl Cluster {
         self.restart_with(replica, &[]).map(drop)
     }
 
-    /// The same, with more arguments for this start; answers with when its process was started.
+    /// Restarts a replica with extra arguments, and returns the start time of its process.
     fn restart_with(&mut self, replica: usize, more: &[&str]) -> Result<Instant, ClusterError> {
         let replica = &mut self.replicas[replica];
         let command = replica.command.clone().with(more.iter().map(|argument| (*argument).to_owned()));
         Ok(replica.server.insert(command.spawn_on(&replica.folder, replica.address.port())?).started())
     }
 
-    /// Lets a replica stand still.
+    /// Pauses a replica with SIGSTOP.
     pub fn pause(&self, replica: usize) -> Result<(), ClusterError> {
         Ok(self.replicas[replica].server.as_ref().map_or(Ok(()), Server::pause)?)
     }
 
-    /// Lets it go on.
+    /// Resumes a paused replica.
     pub fn resume(&self, replica: usize) -> Result<(), ClusterError> {
         Ok(self.replicas[replica].server.as_ref().map_or(Ok(()), Server::resume)?)
     }
 
-    /// Spares replicas that will be started again what their programs can be spared: Redis the log of all that was
-    /// ever written.
+    /// Minimizes the work of a later restart where the contender allows it: Redis rewrites its log.
     pub fn tidy(&self) -> Result<(), ClusterError> {
         if self.contender == Contender::RedisWait {
             self.servers().try_for_each(redis_server::rewrite_log)?;
@@ -268,7 +267,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until every replica runs, answers, and is in step.
+    /// Waits until every replica is running, answers and is up to date.
     pub fn await_ready(&mut self) -> Result<(), ClusterError> {
         self.poll("not ready", |cluster| {
             for replica in &mut cluster.replicas {
@@ -281,7 +280,7 @@ impl Cluster {
         })
     }
 
-    /// Ends all replicas.
+    /// Shuts down all replicas.
     pub fn stop(self) -> Result<(), ClusterError> {
         for server in self.replicas.into_iter().filter_map(|replica| replica.server) {
             server.stop()?;
@@ -314,7 +313,7 @@ impl Cluster {
         crate::etcd::BlockingClient::connect(address, QUESTION_TIMEOUT).ok()?.status().ok()
     }
 
-    /// Whether a replica says that it leads. One that can't be asked doesn't.
+    /// Returns whether a replica reports that it is the leader. An unreachable replica does not.
     fn leads(&self, replica: usize) -> bool {
         #[cfg(feature = "etcd")]
         if !self.contender.speaks_redis() {
@@ -324,7 +323,7 @@ impl Cluster {
         let role = || -> Option<String> {
             let server = self.replicas[replica].server.as_ref()?;
             let mut client = Client::connect(server.address(), QUESTION_TIMEOUT).ok()?;
-            // Every replica of Skink is a master in Redis' words.
+            // Every Skink replica reports the Redis role "master", so prefer Skink's own field.
             let own = server.info(&mut client, "replica_role").ok()?;
             own.or(server.info(&mut client, "role").ok()?)
         };
@@ -355,8 +354,8 @@ impl Cluster {
     }
 }
 
-/// Whether a server that speaks the Redis protocol answers and says of itself that it has all that its master has. A
-/// field that it doesn't have says nothing.
+/// Returns whether a server that speaks the Redis protocol answers and reports that it is up to date. Fields that the
+/// server does not have are ignored.
 fn is_in_step(server: &Server) -> Result<bool, ServerError> {
     let Ok(mut client) = Client::connect(server.address(), QUESTION_TIMEOUT) else { return Ok(false) };
     let is_answered = matches!(client.request(&[b"GET", b"ready"]), Ok(Reply::Null | Reply::Bulk(_)));
@@ -367,7 +366,7 @@ fn is_in_step(server: &Server) -> Result<bool, ServerError> {
     Ok(is_answered && is("loading", "0")? && is("async_loading", "0")? && is_linked)
 }
 
-/// A load for scenarios in which servers go: clients find another one.
+/// Adapts a load to scenarios that kill servers: clients fail over to another one.
 fn resilient(load: Load) -> Load {
     Load { on_loss: OnLoss::Retry, ..load }
 }

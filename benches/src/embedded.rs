@@ -9,7 +9,7 @@ use thiserror::Error;
 
 /// Pairs that are loaded at once: 1 MiB of values of 1 KiB, large enough to make a commit cheap.
 const LOAD_BATCH: u64 = 1024;
-/// Operations between two looks at the clock, where operations aren't timed: the look costs a tenth of a read.
+/// Untimed operations between two clock reads. A clock read costs a tenth of an engine read.
 const OPERATIONS_PER_LOOK: u64 = 16;
 
 /// A measurement failed.
@@ -18,7 +18,7 @@ pub enum EmbeddedError {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// A key that was written has no value, or another key's.
+    /// A key that was written is missing, or has another key's value.
     #[error("key number {0} has no value or a wrong one")]
     WrongValue(u64),
 }
@@ -32,25 +32,25 @@ pub enum Operation {
     Update,
 }
 
-/// What came of it.
+/// The result of a measurement.
 #[derive(Debug)]
 pub struct Outcome {
     /// Completed operations of all threads.
     pub operations: u64,
     /// From the start to the end of the last operation.
     pub elapsed: Duration,
-    /// Latencies, where they were asked for.
+    /// Latencies, if they were requested.
     pub latencies: Option<Latencies>,
 }
 
 impl Outcome {
-    /// Operations a second.
+    /// Returns the operations per second.
     pub fn throughput(&self) -> f64 {
         self.operations as f64 / self.elapsed.as_secs_f64()
     }
 }
 
-/// How long and with what to measure.
+/// The parameters of a measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     /// Reads or updates.
@@ -59,9 +59,9 @@ pub struct Plan {
     pub threads: u64,
     /// Time after which threads stop.
     pub duration: Duration,
-    /// Whether to time each operation: for slow ones, since it costs two looks at the clock.
+    /// Whether to time each operation. This costs two clock reads, so use it only for slow operations.
     pub timed: bool,
-    /// Sets apart the key sequences and versions of several measurements on one engine; not zero.
+    /// Distinguishes the key sequences and versions of several measurements on one engine. Must not be zero.
     pub stretch: u64,
 }
 
@@ -81,7 +81,7 @@ pub fn fill(engine: &dyn Embedded, workload: &Workload, version: u64) -> Result<
     engine.flush()
 }
 
-/// Reads every key once, to fill caches, or as many as fit into `limit`.
+/// Reads every key once to warm up the caches, stopping early after `limit`.
 pub fn warm_up(engine: &dyn Embedded, workload: &Workload, limit: Duration) -> Result<(), EmbeddedError> {
     let deadline = Instant::now() + limit;
     let mut value = Vec::new();
@@ -94,7 +94,7 @@ pub fn warm_up(engine: &dyn Embedded, workload: &Workload, limit: Duration) -> R
     Ok(())
 }
 
-/// Reads a key and checks in full that it is the key's own and unaltered.
+/// Reads a key, checks its whole value, and returns its version.
 pub fn read_checked(engine: &dyn Embedded, workload: &Workload, number: u64) -> Result<u64, EmbeddedError> {
     let mut value = Vec::new();
     let found = engine.get(&workload.key(number), &mut value)?;

@@ -1,7 +1,8 @@
-//! etcd's gRPC interface as far as measuring needs it: puts, transactions of puts, linearizable reads, status, members.
+//! The parts of etcd's gRPC interface that the benchmarks need: puts, transactions of puts, linearizable reads, status
+//! and membership.
 //!
-//! The messages have the field numbers of etcd's `api/etcdserverpb/rpc.proto`; fields that aren't needed are left out, which
-//! protocol buffers allow in both directions. A test holds the encoding to bytes.
+//! The messages use the field numbers of etcd's `api/etcdserverpb/rpc.proto`. Unused fields are omitted, which protocol
+//! buffers allow in both directions. A test checks the encoded bytes.
 
 use crate::workload::Workload;
 use std::net::SocketAddr;
@@ -25,10 +26,10 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A call failed.
 #[derive(Debug, Error)]
 pub enum EtcdError {
-    /// No runtime for it.
+    /// The async runtime could not be created.
     #[error("no runtime: {0}")]
     Runtime(#[from] std::io::Error),
-    /// No connection.
+    /// The connection could not be established.
     #[error("connection: {0}")]
     Connection(#[from] tonic::transport::Error),
     /// The server refused, or the connection ended.
@@ -43,7 +44,7 @@ impl From<Status> for EtcdError {
 }
 
 impl EtcdError {
-    /// Whether another try may succeed: there is no leader, it changed, the server is gone or overloaded.
+    /// Returns whether a retry may succeed: the leader is missing or changed, or the server is down or overloaded.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Runtime(_) => false,
@@ -147,7 +148,7 @@ struct MemberAddRequest {
     peer_urls: Vec<String>,
 }
 
-/// What a member says of itself.
+/// The status that a member reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberStatus {
     /// There is a leader, and it is this member.
@@ -205,7 +206,7 @@ impl EtcdClient {
         Ok(response.pairs.into_iter().next().map(|pair| pair.value))
     }
 
-    /// Asks the member about itself.
+    /// Queries the member's status.
     pub async fn status(&mut self) -> Result<MemberStatus, EtcdError> {
         let response: StatusResponse = self.call(STATUS, StatusRequest {}).await?;
         let member = response.header.map(|header| header.member).unwrap_or_default();
@@ -241,7 +242,7 @@ impl BlockingClient {
         self.runtime.block_on(self.client.write(workload, writes))
     }
 
-    /// Removes the member whose clients connect there, and adds one without data in its place.
+    /// Removes the member with this client address, and adds an empty member in its place.
     pub fn replace_member(&mut self, address: SocketAddr) -> Result<(), EtcdError> {
         self.runtime.block_on(async {
             let list: MemberListResponse = self.client.call(MEMBER_LIST, ()).await?;

@@ -1,4 +1,4 @@
-//! What the kernel says about a process and a folder: memory, processor time, disk, bytes written.
+//! Reads resource usage from the kernel: memory, CPU time, disk space and bytes written.
 
 use crate::report::Measurement;
 use std::collections::{BTreeMap, HashSet};
@@ -17,7 +17,7 @@ pub fn anonymous_bytes(pid: u32) -> io::Result<u64> {
     field(&text, "Anonymous:").map(|kib| kib * 1024).ok_or_else(|| missing("Anonymous"))
 }
 
-/// Processor time that a process has taken, its threads together, in steps of 10 ms.
+/// Returns the CPU time of all threads of a process, with a resolution of 10 ms.
 pub fn processor_time(pid: u32) -> io::Result<Duration> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // proc(5): fields 14 and 15, user and system time. The name, field 2, may hold anything, but ends at the last bracket.
@@ -27,18 +27,18 @@ pub fn processor_time(pid: u32) -> io::Result<Duration> {
     seconds.map(Duration::from_secs_f64).ok_or_else(|| missing("processor time"))
 }
 
-/// What the processors of the machine have done since it was started, in the system's ticks.
+/// The machine's CPU time since boot, in system ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MachineTime {
     all: u64,
-    /// They had nothing to do, and nobody waited for the disk.
+    /// Idle time, excluding I/O wait.
     idle: u64,
-    /// They had something to do, and the host of this virtual machine did not let them.
+    /// Time that the hypervisor withheld from this virtual machine.
     stolen: u64,
 }
 
 impl MachineTime {
-    /// `None` where the system does not say.
+    /// Reads the counters, or returns `None` if they are unavailable.
     pub fn now() -> Option<MachineTime> {
         MachineTime::of(&fs::read_to_string("/proc/stat").ok()?)
     }
@@ -50,7 +50,8 @@ impl MachineTime {
         Some(MachineTime { all: ticks.iter().sum(), idle: *ticks.get(3)?, stolen: *ticks.get(7)? })
     }
 
-    /// The share of the time since then that the host has taken, as a figure of a scenario: with more than a few percent, the others are the host's.
+    /// Returns the share of CPU time stolen since this sample, as a metric. Above a few percent, a scenario's other
+    /// figures mostly reflect the host.
     pub fn stolen_since(self, label: &str) -> Option<Measurement> {
         let now = MachineTime::now()?;
         let share = now.stolen.saturating_sub(self.stolen) as f64 / now.all.saturating_sub(self.all).max(1) as f64;
@@ -58,8 +59,8 @@ impl MachineTime {
     }
 }
 
-/// Pauses before a stretch, for as long as that or a second; then until the machine is three quarters idle, for five stretches at most. What one
-/// contender has left to do in the background is not to be charged to the next.
+/// Pauses for one window, at most a second, and then waits up to five windows for the machine to be three quarters
+/// idle. This keeps one contender's background work from being charged to the next.
 pub fn await_quiet(stretch: Duration) {
     let pause = stretch.min(Duration::from_secs(1));
     std::thread::sleep(pause / 2);
@@ -74,14 +75,14 @@ pub fn await_quiet(stretch: Duration) {
     }
 }
 
-/// Bytes that a process caused to be written to disk, counted when it dirties them; its children aside.
+/// Returns the bytes that a process has written to disk, counted when it dirties them. Children are excluded.
 pub fn written_bytes(pid: u32) -> io::Result<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/io"))?;
     field(&text, "write_bytes:").ok_or_else(|| missing("write_bytes"))
 }
 
-/// Bytes written so far to the block device that holds `folder`, by everyone. `None` where the kernel doesn't
-/// count, such as on overlays and in memory.
+/// Returns the bytes that all processes have written to the block device of `folder`, or `None` if the kernel has no
+/// counter, as for overlays and tmpfs.
 pub fn device_written_bytes(folder: &Path) -> Option<u64> {
     let device = fs::metadata(folder).ok()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -90,8 +91,8 @@ pub fn device_written_bytes(folder: &Path) -> Option<u64> {
     text.split_whitespace().nth(6)?.parse::<u64>().ok().map(|sectors| sectors * SECTOR_BYTES)
 }
 
-/// Disk space of each entry of `folder`, by name; holes in files don't count, and a file with several names counts for
-/// the first one met. Entries that vanish meanwhile, as logs and temporary files do, count nothing.
+/// Returns the disk usage of each entry of `folder`, by name. Holes are not counted, and a hard-linked file counts only
+/// for the first name found. Entries that vanish during the scan count as zero.
 pub fn disk_bytes(folder: &Path) -> io::Result<BTreeMap<String, u64>> {
     let (mut sizes, mut seen) = (BTreeMap::new(), HashSet::new());
     for entry in fs::read_dir(folder)? {
@@ -106,7 +107,7 @@ pub fn tree_bytes(path: &Path) -> io::Result<u64> {
     new_bytes(path, &mut HashSet::new())
 }
 
-/// Disk space of what was not seen yet; `seen` holds inodes of one file system.
+/// Returns the disk usage of the files not yet in `seen`, which holds inodes of one file system.
 fn new_bytes(path: &Path, seen: &mut HashSet<u64>) -> io::Result<u64> {
     let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),

@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 use std::time::Duration;
 
-/// Longer latencies count as this one.
+/// Longer latencies are clamped to this.
 const LONGEST: Duration = Duration::from_secs(600);
 
 /// Latencies of many requests.
@@ -19,7 +19,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// None yet.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         let nanoseconds = Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3);
         Self { nanoseconds: nanoseconds.expect("1 < LONGEST and 3 digits are valid bounds") }
@@ -46,7 +46,7 @@ impl Latencies {
         Duration::from_nanos(self.nanoseconds.value_at_quantile(quantile))
     }
 
-    /// The longest, as precise as the histogram is.
+    /// Returns the maximum latency, to the histogram's precision.
     pub fn max(&self) -> Duration {
         Duration::from_nanos(self.nanoseconds.max())
     }

@@ -1,5 +1,5 @@
-//! Measurements of Skink against its peers: Redis and etcd over TCP, and sled, redb, fjall, LMDB and RocksDB as
-//! embedded engines.
+//! Benchmarks of Skink against Redis and etcd over TCP, and against sled, redb, fjall, LMDB and RocksDB as embedded
+//! engines.
 //!
 //! | module | what it holds |
 //! | --- | --- |
@@ -7,19 +7,19 @@
 //! | [`resp`] | requests and replies of the Redis protocol, and a small blocking client |
 //! | [`load`] | the closed-loop load generator over TCP |
 //! | `etcd` | etcd's gRPC interface (feature `etcd`) |
-//! | [`cluster`] | contenders of one or several replicas, and what is done to them |
-//! | [`embedded`] | the same for an engine inside this process |
+//! | [`cluster`] | contenders with one or more replicas, and their scenarios |
+//! | [`embedded`] | the load generator for an engine inside this process |
 //! | [`peers`] | the contenders: one file each |
 //! | [`histogram`] | latencies |
 //! | [`report`] | interleaved rounds, medians, ratios, goals, tables |
 //! | [`plot`] | curves as SVG and CSV |
 //! | [`figures`] | memory, disk and written bytes, read from the kernel |
 //! | [`schedule`] | schedulers: what they cost, and what they let run side by side |
-//! | [`cli`] | arguments that the programs share |
+//! | [`cli`] | arguments that the subcommands share |
 //! | [`child`] | embedded engines in a process of their own, for restarts and memory |
 //!
-//! Two rules hold everywhere. Contenders take turns within one run, because the same machine moves by tens of
-//! percent within hours; and nothing runs unbounded: every loop ends by count, by time or by its deadline.
+//! Two rules hold everywhere. Contenders take turns within one run, because a machine's performance drifts by tens of
+//! percent within hours. And every loop is bounded by a count, a duration or a deadline.
 
 pub mod child;
 pub mod cli;

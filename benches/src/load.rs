@@ -1,20 +1,20 @@
-//! A closed-loop load generator: each connection sends a batch of requests, waits for all their replies and
-//! sends the next batch, at once or, with a rate, when its turn has come. With a rate a batch counts from its turn, so
-//! that a server that stands still does not make its own latencies fewer.
+//! A closed-loop load generator. Each connection sends a batch of requests, waits for all replies, and sends the next
+//! batch, either immediately or, with a rate, when it is due. With a rate, latency counts from the due time, so that a
+//! stalled server cannot reduce the number of slow samples.
 //!
-//! Client and server share the machine's few cores, so a request must cost the generator little: one thread (or
-//! few) over epoll, one write a batch, one clock reading a batch and one a read. All requests of a batch count
-//! from the moment it was sent, as in redis-benchmark.
+//! Client and server share the machine's few cores, so the generator must be cheap: one or a few threads over epoll,
+//! one write per batch, and one clock read per batch and per socket read. As in redis-benchmark, the latency of every
+//! request in a batch counts from when the batch was sent.
 //!
 //! ```text
 //!  run ── worker thread ──┬── connection: idle → batch sent → all replies in → next batch … → finished
 //!      ── worker thread … └── connection
 //! ```
 //!
-//! A run ends by count, by time or when it is told to stop; batches under way are waited for, so every request that
-//! was sent is either answered and counted or makes the run fail. Where servers are killed meanwhile, a connection
-//! that is lost can end the run instead, or go on at the next server: see [`OnLoss`]. Only loopback addresses are
-//! accepted: this tool saturates whatever it is pointed at.
+//! A run ends after a count or a duration, or when it is stopped. It waits for batches in flight, so every request sent
+//! is either answered and counted, or fails the run. If servers are killed during the run, a lost connection can
+//! instead end the run or fail over to the next server: see [`OnLoss`]. Only loopback addresses are accepted, because
+//! the generator saturates its target.
 
 mod connection;
 #[cfg(feature = "etcd")]
@@ -37,25 +37,25 @@ use thiserror::Error;
 /// Why a run produced no result.
 #[derive(Debug, Error)]
 pub enum LoadError {
-    /// The address isn't this machine's own.
+    /// The address is not a loopback address.
     #[error("{0} is not a loopback address")]
     NotLoopback(SocketAddr),
-    /// Neither count nor duration bounds the run, or there is nothing to send with.
+    /// The run has neither a count nor a duration, or has no clients.
     #[error("a run needs a bound (count or duration), an address, connections and a pipeline depth of at least one")]
     Unbounded,
     /// The connection failed or was closed.
     #[error("connection: {0}")]
     Io(#[from] io::Error),
-    /// The server sent something else than replies.
+    /// The server sent a malformed reply.
     #[error(transparent)]
     Malformed(#[from] Malformed),
     /// The server refused a request.
     #[error("the server refused a request: {0}")]
     Refused(String),
-    /// The server answered a read with another value than was written.
+    /// A read returned a value that was not written.
     #[error("wrong value for key number {0}")]
     WrongValue(u64),
-    /// A reply of a kind the request doesn't have.
+    /// A reply has the wrong type for its request.
     #[error("unexpected reply: {0}")]
     Unexpected(String),
     /// No reply for a long time.
@@ -70,30 +70,31 @@ pub enum Keys {
     EachOnce,
     /// Drawn at random.
     Random(Pick),
-    /// Drawn alike from the lower half, until [`Control::move_on`]; then from there with this probability, and else from the upper half.
+    /// Drawn uniformly from the lower half until [`Control::move_on`]. After that, drawn from the lower half with this
+    /// probability, and otherwise from the upper half.
     Halves(f64),
 }
 
-/// Whether writes count when the server answers them, or when Redis says (`WAIT 1`) that a replica has them, too.
+/// Whether a write counts when the server answers it, or when Redis confirms (`WAIT 1`) that a replica has it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// An answered write counts.
     Never,
-    /// Behind each write.
+    /// `WAIT` follows each write.
     AfterEach,
-    /// Behind the last write of a batch.
+    /// `WAIT` follows the last write of a batch.
     AfterBatch,
 }
 
-/// What a connection that failed, was closed or was refused does to the run.
+/// How a run handles a connection that fails or closes, or a request that is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnLoss {
     /// The run fails.
     Fail,
-    /// The run ends, unless it was a refusal: for a server that is killed meanwhile.
+    /// The run ends, unless a request was refused. For scenarios that kill the server.
     End,
-    /// The client goes on at the next address after a pause of milliseconds, with another request; what was under
-    /// way counts neither as answered nor as failure. A refusal that says it won't last is taken like that as well.
+    /// The client pauses for a few milliseconds and continues at the next address with a new request. Requests in
+    /// flight count as neither answered nor failed. Transient errors are handled in the same way.
     Retry,
 }
 
@@ -104,9 +105,9 @@ pub struct Load {
     pub addresses: Vec<SocketAddr>,
     /// Connections, spread over the threads.
     pub connections: usize,
-    /// Requests of a batch.
+    /// Requests per batch.
     pub pipeline: usize,
-    /// Keys of a write; with more than one it is an `MSET`, without `WAIT`.
+    /// Keys per write. With more than one, the write is an `MSET`, without `WAIT`.
     pub keys_of_write: usize,
     /// Worker threads.
     pub threads: usize,
@@ -118,23 +119,22 @@ pub struct Load {
     pub count: Option<u64>,
     /// Ends the run after this time.
     pub duration: Option<Duration>,
-    /// Counts as failure after this time without any reply.
+    /// The run fails after this long without any reply.
     pub patience: Duration,
-    /// What counts as written.
+    /// When a write counts as complete.
     pub wait: Wait,
-    /// What comes of a lost connection.
+    /// How a lost connection is handled.
     pub on_loss: OnLoss,
-    /// With [`OnLoss::Retry`]: a batch without all its replies after this time is given up, and its client goes on as if
-    /// the connection were lost.
+    /// With [`OnLoss::Retry`], a batch that is incomplete after this time is abandoned as if the connection were lost.
     pub give_up_after: Option<Duration>,
     /// Number of the first version that is written.
     pub first_version: u64,
-    /// Requests a second of all connections together; without, as many as there can be.
+    /// Requests per second over all connections, or `None` for no limit.
     pub rate: Option<f64>,
 }
 
 impl Load {
-    /// Uniform updates, one request at a time on one connection and one thread, without bound yet.
+    /// Creates an unbounded load of uniform updates, with one request at a time on one connection and one thread.
     pub fn updates(address: SocketAddr) -> Self {
         Self {
             addresses: vec![address],
@@ -170,7 +170,7 @@ impl Load {
         Self { connections, ..self }
     }
 
-    /// With this many requests a batch.
+    /// With this many requests per batch.
     pub fn pipeline(self, pipeline: usize) -> Self {
         Self { pipeline, ..self }
     }
@@ -180,7 +180,7 @@ impl Load {
         Self { read_share, ..self }
     }
 
-    /// With versions from here on; distinguishes several runs against one server.
+    /// With versions starting here, to distinguish several runs against one server.
     pub fn first_version(self, first_version: u64) -> Self {
         Self { first_version, ..self }
     }
@@ -190,12 +190,12 @@ impl Load {
         Self { duration: Some(duration), ..self }
     }
 
-    /// With so many requests a second, of all connections together.
+    /// With this many requests per second over all connections.
     pub fn rate(self, rate: f64) -> Self {
         Self { rate: Some(rate), ..self }
     }
 
-    /// Time between two turns of a connection.
+    /// Returns the time between two batches of a connection.
     fn interval(&self) -> Option<Duration> {
         let batches = |rate: f64| rate / (self.pipeline * self.connections) as f64;
         self.rate.map(|rate| Duration::from_secs_f64(1.0 / batches(rate.max(1.0))))
@@ -206,7 +206,7 @@ impl Load {
         Self { count: Some(count), ..self }
     }
 
-    /// Bounded, with something to send with, and pointed at this machine.
+    /// Checks that the load is bounded, has clients, and targets this machine.
     fn check(&self) -> Result<(), LoadError> {
         if let Some(foreign) = self.addresses.iter().find(|address| !address.ip().is_loopback()) {
             return Err(LoadError::NotLoopback(*foreign));
@@ -217,7 +217,7 @@ impl Load {
     }
 }
 
-/// What others see of a run, and say to it, while it goes on.
+/// Lets other threads observe and steer a run.
 #[derive(Debug, Default)]
 pub struct Control {
     stop: AtomicBool,
@@ -232,7 +232,7 @@ impl Control {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// From now on batches don't wait for their turns; or they do again.
+    /// Turns the rate limit off (`true`) or back on (`false`).
     pub fn hurry(&self, is_on: bool) {
         self.hurries.store(is_on, Ordering::Relaxed);
     }
@@ -257,7 +257,7 @@ impl Control {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
     /// When the run began; [`Timeline`] counts from here.
@@ -274,7 +274,7 @@ pub struct Outcome {
     pub timeline: Timeline,
     /// Connections that were lost or refused; more than one only with [`OnLoss::Retry`].
     pub lost: u64,
-    /// What came, one after the other, if the load has a rate: when since the start, after which time, how many replies.
+    /// For a paced load, the replies in order of arrival: time since the start, latency and count.
     pub samples: Vec<(Duration, Duration, u64)>,
 }
 
@@ -292,7 +292,7 @@ impl Outcome {
         }
     }
 
-    /// A quantile of latencies of replies that came within a window, of a load with a rate.
+    /// Returns a latency quantile of the replies that arrived within `window`. The load must be paced.
     pub fn quantile(&self, window: std::ops::Range<Duration>, share: f64) -> Duration {
         let mut within: Vec<(Duration, u64)> =
             self.samples.iter().filter(|(at, ..)| window.contains(at)).map(|(_, latency, n)| (*latency, *n)).collect();
@@ -315,7 +315,7 @@ impl Outcome {
         self.timeline.record(now.saturating_duration_since(self.start), latency, replies);
     }
 
-    /// Answered requests a second.
+    /// Returns the answered requests per second.
     pub fn throughput(&self) -> f64 {
         self.requests as f64 / self.elapsed.as_secs_f64()
     }

@@ -1,8 +1,8 @@
-//! The contenders. Embedded engines share the trait [`Embedded`] and stand in [`ENGINES`]; servers are processes
-//! ([`server`]) that speak the Redis protocol, or etcd's.
+//! The contenders. Embedded engines implement [`Embedded`] and are listed in [`ENGINES`]; all but Skink need the
+//! `competitors` feature. Servers are processes ([`server`]) that speak the Redis or etcd protocol.
 //!
-//! Every contender gets its fair form: values uncompressed, a cache as large as the others' where the engine has
-//! one of its own, and the cheapest durable write that the engine documents.
+//! Every contender is configured fairly: uncompressed values, an equally large cache if the engine has its own, and the
+//! cheapest durable write that the engine documents.
 //!
 //! | engine | a write without sync | a durable write |
 //! | --- | --- | --- |
@@ -13,7 +13,8 @@
 //! | LMDB | a transaction under `NO_SYNC` and `WRITE_MAP` | a transaction with default flags |
 //! | RocksDB | `put` with `sync = false` | `put` with `sync = true` |
 //!
-//! To add an engine: a file here that implements [`Embedded`] and has an `open`, and a line in [`ENGINES`].
+//! To add an engine, write a file with an `open` function and an implementation of [`Embedded`], and list it in
+//! [`ENGINES`].
 
 pub mod etcd_server;
 #[cfg(feature = "competitors")]
@@ -54,7 +55,7 @@ impl EngineError {
 pub struct Options {
     /// Whether `put` returns only when the update survives a power failure.
     pub durable: bool,
-    /// Keys and values that the engine will hold, for engines that must reserve.
+    /// Total size of the keys and values, for engines that must reserve space.
     pub live_bytes: u64,
     /// The engine's own cache, where it has one.
     pub cache_bytes: u64,
@@ -69,10 +70,10 @@ impl Options {
 
 /// An engine within this process, used from several threads. Dropping it closes it cleanly.
 pub trait Embedded: Send + Sync {
-    /// Writes one key, as durable as the engine was opened.
+    /// Writes one key, with the durability that the engine was opened with.
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), EngineError>;
 
-    /// Writes many keys, for loading: in whatever way suits the engine, not necessarily as durable as it was opened.
+    /// Bulk-loads keys in whatever way suits the engine. The writes need not be durable.
     fn put_many(&self, pairs: &[([u8; 8], Vec<u8>)]) -> Result<(), EngineError> {
         pairs.iter().try_for_each(|(key, value)| self.put(key, value))
     }

@@ -1,7 +1,7 @@
-//! Curves as SVG, and their points as CSV beside it.
+//! Writes curves as SVG, and their points as CSV.
 //!
-//! Where contenders differ by factors, and clients double, both axes are logarithmic; what happens over time has linear
-//! ones.
+//! Comparisons against the number of clients use logarithmic axes, because the values differ by factors. Time series
+//! use linear axes.
 
 mod bars;
 
@@ -21,7 +21,7 @@ use thiserror::Error;
 const SIZE: (u32, u32) = (800, 500);
 const WHITE: RGBColor = RGBColor(255, 255, 255);
 const BLACK: RGBColor = RGBColor(0, 0, 0);
-/// Told apart also by who sees few colours (Okabe and Ito).
+/// A colour-blind-safe palette (Okabe and Ito).
 const COLOURS: [RGBColor; 6] = [
     RGBColor(0, 114, 178),
     RGBColor(86, 180, 233),
@@ -34,10 +34,10 @@ const COLOURS: [RGBColor; 6] = [
 /// A chart couldn't be written.
 #[derive(Debug, Error)]
 pub enum PlotError {
-    /// The file or its folder.
+    /// The file or its folder could not be written.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The drawing.
+    /// Drawing failed.
     #[error("drawing: {0}")]
     Drawing(Box<dyn Error + Send + Sync>),
 }
@@ -54,29 +54,29 @@ pub struct Curve {
 /// Curves of one metric.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chart {
-    /// What the curves show, with its unit; also what the vertical axis says.
+    /// The title with its unit, which also labels the vertical axis.
     pub title: String,
-    /// What lies on the horizontal axis.
+    /// The label of the horizontal axis.
     pub x: String,
     /// The curves.
     pub curves: Vec<Curve>,
-    /// How values lie on the axes.
+    /// The scale of both axes.
     pub scale: Scale,
 }
 
-/// How values lie on the axes.
+/// The scale of a chart's axes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Scale {
-    /// Factors are distances.
+    /// Equal ratios are equal distances.
     #[default]
     Logarithmic,
-    /// Differences are.
+    /// Equal differences are equal distances.
     Linear,
 }
 
 impl Chart {
-    /// Writes `STEM.svg` and `STEM.csv` into `folder`, which is made. Points that a logarithm can't show are left
-    /// out of the picture; without any other there is none.
+    /// Writes `STEM.svg` and `STEM.csv` into `folder`, creating it if needed. The SVG omits points that a logarithmic
+    /// axis cannot show, and is not written if none remain.
     pub fn write(&self, folder: &Path, stem: &str) -> Result<(), PlotError> {
         fs::create_dir_all(folder)?;
         fs::write(folder.join(format!("{stem}.csv")), self.csv())?;

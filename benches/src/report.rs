@@ -1,9 +1,8 @@
-//! Rounds and their results: contenders take turns, every metric keeps one value a contender and round.
+//! Rounds and their results. Contenders take turns, and every metric has one value per contender and round.
 //!
-//! Two ways of saying the same thing, for different uses: the table has medians, ranges and ratios; the CSV file
-//! has every value. A ratio compares values of the same round, which were taken within the same minutes, and is
-//! the median over the rounds; it is formed against the best *other* contender, so its own row says for the
-//! contender under test by how much it leads or trails. Differences can be negative; those have no ratio.
+//! The table shows medians, ranges and ratios, and the CSV file has every value. A ratio compares values from the same
+//! round, which were taken minutes apart at most, and is the median over the rounds. It is relative to the best *other*
+//! contender, so each row shows by how much that contender leads or trails. Metrics that can be negative have no ratio.
 
 mod goal;
 
@@ -72,8 +71,7 @@ pub struct Report {
     goals: Vec<Goal>,
 }
 
-/// Runs `measure` for every contender in every round. The order turns by one each round, so that no contender
-/// always follows the same other one.
+/// Runs `measure` for every contender in every round. The order rotates by one each round.
 pub fn interleave<C, E>(
     contenders: &[C],
     rounds: usize,
@@ -93,12 +91,12 @@ impl Report {
         Self { name: name.to_owned(), notes: Vec::new(), metrics: Vec::new(), goals: Vec::new() }
     }
 
-    /// Adds a line that stands above the table: sizes, durations, versions.
+    /// Adds a line above the table, such as sizes, durations or versions.
     pub fn note(&mut self, note: impl Into<String>) {
         self.notes.push(note.into());
     }
 
-    /// Adds a goal, which stands in a table of its own where both of its sides were measured.
+    /// Adds a target, which appears in a separate table if both of its sides were measured.
     pub fn goal(&mut self, goal: Goal) {
         self.goals.push(goal);
     }
@@ -187,7 +185,7 @@ impl Report {
         out
     }
 
-    /// Every value, one a line.
+    /// Returns every value as CSV, one per line.
     pub fn csv(&self) -> String {
         let mut out = String::from("report,metric,unit,better,contender,round,value\n");
         for metric in &self.metrics {
@@ -260,7 +258,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// Three significant digits: more would pretend that the machine repeats itself.
+/// Formats three significant digits. More would overstate the repeatability of the measurements.
 fn short(value: f64) -> String {
     match value.abs() {
         0.0 => "0".to_owned(),

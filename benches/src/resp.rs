@@ -1,4 +1,4 @@
-//! The Redis protocol as far as measuring needs it: requests as arrays of bulk strings, scalar replies, and a
+//! The parts of the Redis protocol that the benchmarks need: requests as arrays of bulk strings, scalar replies, and a
 //! blocking client for single requests.
 
 use std::io::{self, Read, Write};

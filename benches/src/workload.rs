@@ -16,11 +16,11 @@ use std::ops::Range;
 pub const KEY_BYTES: usize = 8;
 /// Length of the header at the start of every value; no value is shorter.
 pub const VALUE_HEADER_BYTES: usize = 16;
-/// Random bytes that values are cut from. Larger than the window of fast compressors times a few, small enough
-/// to stay in a core's second-level cache, so that making a value costs a copy and nothing more.
+/// Size of the pool of random bytes that values are cut from. It is several times the window of fast compressors, but
+/// fits in a core's L2 cache, so that making a value costs only a copy.
 const POOL_BYTES: usize = 1 << 20;
 
-/// SplitMix64: one addition and three shifts a number, good enough to pick keys and far cheaper than a request.
+/// SplitMix64, which is random enough to pick keys and far cheaper than a request.
 #[derive(Debug, Clone)]
 pub struct Random {
     state: u64,
@@ -98,7 +98,7 @@ impl Workload {
         self.keys * (KEY_BYTES + self.value_bytes) as u64
     }
 
-    /// What stands for a number in the lower or the upper half of them.
+    /// Maps a key number into the lower or upper half of the key numbers.
     pub fn in_half(&self, number: u64, is_upper: bool) -> u64 {
         number / 2 + if is_upper { self.keys / 2 } else { 0 }
     }
@@ -126,7 +126,7 @@ impl Workload {
         (value.get(VALUE_HEADER_BYTES..)? == self.body(number, version)).then_some(version)
     }
 
-    /// The same from length and header alone: cheap enough for every read of a measurement.
+    /// Returns the version after checking only the length and header, which is cheap enough for every measured read.
     pub fn check_header(&self, number: u64, value: &[u8]) -> Option<u64> {
         let (stored, rest) = value.split_first_chunk::<8>()?;
         let (version, _) = rest.split_first_chunk::<8>()?;
@@ -138,7 +138,7 @@ impl Workload {
 /// How key numbers are chosen.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Pick {
-    /// All keys alike.
+    /// All keys are equally likely.
     Uniform,
     /// Zipf's law with this exponent, which lies in `(0, 1)`: 0.99 is customary.
     Zipf(f64),
@@ -156,7 +156,7 @@ pub enum Picker {
 }
 
 impl Picker {
-    /// A picker over the keys of `workload`. `stream` sets apart the pickers of one run's threads.
+    /// Creates a picker over the keys of `workload`. `stream` distinguishes the pickers of a run's threads.
     pub fn new(pick: Pick, workload: &Workload, stream: u64) -> Self {
         let random = Random::new(scramble(workload.seed().wrapping_add(stream.wrapping_mul(0x5851_f42d_4c95_7f2d))));
         match pick {

@@ -1,5 +1,4 @@
-//! Clusters as processes: started, killed, stopped and whole again. With Redis, which is what CI has; with etcd where
-//! that is built in.
+//! Starts, kills, pauses and recovers clusters of real processes: Redis, and etcd if its feature is enabled.
 #![allow(
     clippy::unwrap_used,
     reason = "a test may panic; clippy exempts only functions marked as tests, not their helpers"
@@ -18,7 +17,7 @@ const STRETCH: Duration = Duration::from_millis(200);
 
 fn start(contender: Contender) -> (Cluster, Workload) {
     let workload = Workload::new(500, 64, 3);
-    // Neither of these is Skink: its binary is another crate's.
+    // These tests never start Skink, whose binary belongs to another crate.
     let cluster = Cluster::start(contender, Path::new("skink"), tempfile::tempdir().unwrap()).unwrap();
     cluster.fill(&workload).unwrap();
     (cluster, workload)

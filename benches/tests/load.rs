@@ -27,7 +27,7 @@ enum Behaviour {
     Silent,
     /// Answers WAIT with this many replicas, and stores a byte for each under `waits`.
     Replicated(u32),
-    /// Refuses, but only for now.
+    /// Replies with a transient error.
     NotLeading,
 }
 
@@ -85,7 +85,7 @@ fn serve(stream: TcpStream, store: Store, behaviour: Behaviour) {
             _ => b"-ERR unknown\r\n".to_vec(),
         };
         drop(store);
-        // In two parts, so that replies arrive cut.
+        // Write in two parts, so that replies arrive split.
         let (head, tail) = reply.split_at(reply.len() / 2);
         if output.write_all(head).and_then(|()| output.write_all(tail)).is_err() {
             return;
@@ -234,7 +234,7 @@ fn clients_whose_server_is_gone_go_on_at_the_next_one() {
     let several = load.clone().connections(4).over(vec![closing, honest]);
     let outcome = run(&several, &workload).unwrap();
     assert_eq!((outcome.lost, outcome.requests), (2, 998), "half of them lose their connection, with a request each");
-    // Nobody listens on port 1: the client goes on once more.
+    // Nothing listens on port 1, so the client fails over a second time.
     let one = load.over(vec![closing, "127.0.0.1:1".parse().unwrap(), honest]);
     let outcome = run(&one, &workload).unwrap();
     assert_eq!((outcome.lost, outcome.requests), (2, 999));
@@ -245,7 +245,7 @@ fn clients_of_a_silent_server_go_on_when_they_have_waited_long_enough() {
     let (silent, honest) = (server(Behaviour::Silent).0, server(Behaviour::Honest).0);
     let load = Load { on_loss: OnLoss::Retry, ..Load::updates(silent) }.connections(4).over(vec![silent, honest]);
     let load = Load { give_up_after: Some(Duration::from_millis(100)), ..load };
-    // By time, as the two that get answers would have any count done before.
+    // Bound the run by time, because the two clients that get replies would finish any count first.
     let outcome = run(&load.duration(Duration::from_millis(400)), &Workload::new(10, 64, 5)).unwrap();
     assert!(outcome.lost >= 2, "{} of the two that wait in vain", outcome.lost);
     assert!(outcome.latencies.max() < Duration::from_secs(5), "what is given up is not answered");

@@ -1,13 +1,14 @@
-//! A follower is killed under a load that is the same for all contenders, stays away for a while and comes back: when it
-//! gives its first correct answer, when it is in step, and what the others' clients notice. Once with its data, and once
-//! with an empty disk. etcd takes no member back without its data: it is removed and added while it is away, which is not counted.
+//! Kills a follower under a load that is the same for all contenders, and restarts it after a while. Measures the time
+//! to its first correct reply, the time to catch up, and the effect on the other replicas' clients, both with its data
+//! and with an empty disk. etcd does not accept a member that lost its data, so that member is removed and added again
+//! while it is down. That time is not counted.
 //!
 //! ```text
-//!  paced load at the others ──► kill -9 ──► away ──► a key is written ──► its process starts
-//!       ──► it answers a read of that key rightly ──► it is in step
+//!  paced load on the others ──► kill -9 ──► down ──► a key is written ──► its process starts
+//!       ──► it returns that key's new value ──► it is up to date
 //! ```
 //!
-//! A replica of Redis answers at once, with what it had: that is not what is asked for here.
+//! A Redis replica replies immediately with stale data, which does not count as a correct reply.
 
 use super::{Cluster, ClusterError, QUESTION_TIMEOUT, is_in_step, resilient};
 use crate::load::Load;
@@ -20,28 +21,29 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 64;
-/// Bound of everything that is waited for.
+/// Timeout for every wait.
 const LIMIT: Duration = Duration::from_secs(180);
-/// Between two looks for the first answer; and between two of those that go on for seconds, and must not be a load of their own.
+/// Polling intervals: for the first reply, and for waits of several seconds, in which polling must not add load.
 const FIRST_LOOK: Duration = Duration::from_millis(1);
 const LATER_LOOK: Duration = Duration::from_millis(25);
-/// The key that is written while the follower is away: any, as a wrong version counts as no answer.
+/// Identifies the key that is written while the follower is down. Any key works, because a stale version does not
+/// count.
 const NUMBER: u64 = 0;
 
-/// How a follower is taken away.
+/// The parameters of a follower's outage.
 #[derive(Debug, Clone, Copy)]
 pub struct Away {
-    /// Writes a second at the others, from 64 clients.
+    /// Writes per second to the other replicas, from 64 clients.
     pub rate: f64,
-    /// How long the follower is away.
+    /// How long the follower is down.
     pub time: Duration,
-    /// How long the load runs before.
+    /// How long the load runs before the outage.
     pub stretch: Duration,
-    /// Whether its data goes, too.
+    /// Whether the follower also loses its data.
     pub loses_disk: bool,
 }
 
-/// Takes a follower away and back once.
+/// Kills and restarts a follower once.
 pub fn measure(
     cluster: &mut Cluster,
     away: Away,
@@ -74,7 +76,7 @@ pub fn measure(
         let answered = begin.elapsed();
         cluster.wait_until(begin, LATER_LOOK, |cluster| cluster.is_replica_in_step(follower))?;
         let in_step = begin.elapsed();
-        // So that there is enough to compare.
+        // Run for at least one window, to have enough samples to compare.
         thread::sleep(away.stretch.saturating_sub(in_step));
         Ok((up, begin, answered, in_step))
     })?;
@@ -102,7 +104,8 @@ pub fn measure(
 }
 
 impl Cluster {
-    /// Tells another replica that one has lost its disk, where that must be; answers with what that one is to be started with.
+    /// Tells another replica that one has lost its disk, if the contender requires it. Returns the arguments for the
+    /// restart.
     #[cfg_attr(not(feature = "etcd"), allow(unused_variables, reason = "only etcd must be told"))]
     fn make_place(
         &self,
@@ -112,7 +115,7 @@ impl Cluster {
     ) -> Result<&'static [&'static str], ClusterError> {
         #[cfg(feature = "etcd")]
         if !self.contender.speaks_redis() {
-            // It changes members only when the others have been connected for five seconds.
+            // etcd changes its membership only after the other members have been connected for five seconds.
             thread::sleep(Duration::from_secs(6).saturating_sub(connected_for));
             let client = crate::etcd::BlockingClient::connect(self.replicas[other].address, LIMIT);
             let replaced = client.and_then(|mut client| client.replace_member(self.replicas[replica].address));
@@ -147,7 +150,7 @@ impl Cluster {
             return written.map_err(|error| self.state(&error.to_string()));
         }
         let mut value = Vec::new();
-        // A key of its own: the load would write over it.
+        // Use a key outside the workload, so that the load does not overwrite it.
         let number = workload.keys() + NUMBER;
         workload.append_value(number, version, &mut value);
         match Client::connect(address, QUESTION_TIMEOUT)?.request(&[b"SET", &workload.key(number), &value])? {

@@ -1,5 +1,5 @@
-//! The contenders of `skink-bench cluster`: how their replicas are started, where their clients go, and what load stands for
-//! the same request.
+//! The contenders of `skink-bench cluster`: how their replicas are started, where their clients connect, and how a load
+//! is adapted to each.
 //!
 //! | contender | replicas | clients go to | a write counts when |
 //! | --- | --- | --- | --- |
@@ -19,7 +19,7 @@ use crate::workload::Workload;
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// Clients that send transactions to etcd, where others send pipelines: with 50 puts each, 400 are under way.
+/// Number of clients that send transactions to etcd instead of pipelines. With 50 puts each, 400 are in flight.
 const ETCD_TRANSACTION_CLIENTS: usize = 8;
 
 /// A contender.
@@ -33,17 +33,17 @@ pub enum Contender {
     SkinkThreads,
     /// Three replicas of another build of Skink.
     SkinkBaseline,
-    /// One.
+    /// Standalone Skink.
     SkinkAlone,
     /// Redis with two replicas.
     RedisWait,
-    /// Redis alone.
+    /// Standalone Redis.
     RedisAlone,
     /// Three members of etcd.
     Etcd,
 }
 
-/// All, in the order in which they are reported.
+/// All contenders, in report order.
 pub const CONTENDERS: [Contender; 8] = [
     Contender::Skink,
     Contender::SkinkSequential,
@@ -60,7 +60,7 @@ pub const CONTENDERS: [Contender; 8] = [
 pub struct Ports {
     /// For clients.
     pub clients: Vec<u16>,
-    /// For each other.
+    /// For traffic between replicas.
     pub peers: Vec<u16>,
 }
 
@@ -92,12 +92,12 @@ impl Contender {
         }
     }
 
-    /// Whether any replica takes requests, and another one leads when the leader is gone.
+    /// Returns whether every replica accepts requests and a failed leader is replaced automatically.
     pub fn is_led_by_any(self) -> bool {
         !matches!(self, Self::SkinkAlone | Self::RedisWait | Self::RedisAlone)
     }
 
-    /// How many of its replicas take requests: the first so many.
+    /// Returns how many replicas, counting from the first, accept requests.
     pub fn takers(self) -> usize {
         if self == Self::RedisWait { 1 } else { self.replicas() }
     }
@@ -107,7 +107,7 @@ impl Contender {
         self != Self::Etcd
     }
 
-    /// Why it can't take part here, if so.
+    /// Returns the reason why the contender cannot run on this machine, if any.
     pub fn obstacle(self, skink: &Path) -> Option<String> {
         let program = match self {
             Self::Skink | Self::SkinkBaseline | Self::SkinkSequential | Self::SkinkThreads | Self::SkinkAlone => skink,
@@ -146,7 +146,7 @@ impl Contender {
         }
     }
 
-    /// `load` in this contender's terms: what stands behind its writes, and transactions in place of pipelines.
+    /// Adapts `load` to this contender: adds `WAIT` for Redis, and replaces pipelines by transactions for etcd.
     pub fn shape(self, load: Load) -> Load {
         let is_pipelined = load.pipeline > 1;
         match self {

@@ -1,12 +1,11 @@
-//! The leader is killed (`kill -9`) under load: how long no write is acknowledged to anybody.
+//! Kills the leader (`kill -9`) under load, and measures how long no client gets an acknowledgement.
 //!
-//! Clients are spread over all replicas. Those of the dead one go on at the next, and so do those that wait for an answer
-//! for half a second. Without that, the longest wait of a single request would be measured: etcd's members still send
-//! to the dead leader what comes until they know, let it time out after 7 s, and by then all clients
-//! hang on such a request, while new ones would have been taken since the election.
+//! Clients are spread over all replicas. A client fails over to the next replica when its own dies or does not reply
+//! for half a second. Without that timeout, the benchmark would measure the longest wait of a single request. etcd's
+//! members forward requests to the dead leader until they notice the failure, and those requests time out after 7 s. By
+//! then all clients would be blocked, although new requests succeed from the election on.
 //!
-//! The gap is over all clients together: it ends with the first acknowledgement after it, and a second one that is
-//! longer counts instead.
+//! The result is the longest gap between acknowledgements over all clients together.
 
 use super::{Cluster, ClusterError, resilient};
 use crate::load::{Control, Load};
@@ -21,13 +20,13 @@ pub const METRIC: &str = "kill -9 of the leader: longest time without an acknowl
 const CLIENTS: usize = 64;
 /// Ten times the usual p99 of the slowest contender.
 const GIVE_UP_AFTER: Duration = Duration::from_millis(500);
-/// Writes have come back when they were acknowledged in so many periods in a row.
+/// Writes have resumed once this many consecutive periods have acknowledgements.
 const PERIODS: u32 = 10;
 const PERIOD: Duration = Duration::from_millis(100);
-/// How long the writes may take to come back.
+/// Timeout for writes to resume.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Kills the leader once, and has the cluster whole again when it returns.
+/// Kills the leader once. The cluster has fully recovered when this returns.
 pub fn measure(
     cluster: &mut Cluster,
     stretch: Duration,
@@ -53,7 +52,7 @@ pub fn measure(
     Ok(vec![Measurement::lower(METRIC, "s", gap.as_secs_f64())])
 }
 
-/// Waits until writes are acknowledged in every period. False if that takes too long.
+/// Waits until writes are acknowledged in every period. Returns false on timeout.
 fn await_writes(control: &Control) -> bool {
     let begin = Instant::now();
     let mut in_a_row = 0;

@@ -1,5 +1,6 @@
-//! What checkpoints cost three replicas, as the paper's figure 1 and table I ask: throughput against the time between two of
-//! them, how long one takes, and how much is executed meanwhile, which is the shortest log that a start can be left with.
+//! The cost of checkpoints for three replicas, as in the paper's figure 1 and table I: throughput against the
+//! checkpoint interval, the duration of a checkpoint, and the commands executed during it, which are the minimum log
+//! that a restart must replay.
 
 use super::{Cluster, ClusterError, resilient};
 use crate::load::Load;
@@ -13,27 +14,27 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Commands of a client that are under way together, as in the paper's batches.
+/// Commands in flight per client, as in the paper's batches.
 const PIPELINE: usize = 50;
-/// Bound of everything that is waited for.
+/// Timeout for every wait.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Files that are synced at the same time, as by a checkpoint.
+/// Number of files synced concurrently, as in a checkpoint.
 const SYNCS_AT_ONCE: usize = 16;
-/// Intervals of a turn that don't count, as they have more or less to write for the turn before, and those that do.
+/// Periods per turn that are discarded because the previous turn affects them, and periods that are counted.
 const SETTLING_PERIODS: usize = 2;
 const COUNTED_PERIODS: usize = 3;
 
-/// The load beside which checkpoints are taken.
+/// The load under which checkpoints are taken.
 #[derive(Debug, Clone, Copy)]
 pub struct Beside {
-    /// Its connections.
+    /// Number of connections.
     pub connections: usize,
-    /// How long each stretch is.
+    /// Length of each measurement window.
     pub stretch: Duration,
-    /// How long an interval is kept up, at least.
+    /// Minimum time for which each interval is measured.
     pub span: Duration,
-    /// Its commands a second; `None` for as many as are answered.
+    /// Commands per second, or `None` for no limit.
     pub rate: Option<f64>,
 }
 
@@ -48,8 +49,9 @@ impl Beside {
     }
 }
 
-/// The first checkpoint of a state, the next one a stretch later, and one without clients, as the paper's replicas execute nothing meanwhile; each at
-/// the replica that is asked. Later ones also remove files that were replaced, and may meet checkpoints that are under way, there or at the others.
+/// Measures three checkpoints at the replica that gets the request: the first of a state, a second one window later,
+/// and one without clients (the paper's replicas do not execute during a checkpoint). Later checkpoints also remove
+/// replaced files, and may overlap with checkpoints in progress on any replica.
 pub fn one(
     cluster: &mut Cluster,
     beside: Beside,
@@ -73,7 +75,7 @@ pub fn one(
     cluster.await_ready()?;
     let since_start = |at: Instant| at.saturating_duration_since(outcome.start);
     let window = since_start(begin)..since_start(end);
-    // Answers pause without a checkpoint, too. The load's own start is left out.
+    // Replies also pause without a checkpoint, so measure a baseline. It excludes the start of the load.
     let before = window.start.saturating_sub((end - begin).min(beside.stretch / 2))..window.start;
     let (stall, usual) = (outcome.timeline.longest_gap(window), outcome.timeline.longest_gap(before));
     let own_stall_us = figure(cluster, "checkpoint_stall_us")?;
@@ -91,7 +93,8 @@ pub fn one(
     ])
 }
 
-/// Throughput with a checkpoint every so often, or none at all, and the longest time without any answer: a load with a rate makes up for that.
+/// Measures throughput with periodic checkpoints or none, and the longest gap between replies, which the throughput of
+/// a paced load would hide.
 pub fn every(
     cluster: &mut Cluster,
     beside: Beside,
@@ -104,7 +107,7 @@ pub fn every(
     let (outcome, (begin, end)) = cluster.under_load(&load, workload, |_, _| {
         thread::sleep(beside.stretch / 8);
         let begin = Instant::now();
-        // Whole periods, each as long as its checkpoint at least.
+        // Run whole periods. Each lasts at least as long as its checkpoint.
         while begin.elapsed() < beside.span {
             let due = Instant::now() + interval.unwrap_or(beside.span);
             if interval.is_some() {
@@ -120,8 +123,9 @@ pub fn every(
     Ok((outcome.timeline.throughput(window.clone()), outcome.timeline.longest_gap(window)))
 }
 
-/// Throughput while this process syncs each segment file every so often, and while it syncs their file system, of that while it does neither: about
-/// what a checkpoint costs that makes no images, links or manifest, and removes nothing. They take turns under one load, there and back.
+/// Measures throughput while this process periodically syncs each segment file, and while it syncs the whole file
+/// system, relative to doing neither. This approximates a checkpoint without images, links, manifest or deletions. The
+/// variants take turns under one load, in forward and then reverse order.
 pub fn syncs_alone(
     cluster: &mut Cluster,
     beside: Beside,
@@ -156,7 +160,7 @@ pub fn syncs_alone(
 fn sync_files(folder: &Path) -> io::Result<()> {
     let paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     let sync = |path: &PathBuf| match File::open(path) {
-        // It was compacted meanwhile.
+        // Compaction has removed the file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         file => file?.sync_data(),
     };
@@ -169,12 +173,12 @@ fn sync_files(folder: &Path) -> io::Result<()> {
     })
 }
 
-/// How many a replica has taken, asked for or not.
+/// Returns the number of checkpoints that a replica has taken, requested or automatic.
 pub fn taken(cluster: &Cluster) -> Result<f64, ClusterError> {
     figure(cluster, "checkpoints")
 }
 
-/// A field of INFO, of the replica that is asked for checkpoints.
+/// Returns an INFO field of the replica that gets the checkpoint requests.
 fn figure(cluster: &Cluster, name: &str) -> Result<f64, ClusterError> {
     let mut client = Client::connect(cluster.addresses()[0], LIMIT)?;
     let Reply::Bulk(text) = client.request(&[b"INFO"])? else { return Err(io::Error::other("INFO is refused").into()) };
@@ -183,7 +187,7 @@ fn figure(cluster: &Cluster, name: &str) -> Result<f64, ClusterError> {
     Ok(value.ok_or_else(|| io::Error::other(format!("INFO has no {name}")))?)
 }
 
-/// Takes one at all replicas; back when it is durable at the one that was asked.
+/// Takes a checkpoint on all replicas, and returns when it is durable on the one at `address`.
 fn checkpoint(address: SocketAddr) -> Result<(), ClusterError> {
     super::recovery::ask(address, &[b"CHECKPOINT"])
 }

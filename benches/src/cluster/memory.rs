@@ -1,5 +1,5 @@
-//! Memory beyond mapped files, and disk, of the replica that takes most: at rest, under more load than it can take, while a follower stands still
-//! (SIGSTOP) and what is meant for it has to wait somewhere, and while one comes back into an overload.
+//! Measures the anonymous memory and disk usage of the largest replica: when idle, under overload, while a follower is
+//! paused (SIGSTOP) and its messages queue up, and while a follower recovers under overload.
 
 use super::{Cluster, ClusterError, QUESTION_TIMEOUT, Replica, Server, resilient};
 use crate::figures::{anonymous_bytes, tree_bytes};
@@ -10,14 +10,14 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Overload: more clients, with more under way each, than any contender's best throughput needs.
+/// Clients and pipeline depth for overload: more than any contender needs for its peak throughput.
 const OVERLOAD: (usize, usize) = (512, 50);
-/// With a follower standing still: a load that the others can take.
+/// Clients and pipeline depth while a follower is paused: a load that the others can sustain.
 const STEADY: (usize, usize) = (64, 16);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// Samples of memory for one of the disk and of how the replicas stand, which take longer.
+/// Memory samples per sample of disk usage and replica state, which are slower to take.
 const SELDOM: usize = 20;
-/// Bound of the load beyond its duration, in case that a step hangs.
+/// Extra time allowed for the load, in case a step hangs.
 const LIMIT: Duration = Duration::from_secs(60);
 const MIB: f64 = (1 << 20) as f64;
 
@@ -30,24 +30,24 @@ enum Follower {
     ComesBack,
 }
 
-/// What the replicas took at most, in bytes.
+/// The replicas' peak usage, in bytes.
 #[derive(Clone, Copy, Default)]
 struct Most {
     memory: u64,
     disk: u64,
 }
 
-/// What was seen under a load.
+/// The observations under one load.
 #[derive(Default)]
 struct Seen {
-    /// In each third of the time. What is bounded takes no more in the last one than in the one before.
+    /// Peaks in each third of the run. Bounded usage is no higher in the last third than in the second.
     thirds: [Most; 3],
-    /// Looks at how the replicas stand, and those in which one caught up.
+    /// Number of samples of the replicas' state, and how many of them found a replica catching up.
     looks: u32,
     behind: u32,
 }
 
-/// Measures for `duration` each, and has the cluster whole again when it returns.
+/// Measures each case for `duration`. The cluster has fully recovered when this returns.
 pub fn measure(
     cluster: &mut Cluster,
     duration: Duration,
@@ -63,7 +63,7 @@ pub fn measure(
         ("a follower standing still", Follower::StandsStill),
         ("a follower coming back under overload", Follower::ComesBack),
     ];
-    // The last one is for Skink's flow control alone.
+    // The last case tests Skink's flow control, so other contenders skip it.
     let is_skink = cluster.contender().is_led_by_any() && cluster.contender().speaks_redis();
     let cases = cases.into_iter().filter(|(_, follower)| is_skink || *follower != Follower::ComesBack);
     for (number, (when, follower)) in (0..).zip(cases) {
@@ -90,7 +90,7 @@ pub fn measure(
     Ok(measurements)
 }
 
-/// Requests a second, and what the replicas took; those that go on, if one stands still.
+/// Returns the requests per second and the resource usage of the replicas, excluding a paused one.
 fn loaded(
     cluster: &mut Cluster,
     case: Follower,
@@ -104,14 +104,14 @@ fn loaded(
     let load = cluster.updates().over(addresses).connections(clients).pipeline(pipeline);
     let load = load.first_version(first_version).duration(2 * duration + LIMIT);
     let load = resilient(cluster.contender().shape(load));
-    // Transactions of more clients than are best for etcd: this is meant to be too much.
+    // Override etcd's optimal client count, because the goal is overload.
     let load = load.connections(clients);
     let (outcome, seen) = cluster.under_load(&load, workload, |cluster, _| match case {
         Follower::Runs => Ok(sample(cluster, None, duration)?),
         Follower::StandsStill => {
             cluster.pause(follower)?;
             let seen = sample(cluster, Some(follower), duration);
-            // Also where sampling failed: a process that stands still can't be asked to end.
+            // Resume even if sampling failed, because a paused process cannot shut down.
             cluster.resume(follower)?;
             Ok(seen?)
         }
@@ -125,7 +125,7 @@ fn loaded(
     Ok((outcome.throughput(), seen))
 }
 
-/// Looks at all replicas but one, again and again.
+/// Repeatedly samples all replicas except `standing`.
 fn sample(cluster: &Cluster, standing: Option<usize>, duration: Duration) -> io::Result<Seen> {
     let pids = standing.map_or_else(|| cluster.pids(), |follower| cluster.pids_without(follower));
     let replicas = || cluster.replicas.iter().enumerate().filter(|(index, _)| Some(*index) != standing).map(|it| it.1);
@@ -150,7 +150,7 @@ fn sample(cluster: &Cluster, standing: Option<usize>, duration: Duration) -> io:
     Ok(seen)
 }
 
-/// Whether a replica says so; `None` where it does not tell its state, as only those of Skink do.
+/// Returns whether a replica reports that it is catching up, or `None` if it reports no state. Only Skink does.
 fn catches_up(replica: &Replica) -> Option<bool> {
     let state = |server: &Server| {
         server.info(&mut Client::connect(replica.address, QUESTION_TIMEOUT).ok()?, "replica_state").ok()?

@@ -1,12 +1,12 @@
-//! A follower is killed and comes back: what the others' clients notice.
+//! Kills and restarts a follower, and measures the effect on the other replicas' clients.
 //!
 //! ```text
 //!  all up ──► kill -9 ──► one down ──► its process starts ──► catching up ──► afterwards
 //! ```
 //!
-//! Clients use the other replicas from the start, in all windows, so that nothing but the follower differs
-//! between them. Each window is one stretch; the third begins with the follower's process. In the two stretches after it, replicas make up for what
-//! they have put off.
+//! Clients use only the other replicas in all windows, so that the windows differ only in the follower's state. The
+//! windows are equally long, and the third begins when the follower's process starts. In the two windows after that,
+//! the replicas perform the work that they deferred.
 
 use super::{Cluster, ClusterError, resilient};
 use crate::figures::await_quiet;
@@ -22,10 +22,10 @@ pub const DOWN_METRIC: &str = "throughput with a follower down / all up";
 pub const CATCHING_UP_METRIC: &str = "throughput with a follower catching up / all up";
 
 const CLIENTS: usize = 64;
-/// Bound of the load, in case that a step hangs.
+/// Time limit on the load, in case a step hangs.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Takes a follower down and up once, and has the cluster whole again when it returns.
+/// Kills and restarts a follower once. The cluster has fully recovered when this returns.
 pub fn measure(
     cluster: &mut Cluster,
     stretch: Duration,
@@ -39,7 +39,7 @@ pub fn measure(
     let load = load.first_version(first_version).duration(7 * stretch + LIMIT);
     let load = resilient(cluster.contender().shape(load));
     let (outcome, windows) = cluster.under_load(&load, workload, |cluster, _| {
-        // Connecting, and what the kill itself does, are in no window.
+        // The windows exclude connection setup and the immediate effect of the kill.
         thread::sleep(stretch / 4);
         let up = window(stretch);
         cluster.kill(follower)?;
@@ -64,7 +64,7 @@ pub fn measure(
     ])
 }
 
-/// Lets a stretch pass.
+/// Sleeps for one window, and returns its bounds.
 fn window(stretch: Duration) -> Range<Instant> {
     let begin = Instant::now();
     thread::sleep(stretch);

@@ -1,4 +1,4 @@
-//! A burst, a pause, and one write: what a contender has done in the pause must not be left for that write to pay.
+//! Measures one write after a burst and a pause. That write must not pay for work left over from the pause.
 
 use super::{Cluster, ClusterError};
 use crate::figures::await_quiet;
@@ -12,7 +12,7 @@ pub const METRIC: &str = "first write after a burst and a pause";
 const CLIENTS: usize = 64;
 const PIPELINE: usize = 50;
 
-/// Measures one write, after a stretch of pipelines and a pause of two.
+/// Measures one write, after one window of pipelined load and a pause of two windows.
 pub fn measure(
     cluster: &Cluster,
     stretch: Duration,

@@ -1,25 +1,24 @@
 //! Ports that replicas keep over restarts.
 //!
-//! They must lie outside the range that the system gives to outgoing connections: while a replica is down, a client
-//! that tries its port could otherwise be given that very port as its own, connect to itself, and keep the
-//! replica from coming back.
+//! They must lie outside the ephemeral port range. Otherwise a client that connects while a replica is down could be
+//! assigned that same port, connect to itself, and prevent the replica from restarting.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Below Linux' range for outgoing connections (32768 to 60999), above the ports of services.
+/// The first port: above those of common services, and below Linux's ephemeral range (32768 to 60999).
 const FIRST: u16 = 12_000;
 const COUNT: u32 = 18_000;
 
-/// How many candidates this process has looked at: each call goes on behind the one before, whose ports may not have
-/// been taken yet.
+/// Number of candidates that this process has tried. Each call continues after the previous one, whose ports may not be
+/// bound yet.
 static LOOKED_AT: AtomicU32 = AtomicU32::new(0);
 
-/// So many different ports that nobody listens on.
+/// Returns `count` distinct free ports.
 pub(super) fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    // Programs that run at the same time begin at different places.
+    // Concurrent processes start at different offsets.
     let begin = process::id() % COUNT * 97;
     let candidates = (0..COUNT).map(|_| FIRST + ((begin + LOOKED_AT.fetch_add(1, Ordering::Relaxed)) % COUNT) as u16);
     // Kept open until all are found, so that they differ from those of another call.

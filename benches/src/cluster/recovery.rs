@@ -1,15 +1,16 @@
-//! A replica is killed, misses commands, and comes back under load: when it answers, and how it answers until it is up to
-//! date. The setting is that of the paper's section VI: updates in batches of 50, a checkpoint before, a load that is a
-//! share of the peak.
+//! Kills a replica, lets it miss commands, and restarts it under load. Measures when it first replies, and its latency
+//! until it is up to date. The setup follows the paper's section VI: updates in batches of 50, a preceding checkpoint,
+//! and a load that is a share of the peak.
 //!
 //! ```text
-//!  checkpoint ──► paced load at the others ──► own clients ──► kill -9 ──► so many commands ──► its process starts
-//!       ──► first answers ──► own clients again ──► up to date ──► a while more
+//!  checkpoint ──► paced load on the others ──► own clients ──► kill -9 ──► missed commands ──► its process starts
+//!       ──► first replies ──► own clients again ──► up to date ──► a little longer
 //! ```
 //!
-//! The load's updates are the paper's old commands until the replica starts, and its new ones after that. With a dependency
-//! ([`Keys::Halves`]) old ones touch one half of the keys, and new ones that half with this probability. A few clients of the replica
-//! itself, whose keys are drawn in the same way, tell how it answers.
+//! In the paper's terms, the load's updates are old commands until the replica starts, and new commands afterwards.
+//! With a dependency ([`Keys::Halves`]), old commands touch one half of the keys, and new commands touch that half with
+//! the given probability. A few clients connect to the recovering replica itself, draw their keys in the same way, and
+//! measure its latency.
 
 mod clients;
 mod figures;
@@ -31,26 +32,26 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Commands of a client that are under way together, as in the paper's batches.
+/// Commands in flight per client, as in the paper's batches.
 const PIPELINE: usize = 50;
-/// Bound of everything that is waited for.
+/// Timeout for every wait.
 const LIMIT: Duration = Duration::from_secs(180);
-/// Stretches of the [`control`].
+/// Number of windows in the [`control`] run.
 const CONTROL_STRETCHES: u32 = 8;
-/// A key that is written while the replica is away, and one that no old command touches.
+/// A key that is written while the replica is down, and one that no old command touches.
 const MISSED_KEY: &[u8] = b"missed";
 const FRESH_KEY: &[u8] = b"fresh";
 
 /// The load at the other replicas.
 #[derive(Debug, Clone, Copy)]
 pub struct Updates {
-    /// Its connections.
+    /// Number of connections.
     pub connections: usize,
     /// Which keys it touches.
     pub keys: Keys,
-    /// Keys of a write; with more than one it is a transaction, and a batch has as many fewer.
+    /// Keys per write. With more than one, each write is a transaction, and a batch has proportionally fewer writes.
     pub keys_of_write: usize,
-    /// How long things are measured that go on.
+    /// Length of a measurement window.
     pub stretch: Duration,
 }
 
@@ -63,44 +64,44 @@ impl Updates {
     }
 }
 
-/// What the replica misses, and how it comes back.
+/// The parameters of a replica's outage and recovery.
 #[derive(Debug, Clone, Copy)]
 pub struct Absence<'a> {
     /// The load.
     pub updates: Updates,
-    /// Its commands a second.
+    /// The load's commands per second.
     pub rate: f64,
     /// Commands that are missed.
     pub missing: u64,
-    /// The way of recovery.
+    /// The recovery mode.
     pub mode: &'a str,
-    /// Whether it has no checkpoint of its own, as the paper's replicas.
+    /// Whether the replica restarts without a checkpoint of its own, as in the paper.
     pub loses_disk: bool,
-    /// Whether nothing of its files is in memory when it starts, as after a reboot of its machine.
+    /// Whether the replica's files are evicted from the page cache before it starts, as after a reboot.
     pub is_cold: bool,
 }
 
-/// What came of it.
+/// The result of one recovery.
 #[derive(Debug)]
 pub struct Recovery {
     /// Figures.
     pub measurements: Vec<Measurement>,
-    /// How it went, from the start of the process on.
+    /// The recovery's progress, from the start of the process.
     pub steps: Vec<Step>,
     /// Commands between the checkpoint and that start.
     pub old_commands: u64,
 }
 
-/// Commands a second without any pace.
+/// Unthrottled throughput, in commands per second.
 #[derive(Debug, Clone, Copy)]
 pub struct Peak {
     /// From one checkpoint to the next.
     pub sustained: f64,
-    /// In the best stretch of that.
+    /// In the best window of that period.
     pub best: f64,
 }
 
-/// The peak with a checkpoint every so many commands; or without any, for three stretches.
+/// Measures the peak with a checkpoint after a given number of commands, or for three windows without checkpoints.
 pub fn peak(
     cluster: &mut Cluster,
     updates: Updates,
@@ -123,8 +124,8 @@ pub fn peak(
     Ok(Peak { sustained: outcome.throughput(), best: rates.fold(outcome.throughput(), f64::max) })
 }
 
-/// The p99 of a load of so many commands a second while all replicas are well, for about as long as a replay takes. The one stretch before a kill seldom
-/// meets what stalls a machine every so often, and a replay always does.
+/// Measures the p99 of a paced load on a healthy cluster, for about as long as a replay takes. The single window before
+/// a kill rarely includes the machine's periodic stalls, whereas a replay always does.
 pub fn control(
     cluster: &mut Cluster,
     updates: Updates,
@@ -146,7 +147,7 @@ fn await_answers(control: &Control, count: u64) {
     }
 }
 
-/// Takes a follower away and back once.
+/// Kills and restarts a follower once.
 pub fn measure(
     cluster: &mut Cluster,
     absence: Absence<'_>,
@@ -160,7 +161,7 @@ pub fn measure(
     let clients = OwnClients { address: own, updates, has_moved_on: false, first_version, workload };
     let newest = first_version.to_string();
     let (outcome, seen) = cluster.under_load(&load, workload, |cluster, control| {
-        // What the checkpoint leaves to do is not what is normal.
+        // Keep the checkpoint's background work out of the baseline.
         thread::sleep(updates.stretch);
         let up = Instant::now();
         let normal = clients.run_for(updates.stretch)?;
@@ -173,7 +174,7 @@ pub fn measure(
             evict(&cluster.replicas[follower].folder)?;
         }
         let before = control.answered();
-        // Nothing is measured while it is away: only the last stretch of that keeps the pace.
+        // Nothing is measured while the replica is down, so only the last window of the outage is paced.
         let paced = (absence.rate * updates.stretch.as_secs_f64()) as u64;
         control.hurry(absence.missing > paced);
         await_answers(control, before + absence.missing.saturating_sub(paced));
@@ -209,7 +210,7 @@ pub fn measure(
     Ok(Recovery { measurements, steps: seen.answers.course.steps, old_commands: seen.old_commands })
 }
 
-/// Takes all files in a folder, which nobody has mapped, out of the system's cache.
+/// Evicts all files in a folder from the page cache. They must not be mapped.
 fn evict(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
@@ -218,14 +219,14 @@ fn evict(folder: &Path) -> io::Result<()> {
             continue;
         }
         let file = std::fs::File::open(&path)?;
-        // Only what is written can go.
+        // Only clean pages can be evicted.
         file.sync_data()?;
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
     }
     Ok(())
 }
 
-/// What was seen while the load ran.
+/// The observations made while the load ran.
 struct Seen {
     up: std::ops::Range<Instant>,
     normal: Vec<Own>,
@@ -251,7 +252,7 @@ fn is_done(reply: &Reply<'_>) -> bool {
     !matches!(reply, Reply::Error(_))
 }
 
-/// When it answers a read of what it missed, and a write of something else.
+/// Measures when the replica first answers a read of a key that it missed, and a write of another key.
 fn first_answers(address: SocketAddr, begin: Instant, missed: &[u8]) -> Result<(Duration, Duration), ClusterError> {
     let (first_read, first_write) = thread::scope(|scope| {
         let newest = |reply: &Reply<'_>| matches!(reply, Reply::Bulk(value) if *value == missed);
@@ -262,7 +263,7 @@ fn first_answers(address: SocketAddr, begin: Instant, missed: &[u8]) -> Result<(
     Ok((first_read?, first_write?))
 }
 
-/// Asks until the answer is right; when that was.
+/// Repeats a request until the reply is correct, and returns when that was.
 fn first(
     address: SocketAddr,
     begin: Instant,

@@ -1,4 +1,4 @@
-//! All replicas are well: throughput, latency, and the processor time that a request takes on all of them.
+//! Measures a healthy cluster: throughput, latency, and CPU time per request over all replicas.
 
 use super::{Cluster, ClusterError};
 use crate::figures::{await_quiet, processor_time};
@@ -7,11 +7,11 @@ use crate::report::Measurement;
 use crate::workload::Workload;
 use std::time::Duration;
 
-/// End of the name of the processor time's figure.
+/// Suffix of the CPU time metric's name.
 pub const PROCESSOR_FIGURE: &str = "processor time a request, all replicas";
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A stretch that is long enough to have a worst second.
+/// Minimum window length for reporting the worst second.
 const LASTING: Duration = Duration::from_secs(5);
 
 /// A kind of load.
@@ -19,13 +19,14 @@ const LASTING: Duration = Duration::from_secs(5);
 pub struct Scenario {
     /// Its name in reports.
     pub label: String,
-    /// Closed loops.
+    /// Number of closed-loop clients.
     pub clients: usize,
-    /// Requests of a batch.
+    /// Requests per batch.
     pub pipeline: usize,
     /// 0 for updates, 1 for reads.
     pub read_share: f64,
-    /// Whether the first client goes to a follower where those take requests, and not to the leader. The others go round from there.
+    /// Whether the first client connects to a follower, if followers accept requests, instead of the leader. The others
+    /// follow round-robin.
     pub begins_at_follower: bool,
 }
 
@@ -36,12 +37,12 @@ impl Scenario {
     }
 }
 
-/// The name of plain updates from so many clients.
+/// Returns the label for plain updates from `clients` clients.
 pub fn updates_label(clients: usize) -> String {
     format!("SET, {clients} {}", if clients == 1 { "client" } else { "clients" })
 }
 
-/// Measures one stretch, after a pause in which the contender before ends what it does in the background.
+/// Measures one window, after a pause in which the previous contender finishes its background work.
 pub fn measure(
     cluster: &mut Cluster,
     scenario: &Scenario,
@@ -61,7 +62,7 @@ pub fn measure(
         .duration(stretch);
     let load = cluster.contender().shape(load);
     await_quiet(stretch);
-    // With other keys than those that are measured first.
+    // Warm up with different keys from those that are measured first.
     cluster.run(&load.clone().first_version(first_version + (1 << 39)).duration(stretch / 10), workload)?;
     let before = total_processor_time(cluster)?;
     let outcome = cluster.run(&load, workload)?;
@@ -78,7 +79,7 @@ pub fn measure(
         Measurement::lower(format!("{label}: p99"), "ms", ms(0.99)),
         Measurement::lower(format!("{label}: {PROCESSOR_FIGURE}"), "us", processor_us),
     ];
-    // Clients that wait ask for nothing, so that quantiles hardly tell of a stall.
+    // Blocked clients send no requests, so quantiles barely show a stall.
     if stretch >= LASTING {
         let starts = (0..=(stretch - SECOND).as_millis() as u64).step_by(100).map(Duration::from_millis);
         let worst = starts.map(|start| outcome.timeline.throughput(start..start + SECOND)).fold(f64::MAX, f64::min);

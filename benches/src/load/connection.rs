@@ -1,4 +1,4 @@
-//! One connection: a batch out, its replies in.
+//! One connection, which sends a batch and receives its replies.
 
 use super::{LoadError, Wait};
 use crate::resp::{self, Reply};
@@ -8,14 +8,14 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// `WAIT 1` with a limit of 10 s: well beyond every latency, so that its end without a replica is a refusal.
+/// `WAIT 1` with a timeout of 10 s. That far exceeds any latency, so reaching it counts as a refusal.
 const WAIT_REQUEST: &[u8] = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$5\r\n10000\r\n";
 
 /// What a request's reply must be.
 #[derive(Debug, Clone, Copy)]
 enum Expected {
     Written,
-    /// Counts only with the WAIT behind it.
+    /// A write that counts only once the following WAIT is answered.
     WrittenHere,
     /// The number of replicas that have the writes before it.
     Replicated {
@@ -26,7 +26,7 @@ enum Expected {
     },
 }
 
-/// What a readable socket brought.
+/// The result of one socket read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Progress {
     /// Requests that were answered; those that WAIT answers count with its reply.
@@ -109,7 +109,7 @@ impl Connection {
         self.expected.push_back(Expected::Written);
     }
 
-    /// Lets the writes before it count when a replica has them; does nothing where there are none.
+    /// Appends a WAIT, so that the preceding writes count once a replica has them. Does nothing if there are none.
     pub fn append_wait(&mut self) {
         if self.unreplicated > 0 {
             self.out.extend_from_slice(WAIT_REQUEST);
@@ -125,7 +125,7 @@ impl Connection {
         self.expected.push_back(Expected::Value { number });
     }
 
-    /// Every reply of the last batch has come.
+    /// Returns whether every reply to the last batch has arrived.
     pub fn is_idle(&self) -> bool {
         self.expected.is_empty()
     }
@@ -134,8 +134,8 @@ impl Connection {
         self.batch_sent
     }
 
-    /// Starts the clock of the batch, at a time that may be over, and sends as much as the socket takes. True when all of
-    /// it is sent.
+    /// Starts the batch's clock, at `due` if given, and sends as much as the socket accepts. Returns true if everything
+    /// was sent.
     pub fn send_batch(&mut self, due: Option<Instant>) -> io::Result<bool> {
         self.batch_sent = due.unwrap_or_else(Instant::now);
         self.continue_sending()

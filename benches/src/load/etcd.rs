@@ -1,8 +1,8 @@
-//! The same closed loop towards etcd, over gRPC: a future for each client, all on one thread, as gRPC has its own
-//! connections and makes its own bytes.
+//! The closed-loop load generator for etcd. Each client is a future, and all run on one thread, because the gRPC
+//! library manages the connections and the encoding.
 //!
-//! A batch is one put, or one transaction of several, or one read. Clients share connections, some to each: HTTP/2
-//! is made for that, and it costs etcd less than a connection for every client.
+//! A batch is one put, one transaction of several puts, or one read. Several clients share each HTTP/2 connection,
+//! which costs etcd less than one connection per client.
 
 use super::{Control, Keys, Load, LoadError, OnLoss, Outcome};
 use crate::etcd::{EtcdClient, EtcdError};
@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-/// Clients of a connection. Beside one for each client this is 1.5 to 2.2 times the throughput of updates, beside 64 it
-/// makes no clear difference.
+/// Clients per connection. This gives 1.5 to 2.2 times the update throughput of one connection per client, and about
+/// the same as 64 clients per connection.
 const CLIENTS_A_CONNECTION: usize = 8;
-/// How long a client that was refused waits before it goes on.
+/// How long a refused client waits before it retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 impl From<EtcdError> for LoadError {
@@ -26,7 +26,7 @@ impl From<EtcdError> for LoadError {
     }
 }
 
-/// What all clients of a run share; none borrows it while it waits.
+/// State shared by all clients of a run. No client borrows it across an await.
 struct Shared<'a> {
     load: &'a Load,
     workload: &'a Workload,
@@ -42,7 +42,7 @@ struct Shared<'a> {
     is_over: bool,
 }
 
-/// What a client asks next.
+/// A client's next request.
 enum Batch {
     /// Numbers and versions.
     Writes(Vec<(u64, u64)>),
@@ -50,8 +50,8 @@ enum Batch {
     Read(u64),
 }
 
-/// Runs `load` until its end or until `control` stops it. Its threads and its `wait` mean nothing here: one thread has
-/// time to spare beside etcd, and a put is answered when a majority has it.
+/// Runs `load` until it ends or `control` stops it. Its `threads` and `wait` are ignored: one thread can saturate etcd,
+/// and a put is acknowledged only when a majority has it.
 pub fn run_until(load: &Load, workload: &Workload, control: &Control) -> Result<Outcome, LoadError> {
     load.check()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -59,7 +59,7 @@ pub fn run_until(load: &Load, workload: &Workload, control: &Control) -> Result<
 }
 
 async fn drive(load: &Load, workload: &Workload, control: &Control) -> Result<Outcome, LoadError> {
-    // No server goes without a connection where there are enough clients.
+    // Give every server a connection if there are enough clients.
     let servers = load.addresses.len();
     let connections = load.connections.div_ceil(CLIENTS_A_CONNECTION).max(servers.min(load.connections));
     let mut clients = Vec::new();
@@ -73,7 +73,7 @@ async fn drive(load: &Load, workload: &Workload, control: &Control) -> Result<Ou
     let mut failure = None;
     while let Some(result) = running.next().await {
         if let Err(error) = result {
-            // The others end with what they have under way.
+            // The other clients stop after their requests in flight.
             shared.borrow_mut().is_over = true;
             failure = failure.or(Some(error));
         }
@@ -87,16 +87,16 @@ async fn drive(load: &Load, workload: &Workload, control: &Control) -> Result<Ou
     Ok(shared.outcome)
 }
 
-/// The client with this number.
+/// Runs the client with this number.
 async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], number: usize) -> Result<(), LoadError> {
     let (workload, load) = (shared.borrow().workload, shared.borrow().load);
     let mut at = number % clients.len();
     let mut client = clients[at].clone();
-    // With a rate, when this client's next turn is; a client that was kept from many turns leaves them out.
+    // With a rate, this is when the client's next batch is due. A client that falls far behind skips batches.
     let offset = load.interval().unwrap_or_default().mul_f64(number as f64 / load.connections as f64);
     let mut due = shared.borrow().outcome.start + offset;
     loop {
-        // Its latency counts from then, as that of the other contenders' clients does.
+        // Latency counts from the due time, as for the other contenders.
         let mut was_due = None;
         if let Some(interval) = load.interval() {
             tokio::time::sleep_until(due.into()).await;
@@ -142,7 +142,7 @@ async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], numbe
     }
 }
 
-/// Where a client goes on whose request came to nothing at connection `at`: at the next, which is another server's.
+/// Returns the connection to use after a request failed on connection `at`: the next one, which goes to another server.
 async fn go_on(shared: &RefCell<Shared<'_>>, connections: usize, at: usize) -> usize {
     shared.borrow_mut().lost();
     tokio::time::sleep(RETRY_PAUSE).await;
@@ -157,7 +157,7 @@ impl<'a> Shared<'a> {
             control,
             picker: match load.keys {
                 Keys::EachOnce => Picker::Sequence(0..workload.keys()),
-                // It never moves on.
+                // This generator never switches to the upper half.
                 Keys::Halves(_) => Picker::Uniform(Random::new(load.first_version), workload.keys().div_ceil(2)),
                 Keys::Random(pick) => Picker::new(pick, workload, load.first_version.wrapping_mul(1024)),
             },
@@ -172,7 +172,7 @@ impl<'a> Shared<'a> {
         }
     }
 
-    /// None where the run is over.
+    /// Returns the next batch, or `None` if the run is over.
     fn next_batch(&mut self) -> Option<Batch> {
         let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         if self.is_over || is_late || self.control.is_stopped() {
@@ -182,7 +182,7 @@ impl<'a> Shared<'a> {
             return self.next_number().map(Batch::Read);
         }
         let mut writes: Vec<(u64, u64)> = Vec::with_capacity(self.load.pipeline);
-        // A transaction must not have a key twice. Where there are few keys it stays shorter.
+        // A transaction must not contain a key twice, so it may be shorter if there are few keys.
         for _ in 0..2 * self.load.pipeline {
             if writes.len() == self.load.pipeline {
                 break;

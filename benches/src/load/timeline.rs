@@ -1,12 +1,12 @@
-//! Replies by time: how many came in each millisecond and the longest latency among them, so that a stall can be
-//! told from the rest of a run.
+//! Records the number of replies and their maximum latency for each millisecond, so that stalls can be located within a
+//! run.
 
 use std::ops::Range;
 use std::time::Duration;
 
 /// Length of a slot.
 const SLOT: Duration = Duration::from_millis(1);
-/// Later replies count into the last slot; an hour is beyond every run, and 58 MB if it is ever reached.
+/// Later replies count toward the last slot. An hour exceeds every run, and would take 58 MB.
 const SLOTS: usize = 3_600_000;
 
 /// Counts and longest latencies, a slot for each millisecond since the start of the run.
@@ -47,7 +47,7 @@ impl Timeline {
         self.slots.get(slot_index(window.start)..end).unwrap_or_default()
     }
 
-    /// Replies a second within `window`.
+    /// Returns the replies per second within `window`.
     pub fn throughput(&self, window: Range<Duration>) -> f64 {
         let replies: u64 = self.window(&window).iter().map(|slot| slot.replies).sum();
         replies as f64 / window.end.saturating_sub(window.start).as_secs_f64()
@@ -58,7 +58,7 @@ impl Timeline {
         self.window(&window).iter().map(|slot| slot.longest).max().unwrap_or_default()
     }
 
-    /// The longest time within `window` without any reply, as precise as a slot.
+    /// Returns the longest time without any reply within `window`, to the precision of a slot.
     pub fn longest_gap(&self, window: Range<Duration>) -> Duration {
         let (mut longest, mut current) = (0u32, 0u32);
         for index in slot_index(window.start)..slot_index(window.end) {

@@ -20,15 +20,15 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Bytes of a read; a pipeline of 16 values of 1 KiB fits four times.
+/// Size of a socket read, which holds four pipelines of 16 values of 1 KiB.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long epoll sleeps at most, so that an ended or stalled run is noticed.
 const TICK: Duration = Duration::from_millis(50);
-/// How long a client that was lost or refused waits before it goes on.
+/// How long a disconnected or refused client waits before it retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-/// How much later than its turn a batch may be before turns are left out.
+/// How late a batch may be before the client skips batches.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// What a server says at the start of a refusal that won't last: it is no leader, has none, isn't ready, or is overloaded.
+/// Codes of transient errors: the server is not the leader, has no leader, is not ready, or is overloaded.
 const PASSING_REFUSALS: [&str; 7] =
     ["READONLY", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "NOREPLICAS", "UNCERTAIN"];
 
@@ -37,18 +37,18 @@ pub(super) struct Worker<'a> {
     workload: &'a Workload,
     epoll: OwnedFd,
     clients: Vec<Client>,
-    /// When which clients go on; the pause is the same for all, so the first is the next.
+    /// Retry times and clients. The pause is constant, so the queue is sorted.
     retries: VecDeque<(Instant, usize)>,
-    /// Clients whose turn has not come.
+    /// Clients whose next batch is not yet due.
     paced: BinaryHeap<Reverse<(Instant, usize)>>,
-    /// When overdue replies were last looked for.
+    /// The time of the last check for overdue replies.
     last_look: Instant,
     picker: Picker,
     reads: Random,
     remaining: Option<u64>,
     next_version: u64,
     version_step: u64,
-    /// What [`Control`] said last.
+    /// The latest settings from [`Control`].
     hurries: bool,
     has_moved_on: bool,
 }
@@ -59,7 +59,7 @@ struct Client {
     at: usize,
     /// None while it waits for a retry.
     connection: Option<Connection>,
-    /// When its next batch's turn is, if there is a rate.
+    /// When the client's next batch is due, if the load has a rate.
     due: Option<Instant>,
 }
 
@@ -92,7 +92,7 @@ impl<'a> Worker<'a> {
             picker,
             reads: Random::new(index_u64 ^ 0x7265_6164),
             remaining: load.count.map(share_of),
-            // Workers interleave their versions; of keys that are written once there is only one.
+            // Workers interleave their versions. Keys that are written once all get the same version.
             next_version: if once { load.first_version } else { load.first_version + index_u64 },
             hurries: false,
             has_moved_on: false,
@@ -118,13 +118,13 @@ impl<'a> Worker<'a> {
         let ended = |now: Instant| deadline.is_some_and(|deadline| now >= deadline) || control.is_stopped();
         let mut outcome = Outcome::new(start);
         if let Some(interval) = self.load.interval() {
-            // One after the other.
+            // Stagger the clients.
             let count = self.clients.len().max(1) as u32;
             for (slot, client) in self.clients.iter_mut().enumerate() {
                 client.due = Some(start + interval * slot as u32 / count);
             }
         }
-        // Clients that have something under way or will go on.
+        // Clients that have requests in flight or will retry.
         let mut busy = 0usize;
         for slot in 0..self.clients.len() {
             match self.start_batch(slot) {
@@ -160,7 +160,7 @@ impl<'a> Worker<'a> {
                     Err(error) => self.lost(slot, error, &mut outcome)?,
                 };
                 if !goes_on {
-                    // Closed, so that nothing more comes from a client that has ended.
+                    // Close the connection, so that a finished client produces no more events.
                     self.clients[slot].connection = None;
                     busy -= 1;
                 }
@@ -188,7 +188,7 @@ impl<'a> Worker<'a> {
         Timespec { tv_sec: 0, tv_nsec: i64::from(sleep.subsec_nanos()) }
     }
 
-    /// Takes clients whose replies are overdue from their servers. Looks at them once in a tick, as precise as is needed.
+    /// Disconnects clients whose replies are overdue. Checks once per tick, which is precise enough.
     fn give_up(&mut self, outcome: &mut Outcome) -> Result<(), LoadError> {
         let Some(limit) = self.load.give_up_after.filter(|_| self.load.on_loss == OnLoss::Retry) else { return Ok(()) };
         if self.last_look.elapsed() < TICK {
@@ -204,7 +204,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Lets clients whose pause is over go on at their next server, or all of them end. Returns how many ended.
+    /// Reconnects clients whose pause is over to their next server, or ends all of them. Returns how many ended.
     fn retry(&mut self, ended: bool, outcome: &mut Outcome) -> Result<usize, LoadError> {
         if ended {
             return Ok(self.retries.drain(..).count());
@@ -222,7 +222,7 @@ impl<'a> Worker<'a> {
         Ok(finished)
     }
 
-    /// Sends what has its turn, or ends all that wait for one. Returns how many ended.
+    /// Sends the batches that are due, or ends all waiting clients. Returns how many ended.
     fn take_turns(&mut self, ended: bool, outcome: &mut Outcome) -> Result<usize, LoadError> {
         let mut finished = 0;
         while let Some(Reverse((at, _))) = self.paced.peek() {
@@ -244,7 +244,8 @@ impl<'a> Worker<'a> {
         Ok(finished)
     }
 
-    /// The turn of a client's next batch: `Err` if it has not come. One that was kept from many turns leaves them out.
+    /// Returns when a client's next batch is due, as `Err` if that is in the future. A client that falls far behind
+    /// skips batches.
     fn turn(&mut self, slot: usize) -> Result<Option<Instant>, Instant> {
         let (Some(interval), Some(due)) = (self.load.interval(), self.clients[slot].due) else { return Ok(None) };
         let now = Instant::now();
@@ -340,7 +341,7 @@ impl<'a> Worker<'a> {
         Ok(true)
     }
 
-    /// A client's connection failed or was refused. True if the client goes on later.
+    /// Handles a failed connection or a refused request. Returns true if the client will retry.
     fn lost(&mut self, slot: usize, error: LoadError, outcome: &mut Outcome) -> Result<bool, LoadError> {
         let is_passing = match &error {
             LoadError::Io(_) => true,
@@ -353,7 +354,7 @@ impl<'a> Worker<'a> {
             return Err(error);
         }
         outcome.lost += 1;
-        // Closing it takes it out of epoll; replies that may still be on their way go with it.
+        // Closing the connection removes it from epoll and discards any replies in flight.
         self.clients[slot].connection = None;
         self.paced.retain(|Reverse((_, waiting))| *waiting != slot);
         if self.load.on_loss == OnLoss::Retry {

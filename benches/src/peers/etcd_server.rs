@@ -1,7 +1,7 @@
-//! etcd: a member of a cluster, with its defaults where they don't hinder a measurement.
+//! An etcd cluster member, with mostly default settings.
 //!
-//! Every write is synced before it counts, as is etcd's rule. Two defaults are changed in its favour: space for as
-//! much as a run writes, and old revisions go in the background, as its manual recommends.
+//! etcd syncs every write before acknowledging it. Two defaults are changed in its favour: the space quota covers a
+//! whole run, and old revisions are compacted in the background, as its manual recommends.
 
 use super::server::ServerCommand;
 
@@ -12,11 +12,11 @@ pub const PROGRAM: &str = "etcd";
 
 /// The most that etcd's manual allows.
 const QUOTA_BYTES: u64 = 8 << 30;
-/// Some 20 s of updates.
+/// About 20 s of updates.
 const KEPT_REVISIONS: u64 = 100_000;
 
-/// How to start member `member` (from 0) of a new cluster, whose peers find each other at `peer_ports`; the data
-/// folder decides whether it starts anew or again.
+/// Returns the command that starts `member` (from 0) of a cluster whose peers listen on `peer_ports`. The data folder
+/// determines whether this is a first start or a restart.
 pub fn command(member: usize, peer_ports: &[u16]) -> ServerCommand {
     let name = |member: usize| format!("member-{}", member + 1);
     let url = |port: &str| format!("http://127.0.0.1:{port}");

@@ -1,28 +1,29 @@
-//! All calls of engines that are written in C or C++, behind safe functions: the one file of this crate whose soundness the
-//! compiler can't check.
+//! Safe wrappers for all calls into engines written in C or C++. This is the only file in the crate whose soundness the
+//! compiler cannot check.
 #![allow(unsafe_code, reason = "heed's `open` and `flags` are unsafe functions, and RocksDB has a C interface")]
 
 use heed::{Env, EnvFlags, EnvOpenOptions, WithTls};
 use std::path::Path;
 
-/// Opens LMDB's files in a temporary folder of this run. Unless it is to be `durable`, nothing is synced, and writes go through the map.
+/// Opens LMDB in a temporary folder of this run. Unless `durable` is set, nothing is synced and writes go through the
+/// map.
 pub(super) fn open_lmdb(
     mut options: EnvOpenOptions<WithTls>,
     folder: &Path,
     durable: bool,
 ) -> Result<Env<WithTls>, heed::Error> {
     if !durable {
-        // SAFETY: the dangers of these flags are a database that is damaged by a system crash, after which
-        // these folders are thrown away, and stray writes into the map, which safe code can't make.
+        // SAFETY: these flags risk corruption after a system crash, when the folder is discarded anyway, and stray
+        // writes into the map, which safe code cannot make.
         unsafe { options.flags(EnvFlags::NO_SYNC | EnvFlags::WRITE_MAP) };
     }
-    // SAFETY: nobody else opens or changes the files while this process has them mapped: the folder is a
-    // temporary one of this run, and a child that opened it has ended before.
+    // SAFETY: no other process opens or changes the files while they are mapped: the folder is private to this run, and
+    // any child that opened it has exited.
     unsafe { options.open(folder) }
 }
 
-/// RocksDB through the C interface of the system's library (`rocksdb/c.h`), with the few declarations that
-/// measuring needs.
+/// RocksDB through the C interface of the system's library (`rocksdb/c.h`), with only the declarations that the
+/// benchmarks need.
 #[cfg(feature = "rocksdb")]
 pub(super) mod rocksdb {
     use crate::peers::{Embedded, EngineError, Options};
@@ -203,7 +204,7 @@ pub(super) mod rocksdb {
 
     impl Drop for RocksDb {
         fn drop(&mut self) {
-            // SAFETY: all four are valid and owned by `self`, and nobody uses them any more.
+            // SAFETY: all four are valid, owned by `self`, and no longer in use.
             unsafe {
                 rocksdb_close(self.database.as_ptr());
                 rocksdb_writeoptions_destroy(self.writes);

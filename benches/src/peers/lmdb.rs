@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 
 const NAME: &str = "lmdb";
-/// The file is sparse, so room costs address space only; random updates at 3 values a page need about twice the
-/// live data.
+/// The map size relative to the live data. The file is sparse, so this costs only address space. Random updates at 3
+/// values per page need about twice the live data.
 const MAP_FACTOR: u64 = 8;
 /// The benchmarks use at most 64 threads; a slot each, and some to spare.
 const READERS: u32 = 256;
@@ -51,9 +51,9 @@ impl Lmdb {
     }
 }
 
-// `put_many` stays one transaction a key: a transaction of many random keys frees thousands of pages at once, and
-// their list in LMDB's free-page tree is then rewritten with every small commit that takes a page from it. Loaded
-// in transactions of 1024 keys, unsynced updates afterwards were measured at a half to a third.
+// `put_many` keeps one transaction per key. A transaction of many random keys frees thousands of pages at once, and
+// every later small commit that reuses one rewrites their list in LMDB's free-page tree. Loading in transactions of
+// 1,024 keys cut the throughput of later unsynced updates to between a half and a third.
 impl Embedded for Lmdb {
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
         self.write(key, value).map_err(EngineError::of(NAME))

@@ -1,12 +1,12 @@
-//! redis-server with its log (AOF) synced before every reply, and no snapshots of its own accord.
+//! redis-server with its log (AOF) synced before every reply, and without automatic snapshots.
 
 use super::server::{PATIENCE, Server, ServerCommand, ServerError};
 use crate::resp::Client;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// `--auto-aof-rewrite-percentage 0` spares Redis rewrites in the middle of a measured stretch; programs that
-/// measure a restart ask for the rewrite themselves, which is Redis' best case.
+/// `--auto-aof-rewrite-percentage 0` prevents rewrites during a measurement. The restart benchmark requests the rewrite
+/// itself, which is the best case for Redis.
 const ARGUMENTS: &[&str] = &[
     "--port",
     "{port}",
@@ -26,7 +26,7 @@ const ARGUMENTS: &[&str] = &[
     "no",
 ];
 
-/// Each poll is a command between those of the measured load, so rarely; snapshots take seconds.
+/// Each poll competes with the measured load, so poll sparingly. Snapshots take seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Name of the contender.
@@ -44,7 +44,7 @@ pub fn replica_command(master_port: u16) -> ServerCommand {
     command().with(["--replicaof", "127.0.0.1", &master_port.to_string()].map(str::to_owned))
 }
 
-/// How to start a server that has replicas. It sends them its state without waiting for more of them to come.
+/// Returns the command for a master, which sends its state to a replica without waiting for further replicas.
 pub fn master_command() -> ServerCommand {
     command().with(["--repl-diskless-sync-delay", "0"].map(str::to_owned))
 }
@@ -62,7 +62,7 @@ pub fn rewrite_log(server: &Server) -> Result<(), ServerError> {
 /// Redis forks before it replies, so the fields of INFO say "in progress" from the reply on.
 fn background(server: &Server, request: &str, busy_fields: &[&str]) -> Result<(), ServerError> {
     let mut client = server.client()?;
-    // One that Redis began by itself is not the one that is asked for, and stands in its way.
+    // Wait for any operation that Redis started by itself, because it would block the requested one.
     wait_while(server, &mut client, busy_fields)?;
     server.ask(&mut client, request)?;
     wait_while(server, &mut client, busy_fields)

@@ -12,20 +12,20 @@ use std::thread;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// How long a server may take to come up or to stop; a large log takes Redis minutes.
+/// Timeout for a server to start or stop. Redis needs minutes to load a large log.
 pub const PATIENCE: Duration = Duration::from_secs(600);
-/// Time between two attempts to reach a starting server: well below the milliseconds that are measured.
+/// Polling interval for a starting server, well below the milliseconds being measured.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// A server didn't do what it was started for.
+/// A server failed.
 #[derive(Debug, Error)]
 pub enum ServerError {
-    /// A call to the system failed.
+    /// A system call failed.
     #[error("{server}: {source}")]
     Io {
         /// Which server.
         server: String,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The process ended by itself.
@@ -38,18 +38,18 @@ pub enum ServerError {
         /// The end of its output.
         output: String,
     },
-    /// It didn't answer, or didn't stop.
+    /// The server did not reply or stop in time.
     #[error("{server}: nothing happened for {PATIENCE:?}")]
     Timeout {
         /// Which server.
         server: String,
     },
-    /// It answered wrongly.
+    /// The server sent an unexpected reply.
     #[error("{server} answered {request} with {reply}")]
     Unexpected {
         /// Which server.
         server: String,
-        /// What was asked.
+        /// The request.
         request: String,
         /// The answer.
         reply: String,
@@ -93,7 +93,7 @@ impl ServerCommand {
         self.spawn_on(folder, free_port().map_err(io)?)
     }
 
-    /// The same on this port: for replicas, whose clients and peers know where they are.
+    /// Starts the process on a fixed port, for replicas whose clients and peers must know their address.
     pub fn spawn_on(&self, folder: &Path, port: u16) -> Result<Server, ServerError> {
         self.try_spawn(folder, port).map_err(|source| ServerError::Io { server: self.name.clone(), source })
     }
@@ -233,17 +233,17 @@ impl Server {
         Err(self.timeout())
     }
 
-    /// Ends the process without warning (SIGKILL).
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) -> Result<(), ServerError> {
         self.child.kill().and_then(|()| self.child.wait()).map(drop).map_err(|source| self.io(source))
     }
 
-    /// Lets the process stand still (SIGSTOP) until it is resumed.
+    /// Pauses the process with SIGSTOP.
     pub fn pause(&self) -> Result<(), ServerError> {
         self.signal(Signal::STOP)
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process.
     pub fn resume(&self) -> Result<(), ServerError> {
         self.signal(Signal::CONT)
     }
@@ -269,7 +269,7 @@ impl Server {
         }
     }
 
-    /// The error that says that something took too long.
+    /// Returns a timeout error for this server.
     pub fn timeout(&self) -> ServerError {
         ServerError::Timeout { server: self.name.clone() }
     }
@@ -289,7 +289,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Where it has ended already, both do nothing.
+        // Both calls are harmless if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

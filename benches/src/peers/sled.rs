@@ -13,7 +13,7 @@ struct Sled {
 
 pub(super) fn open(folder: &Path, options: &Options) -> Result<Box<dyn Embedded>, EngineError> {
     let open = || sled::Config::new().path(folder.join("sled")).cache_capacity(options.cache_bytes).open();
-    // It lets go of its lock some time after it was closed.
+    // sled releases its lock some time after it is closed.
     let is_locked = |error: &sled::Error| matches!(error, sled::Error::Io(error) if error.to_string().contains("lock"));
     let mut database = open();
     for _ in 0..500 {

@@ -1,4 +1,4 @@
-//! Stacked bars as SVG, and their parts as CSV beside it.
+//! Writes stacked bars as SVG, and their parts as CSV.
 
 use super::{BLACK, COLOURS, PlotError, SIZE, WHITE, drawing};
 use plotters::coord::ranged1d::IntoSegmentedCoord;
@@ -9,10 +9,10 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-/// What adds up to something, side by side for several contenders.
+/// A stacked bar chart with one bar per contender.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Bars {
-    /// What a bar's height is, with its unit.
+    /// The quantity that the bars show, with its unit.
     pub title: String,
     /// Names of the parts, from the bottom up.
     pub parts: Vec<String>,
@@ -28,10 +28,11 @@ impl Bars {
         Bars { title: format!("{metric}, {unit}"), parts: vec!["median".to_owned()], bars }
     }
 
-    /// Writes `STEM.svg` and `STEM.csv` into `folder`, which is made. Without a bar there is no picture.
+    /// Writes `STEM.svg` and `STEM.csv` into `folder`, creating it if needed. The SVG is not written if there are no
+    /// bars.
     ///
     /// # Errors
-    /// The files, or the drawing.
+    /// Fails if drawing or writing a file fails.
     pub fn write(&self, folder: &Path, stem: &str) -> Result<(), PlotError> {
         fs::create_dir_all(folder)?;
         fs::write(folder.join(format!("{stem}.csv")), self.csv())?;
@@ -58,7 +59,7 @@ impl Bars {
         }
         let mut svg = String::new();
         {
-            // So wide that names don't overlap.
+            // Make the chart wide enough that the names do not overlap.
             let longest = self.bars.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
             let width = SIZE.0.max(140 + (6 * longest * self.bars.len()) as u32);
             let area = SVGBackend::with_string(&mut svg, (width, SIZE.1)).into_drawing_area();

@@ -1,9 +1,9 @@
-//! What a contender is meant to reach: a value, or a ratio to another contender's of the same rounds.
+//! Performance targets: an absolute value, or a ratio to another contender in the same rounds.
 
 use super::{Report, median, short};
 use std::fmt::Write as _;
 
-/// Where the goal lies.
+/// The bound that a target sets.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Reach {
     /// As much or more.
@@ -17,11 +17,11 @@ pub enum Reach {
 pub struct Goal {
     /// The metric, the same for both sides.
     pub metric: String,
-    /// Whose goal.
+    /// The contender that must meet the target.
     pub contender: &'static str,
-    /// Beside whom; none where the value itself is meant.
+    /// The contender to compare with, or `None` for an absolute value.
     pub against: Option<&'static str>,
-    /// What is meant to be reached.
+    /// The bound.
     pub reach: Reach,
 }
 
@@ -41,7 +41,7 @@ impl Reach {
     }
 }
 
-/// A table of goals, those aside for which a side was not measured; empty where that leaves none.
+/// Returns a table of the targets whose sides were both measured, or an empty string if there are none.
 pub(super) fn table(report: &Report, goals: &[Goal]) -> String {
     let mut rows = String::new();
     for goal in goals {

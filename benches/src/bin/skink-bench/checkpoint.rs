@@ -1,17 +1,17 @@
-//! What checkpoints cost those who use the server meanwhile: stalls, throughput, bytes written.
+//! Measures what checkpoints cost concurrent clients: stalls, throughput and bytes written.
 //!
-//! In every round, each contender is under load from 64 clients for a while and goes through these windows:
+//! In every round, each contender runs under load (64 clients by default) through these windows:
 //!
 //! ```text
 //!  quiet ──────────► one checkpoint ──► quiet ──────────► checkpoints one after another
 //!  normal maximum    its maximum        throughput        throughput
 //! ```
 //!
-//! The longest of many latencies grows with their number, so the normal maximum is the median over pieces of the
-//! quiet window that are as long as the checkpoint took. Then, without load, 1 % of the keys are changed and the
-//! bytes of one more checkpoint are counted. The device's count includes what others write meanwhile, the
-//! process' own leaves out its children (as Redis uses them) and counts mapped pages when they are dirtied, not
-//! when they are written: each tells the truth where the other doesn't.
+//! The maximum latency grows with the number of samples, so the normal maximum is the median over slices of the quiet
+//! window that are as long as the checkpoint took. Then the load stops, 1 % of the keys are changed, and the bytes of
+//! one more checkpoint are counted in two ways. The device's counter includes writes by other processes. The process's
+//! counter excludes its children (which Redis uses), and counts mapped pages when they are dirtied rather than when
+//! they are written. Each covers the other's blind spot.
 
 use clap::Args;
 use skink_benches::cli::{Common, Servers};
@@ -28,11 +28,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Bound of a round's load, in case a checkpoint never ends.
+/// Time limit on a round's load, in case a checkpoint never ends.
 const LONGEST_ROUND: Duration = Duration::from_secs(1800);
-/// Changed before the bytes of a checkpoint are counted: one key in this many.
+/// One key in this many is changed before a checkpoint's bytes are counted.
 const CHANGED_ONE_IN: u64 = 100;
-/// Replies to requests that a checkpoint delayed come until a little after its end.
+/// How long after a checkpoint the replies that it delayed may still arrive.
 const AFTERMATH: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
@@ -41,10 +41,10 @@ pub struct Arguments {
     common: Common,
     #[command(flatten)]
     servers: Servers,
-    /// Clients of the load.
+    /// Number of clients.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Request that makes a server other than redis-server take a checkpoint; its reply means that it is done.
+    /// The command that takes a checkpoint on servers other than redis-server. It must reply on completion.
     #[arg(long, default_value = "CHECKPOINT")]
     checkpoint: String,
 }
@@ -63,7 +63,7 @@ struct Contender {
     folder: TempDir,
 }
 
-/// When things happened, as times since the start of the load.
+/// The measurement windows, relative to the start of the load.
 struct Windows {
     quiet: Range<Duration>,
     checkpoint: Range<Duration>,
@@ -136,7 +136,7 @@ impl Contender {
             (running.join().expect("the load generator panicked"), windows)
         });
         let (outcome, (start, windows)) = (outcome?, windows?);
-        // The load started a little later than the windows' clock: when its connections were made.
+        // The load's clock started slightly later than the windows' clock, once its connections were established.
         let offset = outcome.start.saturating_duration_since(start);
         let shifted = |window: &Range<Duration>| window.start.saturating_sub(offset)..window.end.saturating_sub(offset);
         let timeline = &outcome.timeline;
@@ -160,7 +160,7 @@ impl Contender {
     /// Goes through the windows while the load runs.
     fn windows(&self, stretch: Duration) -> Result<(Instant, Windows), ServerError> {
         let start = Instant::now();
-        // Connecting and the first batches are no part of the normal.
+        // Exclude connection setup and the first batches from the baseline.
         thread::sleep(stretch / 4);
         let quiet = timed(start, || {
             thread::sleep(stretch);
@@ -182,7 +182,7 @@ impl Contender {
         Ok((start, Windows { quiet, checkpoint, without, with }))
     }
 
-    /// Bytes of a checkpoint after some keys changed, as shares of the state.
+    /// Measures the bytes that a checkpoint writes after some keys changed, as a percentage of the state.
     fn bytes(&self, workload: &Workload, round: usize) -> Result<Vec<Measurement>, Box<dyn Error>> {
         let sync = || -> Result<(), Box<dyn Error>> { Ok(rustix::fs::syncfs(File::open(self.folder.path())?)?) };
         self.checkpoint()?;
@@ -214,7 +214,7 @@ fn timed(start: Instant, action: impl FnOnce() -> Result<(), ServerError>) -> Re
     Ok(begin..start.elapsed())
 }
 
-/// Median of the maxima of the window's pieces of this length; of the whole window, if it is shorter.
+/// Returns the median of the maximum latencies in slices of `length`, or the window's maximum if it is shorter.
 fn normal_maximum(timeline: &Timeline, window: Range<Duration>, length: Duration) -> Duration {
     let length = length.max(Duration::from_millis(1));
     let pieces = ((window.end - window.start).as_nanos() / length.as_nanos()).clamp(1, 1000) as u32;

@@ -1,10 +1,10 @@
-//! Three replicas over loopback TCP: Skink beside etcd and beside Redis with replicas and `WAIT 1`, and each of Skink
-//! and Redis alone.
+//! Compares three replicas of Skink over loopback TCP with etcd, with replicated Redis using `WAIT 1`, and with
+//! standalone Skink and Redis.
 //!
-//! All contenders run from the start and hold all keys. In every round, one scenario after the other is measured on
-//! all contenders in turn, so that values that are compared lie seconds apart: first the steady ones, then those that kill
-//! or stop replicas, after each of which a cluster is whole again before anything else happens. One that can't
-//! take part, as its program isn't there, is left out with a message.
+//! All contenders run throughout and hold all keys. Each round measures every scenario on all contenders in turn, so
+//! that compared values are taken seconds apart. The steady-state scenarios come first, then those that kill or pause
+//! replicas; a cluster recovers fully after each of these. A contender whose program is missing is left out with a
+//! message.
 
 use clap::Args;
 use skink_benches::cli::{Binary, Common};
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 const PIPELINED: &str = "SET, 64 clients, pipeline 50 (etcd: 8 clients, transactions of 50)";
 const READS: &str = "linearizable GET, 64 clients (Redis: at the master)";
-/// Clients of plain updates; with plots, of their points.
+/// Client counts for plain updates, without and with plots.
 const CLIENTS: &[usize] = &[1, 64, 512];
 const CLIENTS_OF_PLOTS: &[usize] = &[1, 4, 16, 64, 256, 512];
 
@@ -37,10 +37,10 @@ pub struct Arguments {
     /// Leave out Redis, with and without replicas.
     #[arg(long)]
     no_redis: bool,
-    /// Also measure Skink with all commands executed one after the other, and with two threads a replica that execute them.
+    /// Also measure Skink with sequential execution, and with two worker threads per replica.
     #[arg(long)]
     schedulers: bool,
-    /// Also measure three replicas of this binary of Skink, to see what a change brings.
+    /// Also measure three replicas of this Skink binary, for comparison.
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
     /// Leave out contenders, by name, separated by commas.
@@ -49,18 +49,18 @@ pub struct Arguments {
     /// Only scenarios whose label contains this text, such as "SET", "64 clients", "leader", "follower", "pause" or "memory".
     #[arg(long, default_value = "")]
     only: String,
-    /// Threads of the load generator; etcd's always has one.
+    /// Threads of the load generator. The generator for etcd always has one.
     #[arg(long, default_value_t = 1)]
     load_threads: usize,
-    /// Seconds of overload, of a follower standing still, and of one coming back under overload.
+    /// Duration of each overload scenario, in seconds.
     #[arg(long, default_value_t = 5.0)]
     overload_seconds: f64,
-    /// Folder for plots over the number of clients, as SVG and CSV; more numbers of clients are measured for them.
+    /// Folder for plots against the number of clients, as SVG and CSV. More client counts are measured for them.
     #[arg(long, value_name = "FOLDER")]
     plots: Option<PathBuf>,
 }
 
-/// What is done in every round, in this order.
+/// The steps of a round, in order.
 enum Step {
     Steady(Scenario),
     Pause,
@@ -127,8 +127,8 @@ pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The contenders in the order of a round. What one leaves to do in the background falls to the next: each is first as often, and follows
-/// more than one other.
+/// Returns the order of the contenders in a round. One contender's background work slows the next, so each goes first
+/// equally often and has more than one predecessor.
 fn in_turn(contenders: usize, round: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..contenders).map(|turn| (round + turn) % contenders).collect();
     if round % 2 == 1 {
@@ -223,7 +223,7 @@ fn perform(
     }
 }
 
-/// What three replicas of Skink are meant to reach.
+/// Returns the performance targets for three replicas of Skink.
 fn goals() -> Vec<Goal> {
     let [etcd, redis, redis_alone, skink_alone, sequential] = [
         Contender::Etcd,
@@ -260,7 +260,7 @@ fn goals() -> Vec<Goal> {
     ]
 }
 
-/// Medians of plain updates over the number of clients.
+/// Plots the medians of plain updates against the number of clients.
 fn chart(report: &Report, contenders: &[&str], figure: &str, unit: &str) -> Chart {
     let curve = |name: &&str| {
         let point = |clients: &usize| {

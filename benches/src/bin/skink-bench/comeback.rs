@@ -1,5 +1,5 @@
-//! A follower of three comes back under a load that is the same for Skink, for etcd and for Redis with replicas: first
-//! correct answer, in step, and what the others' clients notice. See [`comeback`].
+//! Restarts one follower of three under the same load for Skink, etcd and replicated Redis. Measures the time to its
+//! first correct reply, the time to catch up, and the effect on the other replicas' clients. See [`comeback`].
 
 use clap::Args;
 use skink_benches::cli::{Binary, Common};
@@ -23,10 +23,10 @@ pub struct Arguments {
     /// Leave out Redis.
     #[arg(long)]
     no_redis: bool,
-    /// Writes a second at the others.
+    /// Writes per second to the other replicas.
     #[arg(long, default_value_t = 4000.0)]
     rate: f64,
-    /// Seconds for which the follower is away.
+    /// Seconds for which the follower is down.
     #[arg(long, default_value_t = 15.0)]
     away_seconds: f64,
 }

@@ -1,8 +1,8 @@
-//! Engines within one process: loading, random reads and updates from one and two threads, durable updates from
-//! many threads.
+//! Measures embedded engines: loading, random reads and updates from one and two threads, and durable updates from many
+//! threads.
 //!
-//! Each engine is loaded once; then in every round each is opened, its caches filled, measured, flushed and
-//! closed before the next has its turn, so that only one engine's threads and dirty pages exist at a time.
+//! Each engine is loaded once. In every round it is opened, warmed up, measured, flushed and closed before the next one
+//! starts, so that only one engine's threads and dirty pages exist at a time.
 
 use clap::Args;
 use skink_benches::cli::{Common, Engines};
@@ -15,9 +15,9 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Longest time to fill caches before reads are measured.
+/// Time limit on warming up the caches before reads are measured.
 const WARM_UP_LIMIT: Duration = Duration::from_secs(30);
-/// One megabyte as disks count it.
+/// One decimal megabyte.
 const MB: f64 = 1e6;
 
 #[derive(Args)]

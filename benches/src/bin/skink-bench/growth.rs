@@ -1,8 +1,8 @@
-//! How a replica's way back grows: with the state, with what it missed, with the number of segments, the length of values,
-//! skewed keys, and transactions. The rest is as in `skink-bench recovery`, but the peak is the best stretch without
-//! checkpoints, which is higher, and so the load is a smaller share of it.
+//! Measures how recovery scales with the state size, the missed commands, the number of segments, the value size, key
+//! skew and transactions. The setup is that of `skink-bench recovery`, except that the peak is the best window without
+//! checkpoints. That peak is higher, so the load is a smaller share of it.
 //!
-//! A point differs from the base in one thing alone. A contender is a point with a way of recovery.
+//! Each point differs from the base case in one parameter. A contender is a point combined with a recovery mode.
 
 use clap::Args;
 use skink_benches::cli::{Binary, Common};
@@ -15,11 +15,11 @@ use skink_benches::report::{Report, interleave};
 use skink_benches::workload::{Pick, Workload};
 use std::error::Error;
 
-/// MB of the base's state, with values as long as the arguments say.
+/// State size of the base case, in MB. The arguments give its value size.
 const STATE_MB: u64 = 512;
-/// Commands that are missed at the base.
+/// Missed commands in the base case.
 const MISSING: u64 = 200_000;
-/// MB that are missed at the most: of long values fewer are missed.
+/// Limit on the missed data, in MB, which reduces the number of missed commands for large values.
 const MISSING_MB: u64 = 1_000;
 
 #[derive(Args)]
@@ -28,7 +28,7 @@ pub struct Arguments {
     common: Common,
     #[command(flatten)]
     binary: Binary,
-    /// Ways of recovery, separated by commas.
+    /// Recovery modes, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "handoff,on-demand")]
     modes: Vec<String>,
     /// Sizes of the state, in MB, separated by commas.
@@ -40,7 +40,7 @@ pub struct Arguments {
     /// Numbers of segments, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "16,256,4096")]
     segments: Vec<u64>,
-    /// Lengths of values, in bytes, separated by commas; all for the base's state.
+    /// Value sizes in bytes, separated by commas. Each is measured at the base state size.
     #[arg(long, value_delimiter = ',', default_value = "64,65536")]
     values: Vec<u64>,
     /// Leave out skewed keys and transactions.
@@ -49,12 +49,12 @@ pub struct Arguments {
     /// The load, as a share of its peak.
     #[arg(long, default_value_t = 0.4)]
     share: f64,
-    /// Nothing of the replica's files is in memory when it starts, as after a reboot of its machine.
+    /// Evict the replica's files from the page cache before it starts, as after a reboot.
     #[arg(long)]
     cold: bool,
 }
 
-/// What differs from the base.
+/// The parameter that differs from the base case.
 #[derive(Clone, Copy)]
 enum Point {
     StateMb(u64),
@@ -87,7 +87,7 @@ impl Point {
 
     fn missing(self, value_bytes: u64) -> u64 {
         let count = if let Point::MissingThousands(count) = self { count * 1_000 } else { MISSING };
-        // Of these the paper's values count.
+        // The limit applies only to the points that vary the value size.
         let most = MISSING_MB * 1_000_000 / value_bytes;
         if let Point::ValueBytes(_) = self { count.min(most) } else { count / self.keys_of_write() as u64 }
     }
@@ -125,7 +125,7 @@ pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     interleave(&points, common.rounds(), |point, round| {
         eprintln!("round {round}: {}", point.name());
         let mut peak = None;
-        // The figures of the other points are worth having; the program fails in the end.
+        // Continue with the other points, and fail at the end.
         if let Err(error) =
             arguments.modes.iter().try_for_each(|mode| measure(&arguments, *point, mode, round, &mut peak, &mut report))
         {
@@ -145,7 +145,7 @@ pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// A way of recovery at a point. The first one finds the peak for all.
+/// Measures one recovery mode at a point. The first mode also measures the peak, which the others reuse.
 fn measure(
     arguments: &Arguments,
     point: Point,
@@ -159,7 +159,7 @@ fn measure(
     let keys = point.state_mb() * 1_000_000 / (value_bytes + skink_benches::workload::KEY_BYTES as u64);
     let (keys, missing) = if common.quick { (2_000, 2_000) } else { (keys, point.missing(value_bytes)) };
     let workload = Workload::new(keys, value_bytes as usize, common.seed());
-    // So much that none falls into the recovery.
+    // Large enough that no checkpoint is triggered during recovery.
     let mut more = Vec::from(["--checkpoint-log-mb", "6000", "--log-file-mb", "512"].map(str::to_owned));
     if let Point::Segments(count) = point {
         more.extend(["--segments".to_owned(), count.to_string()]);

@@ -1,5 +1,5 @@
-//! Checkpoints of three replicas under load: the paper's figure 1 (throughput against the time between two of them) and
-//! table I (how long one takes, and the shortest log, for states of several sizes). See [`intervals`].
+//! Measures checkpoints of three replicas under load: the paper's figure 1 (throughput against the checkpoint interval)
+//! and table I (checkpoint duration and minimum log size, by state size). See [`intervals`].
 
 use clap::Args;
 use skink_benches::cli::{Binary, Common};
@@ -21,27 +21,27 @@ pub struct Arguments {
     /// Sizes of the state for table I, in MB, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "128,256,512,1024,2048")]
     sizes: Vec<u64>,
-    /// Seconds between checkpoints for figure 1, separated by commas; 0 for none. Each is kept up for the longest of them.
+    /// Seconds between checkpoints for figure 1, separated by commas; 0 for none. Each runs as long as the longest.
     #[arg(long, value_delimiter = ',', default_value = "0,1,15,30,60")]
     intervals: Vec<f64>,
-    /// Connections of the load.
+    /// Number of client connections.
     #[arg(long, default_value_t = 4)]
     connections: usize,
-    /// Also measure each interval under this share of the load that is borne without checkpoints, such as 0.7.
+    /// Also measure each interval at this share of the throughput without checkpoints, such as 0.7.
     #[arg(long)]
     share: Option<f64>,
     /// Segments of the state [default: the server's].
     #[arg(long)]
     segments: Option<u16>,
-    /// Also measure table I with this binary of Skink, to see what a change brings.
+    /// Also measure table I with this Skink binary, for comparison.
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
 }
 
 impl Arguments {
-    /// A new cluster that takes no checkpoint by itself, unless it needs the space.
+    /// Starts a cluster that takes no automatic checkpoints unless it needs disk space.
     fn cluster(&self, skink: &Path, name: &str) -> Result<Cluster, Box<dyn Error>> {
-        // Nor is one due because an eighth of a log file is full of headers.
+        // Use large WAL files, because a checkpoint is also due when headers fill an eighth of one.
         let mut more = ["--checkpoint-log-mb", "1000000", "--log-file-mb", "512"].map(str::to_owned).to_vec();
         more.extend(self.segments.map(|segments| format!("--segments={segments}")));
         Ok(Cluster::start_with(Contender::Skink, skink, self.common.temporary_folder(name)?, &more)?)

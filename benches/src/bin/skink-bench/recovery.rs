@@ -1,9 +1,9 @@
-//! A replica of three comes back after it missed many commands, in each of the ways that there are: the paper's table II
-//! and its figures 5 to 7.
+//! Measures the recovery of one replica of three that missed many commands, in each recovery mode: the paper's table II
+//! and figures 5 to 7.
 //!
-//! Each round: the peak of the load with a checkpoint every 20,000 batches. Then for each way of
-//! recovery and each dependency, at one share of that peak: a new cluster, a checkpoint, `kill -9` of a follower, its restart when it has missed so many
-//! commands. See [`recovery`].
+//! Each round first measures the peak throughput with a checkpoint every 20,000 batches. Then, for each mode and
+//! dependency, it starts a new cluster, takes a checkpoint, and runs a fixed share of the peak. It kills a follower
+//! with `kill -9`, and restarts it once it has missed the given number of commands. See [`recovery`].
 
 use clap::Args;
 use skink_benches::cli::{Binary, Common};
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 /// Commands between two checkpoints in the paper: 20,000 batches of 50.
 const INTERVAL: u64 = 1_000_000;
-/// Points of a curve over time, about.
+/// Approximate number of points in a time series.
 const POINTS: usize = 40;
 
 #[derive(Args)]
@@ -30,7 +30,7 @@ pub struct Arguments {
     common: Common,
     #[command(flatten)]
     binary: Binary,
-    /// Ways of recovery, separated by commas.
+    /// Recovery modes, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "classic,speedy,on-demand,handoff")]
     modes: Vec<String>,
     /// Dependencies, in per cent, separated by commas; with `uniform`, old and new commands draw from all keys.
@@ -39,38 +39,38 @@ pub struct Arguments {
     /// Commands that the replica misses [default: 1000000; 2000 with --quick].
     #[arg(long)]
     missing: Option<u64>,
-    /// Connections of the load.
+    /// Number of client connections.
     #[arg(long, default_value_t = 4)]
     connections: usize,
     /// The load, as a share of its peak.
     #[arg(long, default_value_t = 0.7)]
     share: f64,
-    /// MiB of log after which the others take a checkpoint; so much that none falls into the recovery.
+    /// MiB of WAL after which the other replicas take a checkpoint. The default avoids one during recovery.
     #[arg(long, default_value_t = 2048)]
     checkpoint_log_mb: u64,
-    /// Length of a log file, in MiB: a checkpoint is also due when an eighth of one is full of headers.
+    /// Size of a WAL file, in MiB. A checkpoint is also due when headers fill an eighth of one.
     #[arg(long, default_value_t = 256)]
     log_file_mb: u64,
     /// Segments of the state [default: the server's].
     #[arg(long)]
     segments: Option<u16>,
-    /// The replica comes back without its data, as the paper's do.
+    /// Restart the replica without its data, as in the paper.
     #[arg(long)]
     empty_disk: bool,
-    /// Nothing of the replica's files is in memory when it starts, as after a reboot of its machine.
+    /// Evict the replica's files from the page cache before it starts, as after a reboot.
     #[arg(long)]
     cold: bool,
-    /// Also measure each case with this binary of Skink, under the same load, to see what a change brings.
+    /// Also measure each case with this Skink binary under the same load, for comparison.
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
 }
 
-/// A way of recovery with a dependency.
+/// A recovery mode combined with a dependency.
 #[derive(Clone)]
 struct Case {
     mode: String,
     dependency: String,
-    /// The binary, if it is another one.
+    /// The baseline binary, if this case uses it.
     baseline: Option<PathBuf>,
 }
 
@@ -81,7 +81,7 @@ impl Case {
         format!("{}, {}{percent}{build}", self.mode, self.dependency)
     }
 
-    /// As a part of a file's name.
+    /// Returns the case's name for use in file names.
     fn stem(&self) -> String {
         format!("{}-{}", self.mode, self.dependency)
     }
@@ -114,7 +114,7 @@ pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     ));
     let mut failures = 0;
     for round in 0..common.rounds() {
-        // The other figures are worth having; the program fails in the end.
+        // Continue with the other rounds, and fail at the end.
         if let Err(error) = one_round(&arguments, &cases, round, &mut report) {
             eprintln!("round {round} has no more figures: {error}");
             failures += 1;
@@ -131,7 +131,8 @@ pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// A new one with all keys. One that has been in use takes checkpoints for the sake of space, and lets go of the log that is to be replayed.
+/// Starts a new cluster with all keys. A used one would take checkpoints to free space, and so discard the log that is
+/// to be replayed.
 fn cluster(arguments: &Arguments, baseline: Option<&Path>) -> Result<Cluster, Box<dyn Error>> {
     let common = &arguments.common;
     let mut more = vec!["--checkpoint-log-mb".to_owned(), arguments.checkpoint_log_mb.to_string()];
@@ -182,7 +183,8 @@ fn one_round(arguments: &Arguments, cases: &[Case], round: usize, report: &mut R
     Ok(())
 }
 
-/// Adds the paper's speed-up and gamma (section VI.D): against classic with the same dependency in the same round.
+/// Adds the paper's speed-up and gamma (section VI.D), relative to classic recovery with the same dependency in the
+/// same round.
 fn compare(report: &mut Report, cases: &[Case]) {
     for case in cases {
         let (name, classic) = (case.name(), Case { mode: "classic".to_owned(), ..case.clone() }.name());
@@ -199,7 +201,7 @@ fn compare(report: &mut Report, cases: &[Case]) {
     }
 }
 
-/// What the time until a replica is up to date is made of, as in the paper's figure 7.
+/// Plots the breakdown of the recovery time, as in the paper's figure 7.
 fn break_down(report: &Report, cases: &[Case], out: &Path) -> Result<(), Box<dyn Error>> {
     let bar = |case: &Case| {
         let seconds = |metric| report.median(metric, &case.name()).map(|ms| ms / 1e3);
@@ -218,7 +220,8 @@ fn break_down(report: &Report, cases: &[Case], out: &Path) -> Result<(), Box<dyn
     Ok(bars.write(out, "recovery-breakdown")?)
 }
 
-/// Old and new commands over time, as in the paper's figures 5 and 6. Old ones that a state takes the place of count as it comes.
+/// Plots old and new commands over time, as in the paper's figures 5 and 6. Old commands that a transferred state
+/// replaces count as that state arrives.
 fn draw(recovery: &Recovery, case: &Case, out: &Path) -> Result<(), Box<dyn Error>> {
     let steps: Vec<&Step> = recovery.steps.iter().step_by(recovery.steps.len() / POINTS + 1).collect();
     let curve = |name: &str, done: &dyn Fn(&Step) -> f64| {

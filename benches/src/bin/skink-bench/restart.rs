@@ -1,14 +1,14 @@
-//! Restarts: from the start of the process until the first correct answer, after a clean stop and after kill -9
-//! under load, with a warm page cache.
+//! Measures the time from process start to the first correct reply, after a graceful shutdown and after `kill -9` under
+//! load, with a warm page cache.
 //!
-//! Each round of a server: start (measured: clean), run SETs from 64 clients, kill, start (measured: kill),
-//! compact, stop cleanly. Compacting means what spares the server work at its next start: for redis-server a
-//! rewrite of its log, for others the request given by `--compact`. Servers that answer before they have replayed
-//! everything say in `INFO` (`recovery_up_to_date_ms`) when they had; the time to replay is that, else the time to
-//! the first answer.
+//! In each round a server is started (measured as "clean"), loaded with SETs from 64 clients, killed, started again
+//! (measured as "kill"), compacted and shut down. Compaction minimizes the work at the next start: redis-server
+//! rewrites its log, and other servers get the command in `--compact`. A server that replies before its replay is
+//! complete reports the replay time in `INFO` (`recovery_up_to_date_ms`). For other servers, the replay time is the
+//! time to the first reply.
 //!
-//! Of Skink's server the newest checkpoint is restored, too, as a backup is: to a new folder, with and without copying it first.
-//! That counts from the start of `skink restore` until the new server's first correct answer.
+//! Skink's newest checkpoint is also restored to a new folder like a backup, with and without copying it first. That is
+//! timed from the start of `skink restore` to the new server's first correct reply.
 //!
 //! Embedded engines run in child processes: one is killed while 64 threads update durably, another opens the
 //! folder and reads a key.
@@ -32,7 +32,7 @@ use tempfile::TempDir;
 
 /// Clients of the load under which servers are killed.
 const CLIENTS: usize = 64;
-/// Longest time that a server may replay.
+/// Time limit on a server's replay.
 const REPLAY_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
@@ -43,13 +43,13 @@ pub struct Arguments {
     servers: Servers,
     #[command(flatten)]
     engines: Engines,
-    /// Sizes of the state in MB (values only), separated by commas; takes the place of --keys.
+    /// State sizes in MB (values only), separated by commas. Overrides --keys.
     #[arg(long, value_delimiter = ',', default_value = "512")]
     sizes_mb: Vec<u64>,
-    /// Request that makes a server other than redis-server spare itself work at its next start.
+    /// The command that minimizes the work at the next start, for servers other than redis-server.
     #[arg(long, default_value = "CHECKPOINT")]
     compact: String,
-    /// Restore nothing: that copies the whole state in each round.
+    /// Skip the restore measurement, which copies the whole state in each round.
     #[arg(long)]
     no_restore: bool,
 }
@@ -65,19 +65,19 @@ struct Contender {
     folder: TempDir,
 }
 
-/// What a server did at two starts.
+/// The results of a server's two restarts.
 struct Restarts {
     /// Time to the first answer after a clean stop.
     clean: Duration,
     /// Time to the first answer after `kill -9`.
     killed: Duration,
-    /// Time until everything was replayed after that.
+    /// Time until the replay after `kill -9` was complete.
     replayed: Duration,
-    /// Updates answered since the last compacting.
+    /// Updates acknowledged since the last compaction.
     commands: u64,
 }
 
-/// What restarts are measured with.
+/// The parameters of a restart measurement.
 struct Setting<'a> {
     workload: &'a Workload,
     stretch: Duration,
@@ -101,7 +101,7 @@ pub fn main(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         let contenders = prepare(&arguments, &setting)?;
         interleave(&contenders, common.rounds(), |contender, round| {
             eprintln!("{size_mb} MB, round {round}: {}", contender.name);
-            // What one has left to be written must not keep the disk busy while the next one is measured.
+            // One contender's dirty pages must not keep the disk busy while the next one is measured.
             rustix::fs::sync();
             let number = Random::new(common.seed() + round as u64).below(workload.keys());
             for measurement in measure(contender, &setting, round as u64 + 1, number)? {
@@ -154,7 +154,7 @@ fn measure(
             let clean = subject.time_open(number)?;
             subject.kill_under_load(stretch, setting.stretch)?;
             let killed = subject.time_open(number)?;
-            // Whatever the recovery left undone, a second open does before the next clean measurement.
+            // A second open completes any remaining recovery work before the next clean measurement.
             subject.time_open(number)?;
             (clean, killed, None)
         }
@@ -195,7 +195,7 @@ fn restart_server(
     let load = Load { on_loss: OnLoss::End, ..Load::updates(server.address()) }
         .connections(CLIENTS)
         .first_version(stretch << 40)
-        // The kill ends it; this is the bound in case the kill fails.
+        // The kill ends the load. This limit applies only if the kill fails.
         .duration(setting.stretch + Duration::from_secs(60));
     let outcome = thread::scope(|scope| -> Result<Outcome, Box<dyn Error>> {
         let running = scope.spawn(|| load::run(&load, setting.workload));
@@ -211,8 +211,7 @@ fn restart_server(
     Ok(Restarts { clean, killed, replayed, commands: outcome.requests })
 }
 
-/// Waits until the server has replayed what it had not in its state at its start: after how long that was, by itself;
-/// nothing of a server that doesn't say.
+/// Waits for the server's replay to complete, and returns the duration that the server reports, if any.
 fn until_replayed(server: &Server) -> Result<Option<Duration>, ServerError> {
     let mut client = server.client()?;
     let asked = Instant::now();
@@ -226,7 +225,7 @@ fn until_replayed(server: &Server) -> Result<Option<Duration>, ServerError> {
     Err(server.timeout())
 }
 
-/// Restores the newest checkpoint to another folder and serves that: time until the first correct answer.
+/// Restores the newest checkpoint to another folder, serves it, and measures the time to the first correct reply.
 fn restore(
     command: &ServerCommand,
     folder: &Path,
@@ -259,7 +258,7 @@ fn restore(
     Ok(restored + answered)
 }
 
-/// Time since the start of the process until a GET returns the key's own unaltered value.
+/// Returns the time from process start until a GET returns the key's correct value.
 fn await_value(server: &mut Server, workload: &Workload, number: u64) -> Result<Duration, ServerError> {
     let is_correct = |reply: Reply<'_>| match reply {
         Reply::Bulk(value) => workload.check_value(number, value).is_some(),

@@ -1,9 +1,9 @@
-//! Servers over loopback TCP, every write durable before its reply: SETs from 1, 64 and 512 clients, SETs in
-//! pipelines, GETs.
+//! Measures standalone servers over loopback TCP, with every write durable before its reply: SETs from 1, 64 and 512
+//! clients, pipelined SETs, and GETs.
 //!
-//! All servers run from the start and hold all keys; in every round each scenario is measured on one server after
-//! the other, so that the values that are compared lie seconds apart. A pause before each lets the previous
-//! server finish what it does in the background.
+//! All servers run throughout and hold all keys. Each round measures every scenario on all servers in turn, so that
+//! compared values are taken seconds apart. A pause before each measurement lets the previous server finish its
+//! background work.
 
 use clap::Args;
 use skink_benches::cli::{Common, Servers};

@@ -1,8 +1,8 @@
-//! Memory beyond mapped files and disk space: after loading, and after everything was overwritten some times.
+//! Measures anonymous memory and disk usage, after loading and after overwriting every key several times.
 //!
-//! Memory is what the kernel calls anonymous: heap, stacks and private copies of file pages. Embedded engines run
-//! in a child process; the generator's own part in it is about 2 MiB. Their own caches count as memory, as it is
-//! the engine that decides to keep them there.
+//! Anonymous memory consists of the heap, stacks and private copies of file pages. Embedded engines run in a child
+//! process, in which the load generator uses about 2 MiB. An engine's own cache counts as memory, because the engine
+//! chooses to keep it.
 
 use clap::Args;
 use skink_benches::child::Subject;
@@ -25,10 +25,10 @@ pub struct Arguments {
     servers: Servers,
     #[command(flatten)]
     engines: Engines,
-    /// How often everything is overwritten.
+    /// How many times every key is overwritten.
     #[arg(long, default_value_t = 10)]
     overwrites: u64,
-    /// Entries of a server's data folder that hold its log and are left out of "log aside", separated by commas.
+    /// Entries of a server's data folder that hold its log, separated by commas. The "log aside" figure excludes them.
     #[arg(long, value_delimiter = ',', default_value = "log,wal,journal")]
     log_entries: Vec<String>,
 }
@@ -97,7 +97,7 @@ fn add_server(
     arguments: &Arguments,
     workload: &Workload,
 ) -> Result<(), Box<dyn Error>> {
-    // Merging and freeing go on in the background; what is measured is the state that they reach soon.
+    // Compaction and deletion run in the background, so let them settle before measuring.
     thread::sleep(arguments.common.stretch());
     report.add(name, round, memory(when, anonymous_bytes(server.pid())? as f64));
     let entries = disk_bytes(server.data())?;

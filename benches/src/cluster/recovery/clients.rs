@@ -1,5 +1,6 @@
-//! The replica's own clients: reads of a key and writes of one, or of several at once, in turns, by the clock. An answer's latency counts from
-//! when its request was due: clients that only ask again when they are answered would meet a long stall once, and a good time often.
+//! The recovering replica's own clients, which alternate reads and writes on a fixed schedule. Latency counts from the
+//! time when a request was due, to avoid coordinated omission: a closed-loop client would sample a long stall only
+//! once.
 
 use super::progress::{self, Course};
 use super::{ClusterError, LIMIT, Updates};
@@ -12,55 +13,55 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Whether a refusal says that it took too long.
+/// Returns whether an error reply reports a timeout.
 fn is_late(refusal: &[u8]) -> bool {
     let text = String::from_utf8_lossy(refusal);
     text.starts_with("TRYAGAIN") || text.starts_with("UNCERTAIN")
 }
 
-/// How many there are.
+/// Number of clients.
 const CLIENTS: u64 = 16;
-/// Between two requests of one of them; far longer than an answer takes.
+/// Time between a client's requests, which is far longer than a normal reply takes.
 const PERIOD: Duration = Duration::from_millis(32);
 
-/// An answer.
+/// One reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Own {
-    /// When, since the clients or the replica's process began.
+    /// The arrival time, relative to the start of the clients or of the replica's process.
     pub at: Duration,
     /// How long after its request was due.
     pub latency: Duration,
-    /// It is no refusal, and the request was sent before the clients ended.
+    /// Whether the reply is not an error, and the request was sent before the clients stopped.
     pub is_served: bool,
 }
 
-/// What was answered until the replica was up to date, and a while after that.
+/// The replies until shortly after the replica was up to date.
 pub(super) struct Answers {
     pub all: Vec<Own>,
     pub course: Course,
 }
 
-/// Clients that are about to begin.
+/// Clients that have not started yet.
 pub(super) struct OwnClients<'a> {
     pub address: SocketAddr,
-    /// The load, whose keys they have.
+    /// The load, whose key distribution the clients share.
     pub updates: Updates,
-    /// Whether the replica has come back.
+    /// Whether the replica has restarted.
     pub has_moved_on: bool,
     pub first_version: u64,
     pub workload: &'a Workload,
 }
 
 impl OwnClients<'_> {
-    /// Lets them run for a time.
+    /// Runs the clients for `time`.
     pub fn run_for(&self, time: Duration) -> Result<Vec<Own>, ClusterError> {
         let must_stop = AtomicBool::new(false);
         let begin = Instant::now();
         self.while_they_run(begin, &must_stop, || thread::sleep(time)).map(|(all, ())| all)
     }
 
-    /// Waits for the first answers, and lets them run until the replica is up to date, and a while more. Their requests are due
-    /// from `begin` on.
+    /// Waits for the first replies, then runs the clients until shortly after the replica is up to date. Their requests
+    /// are due from `begin` on.
     pub fn run_until_up_to_date<T>(
         &self,
         begin: Instant,
@@ -129,7 +130,7 @@ impl OwnClients<'_> {
         Ok(answers)
     }
 
-    /// Reads a key, and sees that it has what some write wrote; whether it was served.
+    /// Reads a key and checks that its value is valid. Returns whether the request was served.
     fn read(&self, connection: &mut Client, number: u64) -> Result<bool, ClusterError> {
         let wrong = match connection.request(&[b"GET", &self.workload.key(number)])? {
             Reply::Bulk(found) if self.workload.check_value(number, found).is_some() => return Ok(true),
@@ -141,7 +142,7 @@ impl OwnClients<'_> {
         Err(io::Error::other(format!("a read of key {number} was answered with {wrong}")).into())
     }
 
-    /// Writes keys, all or none; whether it was served.
+    /// Writes keys atomically. Returns whether the request was served.
     fn write(&self, connection: &mut Client, numbers: &[u64], version: u64) -> Result<bool, ClusterError> {
         let value = |number: &u64| {
             let mut value = Vec::new();

@@ -1,4 +1,4 @@
-//! The rows of the paper's table II, and those that it leaves out, from what was seen of one recovery.
+//! Computes the rows of the paper's table II, and some additional metrics, from the observations of one recovery.
 
 use super::Seen;
 use super::clients::Own;
@@ -6,22 +6,22 @@ use crate::load::Outcome;
 use crate::report::Measurement;
 use std::time::{Duration, Instant};
 
-/// An answer within this is as good as any.
+/// A reply within this time counts as prompt.
 const PROMPT: Duration = Duration::from_millis(10);
 
-/// Metric: how long a whole checkpoint took to come.
+/// Metric: the time to download a whole checkpoint.
 pub const DOWNLOAD: &str = "checkpoint download";
-/// Metric: how long all of a checkpoint took to be installed before anything else.
+/// Metric: the time to install a whole checkpoint up front.
 pub const INSTALLATION: &str = "checkpoint installation";
-/// Metric: the rest until the last old command.
+/// Metric: the remaining time until the last old command.
 pub const LOG: &str = "log processing or hand-off";
-/// Metric: when it answers a command that depends on nothing old.
+/// Metric: when the replica first answers a command that depends on no old command.
 pub const FIRST_NEW: &str = "first new command answered";
-/// Metric: when it has executed, or was handed, all that it had missed.
+/// Metric: when the replica has executed, or received by hand-off, everything that it missed.
 pub const LAST_OLD: &str = "last old command";
-/// Metric: when it also has what came meanwhile.
+/// Metric: when the replica has also executed the commands that arrived during recovery.
 pub const UP_TO_DATE: &str = "fully up to date";
-/// Metric: when all that is on its own disk, too.
+/// Metric: when that state is also on the replica's own disk.
 pub const SAVED: &str = "up to date and saved";
 
 fn ms(duration: Duration) -> f64 {
@@ -34,7 +34,8 @@ fn quantile(answers: &[Own], share: f64) -> f64 {
     ms(sorted.get((sorted.len() as f64 * share) as usize).copied().unwrap_or_default())
 }
 
-/// All of them. A recovery that is shorter than `least` has too few replies for a quantile: the load counts for so long.
+/// Returns all metrics. The load is evaluated for at least `least`, because a shorter recovery has too few replies for
+/// a quantile.
 pub(super) fn of(seen: &Seen, load: &Outcome, least: Duration) -> Vec<Measurement> {
     let course = &seen.answers.course;
     let since_start = |at: Instant| at.saturating_duration_since(load.start);

@@ -1,4 +1,4 @@
-//! What a replica says of its recovery while it goes on.
+//! Polls a replica for the progress of its recovery.
 
 use super::{ClusterError, LIMIT};
 use crate::resp::{Client, Reply};
@@ -7,21 +7,21 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(25);
 
-/// What it said.
+/// One sample of the progress.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
-    /// When, since its process began.
+    /// The time since the replica's process started.
     pub at: Duration,
-    /// The share of the old commands that is not executed, and not handed over either.
+    /// The share of the old commands that are neither executed nor handed off.
     pub old_left: f64,
-    /// New commands, of all replicas' clients, that it has executed.
+    /// Number of new commands that the replica has executed, from all replicas' clients.
     pub new_commands: u64,
 }
 
-/// How it went; times as `SHOW RECOVERY` has them, zero for steps that there were not.
+/// The course of a recovery, with times from `SHOW RECOVERY`. Steps that did not occur are zero.
 pub(super) struct Course {
     pub steps: Vec<Step>,
     pub handed_bytes: u64,
@@ -29,11 +29,11 @@ pub(super) struct Course {
     pub installation: Duration,
     pub last_old: Duration,
     pub up_to_date: Duration,
-    /// When it was seen to have all that on its own disk, too: a state that is handed over is in no log.
+    /// When the state was also seen to be on the replica's disk. A handed-off state is not in the WAL.
     pub saved: Duration,
 }
 
-/// Follows it until it is up to date and has saved that, and a while more.
+/// Polls the replica until it is up to date and has saved its state, and then for `more`.
 pub(super) fn follow(address: SocketAddr, begin: Instant, more: Duration) -> Result<Course, ClusterError> {
     let mut client = Client::connect(address, LIMIT)?;
     let mut steps = vec![Step { at: begin.elapsed(), old_left: 1.0, new_commands: 0 }];
@@ -41,7 +41,7 @@ pub(super) fn follow(address: SocketAddr, begin: Instant, more: Duration) -> Res
     while begin.elapsed() < LIMIT {
         thread::sleep(LOOK);
         let Ok(Reply::Bulk(text)) = client.request(&[b"INFO", b"recovery"]) else {
-            // One with an empty disk is still looking for its cluster.
+            // A replica with an empty disk is still discovering its cluster.
             client = Client::connect(address, LIMIT)?;
             continue;
         };
@@ -52,13 +52,13 @@ pub(super) fn follow(address: SocketAddr, begin: Instant, more: Duration) -> Res
         let number = |name: &str| field(name).and_then(|value| value.trim().parse::<u64>().ok());
         let count = |name| number(name).unwrap_or(0);
         let time = |name| Duration::from_millis(count(name));
-        // Before it knows of a leader it does not know what it missed.
+        // The replica does not know what it missed until it knows the leader.
         if field("state").is_some_and(|state| state.trim() != "connecting") {
             let old_left = count("left_batches") as f64 / count("old_batches").max(1) as f64;
             let old_left = if course.is_some() { 0.0 } else { old_left };
             steps.push(Step { at: begin.elapsed(), old_left, new_commands: count("new_commands") });
         }
-        // One that falls behind again tells of that from then on.
+        // Keep the first report: a replica that falls behind again reports that recovery instead.
         if let Some(up_to_date) = number("up_to_date_ms").map(Duration::from_millis) {
             course.get_or_insert_with(|| Course {
                 steps: Vec::new(),

@@ -98,7 +98,7 @@ pub enum Error {
 /// Creates a data directory. The source is never modified.
 ///
 /// # Errors
-/// See [`Error`]. The target is left as it was, unless the error says otherwise.
+/// See [`enum@Error`]. The target is left as it was, unless the error says otherwise.
 pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Interrupt) -> Result<Report, Error> {
     let directory = data_directory_of(environment, request.source)?;
     let is_directory = directory.as_ref().is_some_and(|directory| directory.root() == request.source);

@@ -1,6 +1,6 @@
 //! The catalog: small, durable metadata entries ("facts"), stored by name. It is never used on the hot path.
 //!
-//! The catalog is a single file, `catalog/facts` (see `docs/formats.md`), which every update replaces atomically, so a
+//! The catalog is a single file, `catalog/facts` (see `docs/reference/formats.md`), replaced atomically, so a
 //! power loss leaves either the old or the new version. It is too small and changes too rarely to need an embedded
 //! database.
 
@@ -188,7 +188,7 @@ mod tests {
         let file = disk.open(&path, Open::ReadWrite).unwrap();
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_exact_at(&mut bytes, 0).unwrap();
-        // As specified in docs/formats.md, an entry is a length-prefixed name and a length-prefixed value.
+        // As specified in docs/reference/formats.md, an entry is a length-prefixed name and a length-prefixed value.
         assert_eq!(bytes, b"SKINKCAT\x01\x00\x00\x00\x16\x00\x00\x00\x01\x0bincarnation\x08\x07\x00\x00\x00\x00\x00\x00\x00{\xee\xbcO");
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);

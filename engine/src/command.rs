@@ -4,7 +4,7 @@
 //! replicas that execute the same commands in the same order reach the same state (invariant E2).
 //!
 //! Payloads hold the postcard encoding of these types, so variants and fields are part of the format
-//! (`docs/formats.md`). Add new variants only at the end.
+//! (`docs/reference/formats.md`). Add new variants only at the end.
 
 mod nesting;
 mod pattern;

@@ -19,7 +19,7 @@ pub(crate) fn check(file: &str, encoded: &[(String, Vec<u8>)]) {
     }
     let golden = fs::read_to_string(&path).unwrap();
     for (line, golden) in lines.iter().zip(golden.lines()) {
-        assert_eq!(line.trim_end(), golden, "a change of {file} is a new version: see docs/formats.md");
+        assert_eq!(line.trim_end(), golden, "a change of {file} is a new version: see docs/reference/formats.md");
     }
     assert_eq!(lines.len(), golden.lines().count(), "lines of {file}");
 }

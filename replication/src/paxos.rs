@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Only headers go through Paxos. Payloads are sent separately, and a replica accepts a header only once it has stored
-//! the payload (O1). `docs/ordering.md` lists the numbered rules, their rationale and where each is enforced.
+//! the payload (O1). `docs/internals/consensus.md` lists the numbered rules and their rationale.
 
 mod admission;
 mod alone;

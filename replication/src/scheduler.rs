@@ -13,7 +13,7 @@
 //!
 //! Two commands conflict if they share a key digest and one of them writes it. A global command, which may access any
 //! key, conflicts with all others. A command may start once all earlier conflicting commands are complete.
-//! Parallelizers differ in how much longer they delay it and in their overhead; see `docs/scheduling.md`.
+//! Parallelizers differ in how much longer they delay it and in their overhead; see `docs/internals/parallelizer.md`.
 
 mod bitmap;
 mod footprint;

@@ -7,7 +7,7 @@
 //!
 //! A session consists of three connections that open and close together. Each is ordered independently, so a large
 //! payload delays neither a consensus message nor a heartbeat. Consensus relies on these guarantees (rules 12 and 13 of
-//! `docs/ordering.md`):
+//! `docs/internals/consensus.md`):
 //!
 //! - Messages on a channel arrive in order or not at all, and are never interleaved with those of another session.
 //! - Session numbers between two replicas increase.

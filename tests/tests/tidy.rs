@@ -242,12 +242,11 @@ fn architecture_doc_is_complete() {
     let mut wrong = Vec::new();
     for (path, text) in files("rs") {
         let parts: Vec<&str> = path.split('/').collect();
-        if let [layer, "src", file] = parts[..]
+        if let [layer, "src", folder, _, ..] = parts[..]
             && ["engine", "replication", "server", "shell"].contains(&layer)
-            && file != "lib.rs"
-            && !files_named.contains(path.as_str())
+            && !files_named.contains(format!("{layer}/src/{folder}/").as_str())
         {
-            wrong.push(format!("{path} is not in the code map"));
+            wrong.push(format!("{path}: {layer}/src/{folder}/ is not in the code map"));
         }
         // Find thread names where the threads are spawned, ignoring any numeric suffix.
         let is_code = parts.contains(&"src") && LAYERS[..4].contains(&parts[0]) && !path.ends_with("tests.rs");

@@ -1,4 +1,4 @@
-//! The rules of `docs/ordering.md` as switches, so that tests can disable one and show that it is necessary.
+//! The rules of `docs/internals/consensus.md` as switches, so that tests can disable one and show that it is necessary.
 //!
 //! Without the `testing` feature there are no switches, and every rule is enabled.
 

@@ -1,12 +1,12 @@
 //! The consensus simulator. It runs several instances of the protocol on one thread under a virtual clock, and injects
-//! the faults that the rules of `docs/ordering.md` guard against.
+//! the faults that the rules of `docs/internals/consensus.md` guard against.
 //!
 //! The long runs are in the second test tier, so pass `-- --ignored` to use these variables:
 //!
 //! - `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M` summarizes all failures in that range of seeds.
 //! - `SKINK_SIM_SEED=N` runs one seed, and `SKINK_SIM_WITHOUT=Name,Name` disables rules for it.
 //! - `SKINK_SIM_SECONDS=N` runs fresh seeds for N seconds.
-//! - `SKINK_SIM_RULES=N` prints the table of `docs/ordering.md` with at most N seeds per rule, and
+//! - `SKINK_SIM_RULES=N` prints how many seeds expose each disabled rule, trying at most N, and
 //!   `SKINK_SIM_RULE=Name` restricts it to one row.
 //! - `SKINK_SIM_TRACE=PATH` writes the trace of the last run to a file.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
@@ -76,7 +76,7 @@ fn same_seed_gives_same_trace() {
     assert!(first == second, "byte for byte");
 }
 
-/// Disabling a rule must cause a failure within this many seeds. `docs/ordering.md` lists the count for each rule.
+/// Disabling a rule must cause a failure within this many seeds.
 const SOON: u64 = 1500;
 
 /// Rules whose absence shows only late, each with its last known failing seed, where the search starts.

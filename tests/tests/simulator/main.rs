@@ -1,5 +1,5 @@
 //! Deterministic simulation of whole replicas: nodes and their runtime on simulated disks and a simulated network, in
-//! one thread under a virtual clock, with every fault that they must tolerate. See `docs/simulator.md`.
+//! one thread under a virtual clock, with every fault that they must tolerate. See `docs/internals/testing.md`.
 //!
 //! The long runs are in the second test tier, so pass `-- --ignored` to use these variables:
 //!
@@ -7,7 +7,7 @@
 //! - `SKINK_SIM_FIRST=N SKINK_SIM_COUNT=M` summarizes all failures in that range of seeds.
 //! - `SKINK_SIM_WITHOUT=Name,Name` disables these protocol rules or injects this bug.
 //! - `SKINK_SIM_SECONDS=N` runs fresh seeds for N seconds; `SKINK_SIM_STORMS=1` makes them more aggressive.
-//! - `SKINK_SIM_RULES=N` prints the tables of `docs/simulator.md`, trying at most N seeds per row;
+//! - `SKINK_SIM_RULES=N` prints how many seeds expose each disabled rule or injected bug, trying at most N;
 //!   `SKINK_SIM_RULE=Name` limits this to one row.
 //! - `SKINK_SIM_TRACE=PATH` writes the event trace of the last run to a file.
 //! - `SKINK_SIM_HASHES=PATH` records the [trace hashes](trace_hash) of the fixed seeds, or compares with them if the
@@ -189,8 +189,7 @@ fn same_seed_gives_same_trace() {
     assert_eq!(first_hash, second_hash);
 }
 
-/// Number of seeds within which the injected bugs and the rules in `SHOWN` must be detected. `docs/simulator.md` has
-/// the full tables.
+/// Number of seeds within which the injected bugs and the rules in `SHOWN` must be detected.
 const SOON: u64 = 60;
 const SHOWN: [Rule; 16] = [
     Rule::MarkGap,

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 /// Number of keys, small enough for a quick scrubber pass.
 const KEYS: usize = 1000;
-/// Length of the record header that precedes the key; see docs/formats.md.
+/// Length of the record header that precedes the key; see docs/reference/formats.md.
 const HEAD_LEN: usize = 48;
 
 /// Returns the segment file and offset of the record with this key and value.

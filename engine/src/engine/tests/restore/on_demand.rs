@@ -108,7 +108,7 @@ fn power_cut_loses_no_backup_data() {
     assert_eq!(left, [3, 2, 1, 0]);
 }
 
-/// Changing the encoding requires a new version: see `docs/formats.md`.
+/// Changing the encoding requires a new version: see `docs/reference/formats.md`.
 #[test]
 fn backup_location_is_written_unchanged() {
     let (environment, disk, _) = with_backup(4);

@@ -31,7 +31,7 @@ pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
 const OTHERS: [&str; 15] = [
     OUTLINE,
-    LENDER,
+    LAZY_RESTORE,
     "BACKUP.new",
     "FORMAT",
     "FORMAT.new",
@@ -50,7 +50,7 @@ const OTHERS: [&str; 15] = [
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
 const OUTLINE: &str = "outline";
 const HOLDS: &str = "HOLDS";
-const LENDER: &str = "BACKUP";
+const LAZY_RESTORE: &str = "BACKUP";
 const SEGMENTS_OLD: &str = "segments.old";
 
 /// How far the creation of a data directory has progressed.
@@ -474,8 +474,8 @@ impl Directory {
     }
 
     /// Returns the path of the file that records the backup of an on-demand restore.
-    pub(crate) fn lender(&self) -> PathBuf {
-        self.root.join(LENDER)
+    pub(crate) fn lazy_restore(&self) -> PathBuf {
+        self.root.join(LAZY_RESTORE)
     }
 
     /// Returns the folder of the WAL's sidecar index.

@@ -14,30 +14,30 @@ mod backup;
 mod checkpoint;
 mod create;
 mod disk_cache;
+mod disk_space;
 mod donor;
 mod execute;
-mod foresight;
-mod handover;
+mod handoff;
 mod hard_links;
 mod holds;
 mod images;
 mod incoming;
 mod install;
-mod kept;
-mod leftovers;
-mod lender;
+mod lazy_restore;
 mod maintenance;
 mod names;
+mod obsolete_files;
 mod open;
-mod pace;
 mod pins;
+mod prefetch;
 mod quick_check;
 mod range;
 mod restore;
-mod room;
+mod retention;
 mod source;
 mod view;
 mod write_behind;
+mod writeback_throttle;
 
 #[cfg(test)]
 mod tests;
@@ -45,12 +45,12 @@ mod tests;
 pub use backup::BackupInfo;
 pub use checkpoint::{CheckpointInfo, Cut};
 pub use donor::PinnedCheckpoint;
-pub use handover::{Among, Found, Version};
+pub use handoff::{Among, Found, Version};
 pub use hard_links::disown_linked_copies;
 pub use holds::MAX_HOLD;
 pub(crate) use holds::held_instances;
 pub use incoming::{CheckedIncoming, Incoming};
-pub(crate) use lender::lender_of;
+pub(crate) use lazy_restore::lazy_restore_of;
 pub use maintenance::{DiskIs, SpaceReport};
 pub(crate) use names::check as check_names;
 pub(crate) use open::place;
@@ -63,12 +63,12 @@ use crate::directory::{Directory, Format};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::{Generation, KeyHash};
-use crate::log::LogFiles;
 use crate::position::Instance;
 use crate::segment::{Guard, Place, Segment, SegmentCut};
-use kept::{CheckpointFolder, KeptCheckpoint};
+use crate::wal::LogFiles;
 use parking_lot::Mutex;
 use pins::Pins;
+use retention::{CheckpointFolder, RetainedCheckpoint};
 use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -101,7 +101,7 @@ pub struct Engine {
     flushed: Mutex<Vec<PathBuf>>,
     /// No checkpoint or pending cut references this generation or a later one. Changed under `layout`.
     first_unnamed: AtomicU32,
-    leftovers: Mutex<leftovers::Leftovers>,
+    obsolete_files: Mutex<obsolete_files::ObsoleteFiles>,
     /// Cuts that are neither checkpointed nor abandoned yet. The files they reference are kept. Changed under `layout`.
     pending_cuts: Mutex<Vec<PendingCut>>,
     /// Whether a donor's checkpoint is being received.
@@ -122,7 +122,7 @@ pub struct Engine {
     /// Whether this engine is receiving a hand-off. See [`Engine::set_adopting`].
     is_adopting: AtomicBool,
     /// The tombstone horizon: keys deleted at or before this instance may have no tombstone in any segment.
-    untraced: AtomicU64,
+    tombstone_horizon: AtomicU64,
 }
 
 /// A cut that is waiting for its checkpoint.
@@ -136,7 +136,7 @@ struct PendingCut {
 /// State shared by checkpoints and maintenance. Only one checkpoint is written at a time.
 struct Background {
     /// The retained checkpoints, oldest first.
-    checkpoints: Vec<KeptCheckpoint>,
+    checkpoints: Vec<RetainedCheckpoint>,
     holds: holds::Holds,
     /// Checkpoints that were unreadable at startup. They stay until startup is certain to succeed without them.
     unreadable: Vec<PathBuf>,
@@ -145,7 +145,7 @@ struct Background {
     /// The remaining files of the retired checkpoint that is being removed incrementally.
     to_remove: Vec<PathBuf>,
     /// The highest sequence number in the name of a retired checkpoint.
-    given_up_count: u64,
+    retired_count: u64,
     /// The segment at which the search for maintenance work resumes.
     next_segment: usize,
     /// Segments in which maintenance found corruption, with the segment's cut and the time at that point.
@@ -260,7 +260,7 @@ impl Engine {
     }
 
     /// Returns the instances and folders of the retained and held checkpoints, oldest first.
-    pub fn kept_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
+    pub fn retained_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
         let background = self.background.lock();
         let kept = background.checkpoints.iter().map(|checkpoint| (checkpoint.instance, &checkpoint.folder));
         background.holds.detached().chain(kept).map(|(instance, folder)| (instance, folder.path())).collect()

@@ -13,7 +13,7 @@ const SYNCING: &str = "syncing";
 #[derive(Debug, Error)]
 pub enum Fault {
     /// The disk is full and the operation had no effect. Retry once space is available.
-    #[error("the disk is full: {action} {}: {source}; {}, and writes will resume automatically", .path.display(), room_advice(source))]
+    #[error("the disk is full: {action} {}: {source}; {}, and writes will resume automatically", .path.display(), disk_space_advice(source))]
     Full {
         /// The operation that failed.
         action: &'static str,
@@ -64,7 +64,7 @@ fn advice(error: &io::Error) -> &'static str {
 }
 
 /// Returns advice on how to resolve an out-of-space error.
-pub fn room_advice(error: &io::Error) -> &'static str {
+pub fn disk_space_advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::FileTooLarge => "raise the file size limit (ulimit -f, or LimitFSIZE in a systemd unit)",
         io::ErrorKind::OutOfMemory => "delete keys (a new data directory with more --segments holds more)",

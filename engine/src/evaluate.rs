@@ -8,8 +8,8 @@
 //! view unchanged between evaluating a command and applying its effects. Because all effects are known up front, the
 //! caller can handle storage faults before applying any, which makes each command atomic.
 
-mod beside;
 mod blind;
+mod local_read;
 mod read;
 mod transaction;
 mod write;
@@ -17,9 +17,9 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use beside::ReadTime;
-pub(crate) use beside::read_beside;
 pub use blind::overwritten_keys;
+pub use local_read::ReadTime;
+pub(crate) use local_read::read_local;
 
 use crate::command::{
     Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, Pattern, Range, Reply, TimeToLive,

@@ -10,11 +10,11 @@ use crate::env::map::PrivateBytes;
 use crate::env::sim::{SimClock, SimDisk};
 use crate::env::{BLOCK, Disk, Environment, Open};
 use crate::key::{Generation, SegmentId};
-use crate::log::{self, BodyReader, FrameHead, FrameKind, HEAD_LEN, LogFiles, LogOptions, LogWriter, Outline};
 use crate::manifest::{Manifest, Shape};
 use crate::page::{self, PAGE_LEN};
 use crate::position::LogPosition;
 use crate::segment::{Image, Place, Record, Segment, SegmentCut, Totals, check_segment_file};
+use crate::wal::{self, BodyReader, FrameHead, FrameKind, HEAD_LEN, LogFiles, LogOptions, LogWriter, Outline};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -140,7 +140,7 @@ pub fn log(data: &[u8]) {
     }
     let start = LogPosition::new(BLOCK as u64);
     for was_clean in [false, true] {
-        let Ok(found) = log::scan(&files, start, was_clean) else { continue };
+        let Ok(found) = wal::scan(&files, start, was_clean) else { continue };
         let Ok(mut writer) = LogWriter::resume(Arc::clone(&files), &found) else { continue };
         let (frames, end) = (found.frames.len(), found.end);
         // Skip torn tails: a later write can reveal that they were corruption, which a clean-stop scan does not search
@@ -148,7 +148,7 @@ pub fn log(data: &[u8]) {
         if found.torn > 0 || writer.append(FrameKind::Ordering, &[b"more"]).and_then(|_| writer.flush()).is_err() {
             continue;
         }
-        if let Ok(again) = log::scan(&files, start, false) {
+        if let Ok(again) = wal::scan(&files, start, false) {
             assert!(again.frames.len() > frames && again.end > end, "the appended frame must be found");
             let mut reader = BodyReader::new(&files);
             for frame in &again.frames {
@@ -162,7 +162,7 @@ pub fn log(data: &[u8]) {
 /// Fuzzes the reader of the WAL's sidecar index, with `data` as the raw file and behind valid headers. The reader must
 /// skip anything invalid.
 pub fn outline(data: &[u8]) {
-    let around = log::outline_around(data);
+    let around = wal::outline_around(data);
     let (environment, disk) = environment(around.len());
     let folder = Path::new("/outline");
     write(&disk, &folder.join("0000000000000000-1.out"), data);

@@ -1,7 +1,7 @@
 //! The storage engine of Skink: the state of one replica on one data directory.
 //!
 //! [`command`] defines the operations and [`evaluate`] their semantics. Segment files hold the state, and the
-//! write-ahead [`log`] (WAL) holds the commands since the last checkpoint. [`engine`] combines them in a data
+//! write-ahead log ([`wal`]) holds the commands since the last checkpoint. [`engine`] combines them in a data
 //! [`directory`]. All disk access goes through [`env`](mod@env). This crate knows nothing about networking or
 //! replication protocols.
 
@@ -18,7 +18,6 @@ mod files;
 pub mod fuzzing;
 pub mod key;
 pub mod label;
-pub mod log;
 pub mod manifest;
 mod page;
 pub mod position;
@@ -26,5 +25,6 @@ mod segment;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod verify;
+pub mod wal;
 
 pub use segment::{SegmentCut, Totals};

@@ -11,7 +11,7 @@
 //!    ^------------ a donor's checkpoint replaces the state ----------------'
 //! ```
 
-mod ages;
+mod backup_backed;
 mod check;
 mod compaction;
 mod delta;
@@ -19,10 +19,10 @@ mod file;
 mod image;
 mod install;
 mod installed;
-mod lent;
 mod record;
 mod refresh;
 mod walk;
+mod zone_map;
 
 pub(crate) use walk::Reading;
 #[cfg(test)]
@@ -34,6 +34,7 @@ pub(crate) fn content_digest(key: &[u8], content: &Content<'_>, key_hash: u64) -
     record::Head::new(key, content, 0).content_digest(key_hash)
 }
 
+pub(crate) use backup_backed::BackupBacked;
 pub(crate) use check::{check_image_file, check_open_file, check_segment_file, too_short};
 pub(crate) use compaction::{Replaced, compact};
 pub(crate) use file::SegmentFile;
@@ -41,7 +42,6 @@ pub(crate) use file::SegmentFile;
 pub(crate) use image::Image;
 pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
-pub(crate) use lent::Lent;
 pub(crate) use record::{Content, Kind, Record, record_len};
 pub(crate) use refresh::{NextImage, refresh_at};
 
@@ -265,9 +265,8 @@ impl Segment {
     /// # Errors
     /// As [`Segment::lock`].
     pub fn lock_soon(&self, place: &Place) -> Result<Option<Guard<'_>>, Fault> {
-        let patience =
-            if self.is_held_up.load(Ordering::Relaxed) { Duration::ZERO } else { Duration::from_millis(250) };
-        let state = self.state.try_lock_for(patience);
+        let timeout = if self.is_held_up.load(Ordering::Relaxed) { Duration::ZERO } else { Duration::from_millis(250) };
+        let state = self.state.try_lock_for(timeout);
         self.is_held_up.store(state.is_none(), Ordering::Relaxed);
         state.map(|state| self.install(state, place)).transpose()
     }

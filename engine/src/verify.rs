@@ -2,13 +2,13 @@
 
 use crate::catalog::Catalog;
 use crate::directory::{Directory, Format, Stage};
-use crate::engine::{check_names, held_instances, lender_of, place};
+use crate::engine::{check_names, held_instances, lazy_restore_of, place};
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::log::{self, LogFiles, LogOptions};
 use crate::manifest::Manifest;
 use crate::position::Instance;
 use crate::segment::{Place, check_image_file, check_segment_file};
+use crate::wal::{self, LogFiles, LogOptions};
 use std::path::Path;
 
 /// The result of a verification.
@@ -21,7 +21,7 @@ pub struct VerifyReport {
     /// The total size of those files, in bytes.
     pub segment_bytes: u64,
     /// How many of those files are still only in the backup of an on-demand restore.
-    pub lent_files: usize,
+    pub backup_backed_files: usize,
     /// The number of keys in the newest checkpoint.
     pub live_records: u64,
     /// The number of WAL frames after the oldest checkpoint.
@@ -93,13 +93,13 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     note(check_names(environment, &directory), &mut report)?;
     report.incoming = incoming_bytes(environment, &directory);
     note(Catalog::read_only(environment, &directory.catalog()), &mut report)?;
-    let lender = note(lender_of(environment, &directory), &mut report)?.flatten();
+    let lazy_restore = note(lazy_restore_of(environment, &directory), &mut report)?.flatten();
     let checkpoints = directory.checkpoints();
     let mut manifests: Vec<Manifest> = Vec::new();
     for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))? {
         if Manifest::instance_of_name(&name).is_some()
             && let Some(manifest) =
-                verify_checkpoint(environment, &checkpoints.join(name), lender.as_deref(), &mut report)?
+                verify_checkpoint(environment, &checkpoints.join(name), lazy_restore.as_deref(), &mut report)?
         {
             report.live_records = manifest.live_records();
             manifests.push(manifest);
@@ -143,7 +143,7 @@ fn note<T>(result: Result<T, Fault>, report: &mut VerifyReport) -> Result<Option
 fn verify_checkpoint(
     environment: &Environment,
     folder: &Path,
-    lender: Option<&Path>,
+    lazy_restore: Option<&Path>,
     report: &mut VerifyReport,
 ) -> Result<Option<Manifest>, Fault> {
     let Some(manifest) = note(Manifest::read(environment.disk.as_ref(), folder), report)? else { return Ok(None) };
@@ -151,9 +151,9 @@ fn verify_checkpoint(
     let place: Place = place(environment, &Directory::at(folder), &manifest.shape, None);
     for (id, cut) in manifest.files() {
         let name = Place::segment_name(id, cut.generation);
-        let lender = lender.filter(|_| environment.disk.metadata(&folder.join(&name)).is_err());
-        report.lent_files += usize::from(lender.is_some());
-        let folder = lender.unwrap_or(folder);
+        let lazy_restore = lazy_restore.filter(|_| environment.disk.metadata(&folder.join(&name)).is_err());
+        report.backup_backed_files += usize::from(lazy_restore.is_some());
+        let folder = lazy_restore.unwrap_or(folder);
         let path = folder.join(name);
         note(readable(check_segment_file(&place, id, &cut, &path, &mut |_| Ok(())), &path), report)?;
         report.segment_files += 1;
@@ -210,9 +210,9 @@ fn verify_log(
     let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
     let files = LogFiles::new(environment, &directory.log(), options, format.directory);
     // The end of a running or crashed server's WAL is unknown, so scan the whole last file.
-    let scanned = log::scan(&files, oldest.log_position, false).map_err(|fault| {
+    let scanned = wal::scan(&files, oldest.log_position, false).map_err(|fault| {
         let is_newest_whole =
-            oldest.instance < newest.instance && log::scan(&files, newest.log_position, false).is_ok();
+            oldest.instance < newest.instance && wal::scan(&files, newest.log_position, false).is_ok();
         match fault {
             Fault::Corrupt { .. } | Fault::Refused(_) if is_newest_whole => Fault::Refused(format!(
                 "the older checkpoint, of instance {}, is unusable, but is needed only if the newest one is damaged: \
@@ -228,9 +228,9 @@ fn verify_log(
     // Also read the frames that the sidecar index lists: the WAL may have been truncated at a frame boundary.
     let files = files.with_outline(&directory.outline());
     let from = newest.log_position;
-    let noted = note(log::scan_with(&files, from, false, &files.outline_from(from)), report)?;
+    let noted = note(wal::scan_with(&files, from, false, &files.outline_from(from)), report)?;
     let noted = noted.iter().flat_map(|noted| &noted.frames).filter(|frame| frame.position >= scan.end);
-    let mut reader = log::BodyReader::new(&files);
+    let mut reader = wal::BodyReader::new(&files);
     for frame in scan.frames.iter().chain(noted) {
         note(reader.read(frame.position), report)?;
         report.log_frames += 1;

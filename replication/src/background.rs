@@ -1,10 +1,10 @@
 //! The background thread: checkpoints, write-behind, compaction, index images, expiry sweeps and scrubbing.
 
-mod damage;
+mod scrubber;
 mod space;
 
 use crate::recovery::RecoveryState;
-use crate::replica::{CheckpointReply, Job, Shared, spawn};
+use crate::runtime::{CheckpointReply, Job, Shared, spawn};
 use parking_lot::{Condvar, Mutex};
 use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind, disown_linked_copies};
 use skink_engine::error::Fault;
@@ -20,7 +20,7 @@ const STEP: Duration = Duration::from_millis(50);
 /// Time after startup during which segments are installed only on demand.
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Time after which the previous process's obsolete files are removed even if the replica is not yet up to date.
-const LEFTOVER_PATIENCE: Duration = Duration::from_secs(60);
+const OBSOLETE_FILE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time that a checkpoint waits for the checkpoints of other replicas.
 const MAX_TURNS: Duration = Duration::from_secs(10);
 /// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
@@ -132,7 +132,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             has_more_work: false,
             uninstallable: 0,
             pause: STEP,
-            leftovers_due: Instant::now() + LEFTOVER_PATIENCE,
+            obsolete_files_due: Instant::now() + OBSOLETE_FILE_TIMEOUT,
             checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
@@ -167,7 +167,7 @@ struct Worker {
     pause: Duration,
     write_behind: WriteBehind,
     /// When to start removing obsolete files even if the replica is not up to date.
-    leftovers_due: Instant,
+    obsolete_files_due: Instant,
     /// Duration of the last checkpoint.
     checkpoint_time: Option<Duration>,
 }
@@ -175,13 +175,13 @@ struct Worker {
 impl Worker {
     fn run(mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
-        self.remove_leftovers_for_room()?;
-        if engine.lent_count() == 0 {
-            self.let_others_go_first();
+        self.remove_obsolete_files_for_room()?;
+        if engine.backup_backed_count() == 0 {
+            self.delay_bulk_installation();
         }
         self.has_more_work = !self.install_waiting();
         loop {
-            self.remove_leftovers_for_room()?;
+            self.remove_obsolete_files_for_room()?;
             allow_full(disown_linked_copies(&engine))?;
             let job = {
                 let mut state = self.common.state.lock();
@@ -210,8 +210,8 @@ impl Worker {
                         allow_denied(self.checkpoint(&cut, replies))?;
                     }
                 }
-                Some(BackgroundJob::LastCheckpoint(_)) if engine.lent_count() > 0 => {
-                    let segments = engine.lent_count();
+                Some(BackgroundJob::LastCheckpoint(_)) if engine.backup_backed_count() > 0 => {
+                    let segments = engine.backup_backed_count();
                     tracing::warn!(
                         segments,
                         "shutting down without waiting for the restore to finish: the newest checkpoint lacks any \
@@ -237,14 +237,14 @@ impl Worker {
                 None if self.shared.must_stop.load(Ordering::Acquire) => {
                     (self.has_more_work, self.pause) = (false, STEP);
                 }
-                None => self.look_for_work()?,
+                None => self.poll_for_work()?,
             }
         }
         allow_full(disown_linked_copies(&engine)).map(drop)
     }
 
     /// Delays bulk installation after startup, because the first requests need the CPU and only a few segments.
-    fn let_others_go_first(&self) {
+    fn delay_bulk_installation(&self) {
         let end = Instant::now() + HEAD_START;
         let mut state = self.common.state.lock();
         while !state.is_closed && state.jobs.is_empty() && !self.common.wake.wait_until(&mut state, end).timed_out() {}
@@ -256,7 +256,7 @@ impl Worker {
     fn install_waiting(&mut self) -> bool {
         let engine = Arc::clone(&self.shared.engine);
         // Segments that are still in a backup (lazy restore) are copied one at a time by maintenance.
-        if engine.lent_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
+        if engine.backup_backed_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
             return true;
         }
         self.uninstallable = 0;
@@ -279,8 +279,8 @@ impl Worker {
     }
 
     /// Copies the segments that exist only in the backup (lazy restore), because a checkpoint needs all of them.
-    fn bring_lent(&self) -> Result<(), Fault> {
-        while self.shared.engine.lent_count() > 0 && !self.common.state.lock().is_closed {
+    fn bring_backup_backed(&self) -> Result<(), Fault> {
+        while self.shared.engine.backup_backed_count() > 0 && !self.common.state.lock().is_closed {
             self.shared.engine.maintain(&|_| ())?;
         }
         Ok(())
@@ -307,8 +307,8 @@ impl Worker {
     }
 
     fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>) -> Result<(), Fault> {
-        let brought = self.bring_lent();
-        if brought.is_err() || self.shared.engine.lent_count() > 0 {
+        let brought = self.bring_backup_backed();
+        if brought.is_err() || self.shared.engine.backup_backed_count() > 0 {
             let why = match &brought {
                 Err(fault) => fault.to_string(),
                 Ok(()) => "the server is shutting down before the restore from its backup has finished".into(),
@@ -370,15 +370,15 @@ impl Worker {
         if !is_up_to_date {
             engine.expect_lasting_load();
         }
-        if is_up_to_date || Instant::now() >= self.leftovers_due {
-            self.write_behind.take_on_leftovers();
+        if is_up_to_date || Instant::now() >= self.obsolete_files_due {
+            self.write_behind.take_on_obsolete_files();
         }
         let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
         self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
         match engine.maintain_with(disk_is, &|_| ()) {
             // Keep running: no command has needed the segment, and the quorum may need this replica. During a lazy
             // restore the fault is fatal, because no checkpoint is possible without the whole backup.
-            Err(fault @ Fault::Corrupt { .. }) if engine.lent_count() == 0 => {
+            Err(fault @ Fault::Corrupt { .. }) if engine.backup_backed_count() == 0 => {
                 self.shared.report_corruption("a segment can't be compacted or indexed", fault);
                 Ok(true)
             }
@@ -386,15 +386,15 @@ impl Worker {
         }
     }
 
-    fn remove_leftovers_for_room(&self) -> Result<(), Fault> {
+    fn remove_obsolete_files_for_room(&self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
-        if engine.has_leftovers() && !engine.can_keep_leftovers() {
-            while allow_denied(engine.remove_leftover())? == Some(true) {}
+        if engine.has_obsolete_files() && !engine.can_keep_obsolete_files() {
+            while allow_denied(engine.remove_obsolete_file())? == Some(true) {}
         }
         Ok(())
     }
 
-    fn look_for_work(&mut self) -> Result<(), Fault> {
+    fn poll_for_work(&mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
         // Segments must be installed before they can be scrubbed or compacted.
         if !self.install_waiting() {
@@ -404,9 +404,9 @@ impl Worker {
         // Run one step only, so that queued jobs keep priority.
         let has_worked = self.tend()?;
         let had_worked = std::mem::replace(&mut self.has_more_work, has_worked);
-        let (is_disk_full, has_leftovers) = (engine.is_disk_full(), engine.has_leftovers());
-        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full, has_leftovers }, Instant::now())
-            && engine.lent_count() == 0
+        let (is_disk_full, has_obsolete_files) = (engine.is_disk_full(), engine.has_obsolete_files());
+        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full, has_obsolete_files }, Instant::now())
+            && engine.backup_backed_count() == 0
             && engine.wants_space()
             && !self.common.wants_checkpoint.swap(true, Ordering::Relaxed)
         {

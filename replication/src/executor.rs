@@ -31,17 +31,17 @@ pub trait Executor: Sync {
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
 
     /// Prefetches the data for commands that are about to be executed.
-    fn foresee(&self, _commands: &[LocalCommand]) {}
+    fn prefetch(&self, _commands: &[LocalCommand]) {}
 }
 
 /// Bounds the memory used by a batch's replies. A proxy sizes a batch by its expected replies, but a write ordered just
 /// before the batch can make each reply megabytes long. Every replica builds the replies, including during replay.
 #[derive(Debug, Default)]
-pub(crate) struct ReplyRoom {
+pub(crate) struct ReplyBudget {
     taken: AtomicUsize,
 }
 
-impl ReplyRoom {
+impl ReplyBudget {
     /// Replies up to this many bytes are always kept; a full batch of them takes a few tens of megabytes.
     const SHORT: usize = 1024;
     /// Byte budget for longer replies. It is far above what a proxy aims for, because the proxy of a recovering replica
@@ -49,8 +49,8 @@ impl ReplyRoom {
     const ALL: usize = 512 << 20;
 
     /// Creates the budget for one batch. If no client awaits the batch, no long replies are kept.
-    pub(crate) fn new(is_awaited: bool) -> ReplyRoom {
-        ReplyRoom { taken: if is_awaited { 0 } else { Self::ALL }.into() }
+    pub(crate) fn new(is_awaited: bool) -> ReplyBudget {
+        ReplyBudget { taken: if is_awaited { 0 } else { Self::ALL }.into() }
     }
 
     /// Returns `reply`, or a `ReplyLost` error if earlier replies have used up the budget.
@@ -73,12 +73,12 @@ pub(crate) const FORESEEN: usize = 16;
 pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut Vec<Reply>) -> Result<(), Fault> {
     let executed = replies.len();
     replies.reserve(work.commands.len() - executed);
-    let room = ReplyRoom { taken: replies.iter().map(Reply::size).sum::<usize>().into() };
+    let room = ReplyBudget { taken: replies.iter().map(Reply::size).sum::<usize>().into() };
     let mut index = 0_u16;
     for (number, local) in work.commands.iter().enumerate() {
         if number >= executed {
             if (number - executed).is_multiple_of(FORESEEN) {
-                executor.foresee(&work.commands[number..(number + FORESEEN).min(work.commands.len())]);
+                executor.prefetch(&work.commands[number..(number + FORESEEN).min(work.commands.len())]);
             }
             replies.push(room.keep(executor.execute(&local.command, work.instance.revision(index), work.time_ms)?));
         }
@@ -114,7 +114,7 @@ mod tests {
         impl Executor for Long {
             fn execute(&self, command: &Command, _: Revision, _: u64) -> Result<Reply, Fault> {
                 Ok(if command.is_read_only() {
-                    Reply::Bytes(vec![0; super::ReplyRoom::ALL / 4].into())
+                    Reply::Bytes(vec![0; super::ReplyBudget::ALL / 4].into())
                 } else {
                     Reply::Done
                 })

@@ -6,9 +6,9 @@ use crate::paxos::{Entry, OrderingFrame};
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::log::{self, Frame, FrameKind, LogFiles, LogOptions};
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
+use skink_engine::wal::{self, Frame, FrameKind, LogFiles, LogOptions};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub struct OldBatch {
 
 /// The dependency log of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DependencyLog {
+pub struct DependencyLogReport {
     /// The newest checkpoint.
     pub checkpoint: Instance,
     /// The batches in the WAL after the checkpoint, in order. The last ones may be undecided.
@@ -49,22 +49,22 @@ pub struct DependencyLog {
     pub touches: HashMap<u32, u32>,
 }
 
-impl DependencyLog {
+impl DependencyLogReport {
     /// Reads the dependency log of a data directory. For a directory that is in use, the result reflects the WAL at the
     /// time of the call.
     ///
     /// # Errors
     /// `root` is not a data directory or is corrupt, or an IO operation failed.
-    pub fn read(environment: &Environment, root: &Path) -> Result<DependencyLog, Fault> {
+    pub fn read(environment: &Environment, root: &Path) -> Result<DependencyLogReport, Fault> {
         let directory = Directory::at(root);
         let format = directory.read_format(environment)?;
         let manifest = newest_checkpoint(environment, &directory)?;
         let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
         let files = LogFiles::new(environment, &directory.log(), options, format.directory);
-        let scan = log::scan(&files, manifest.log_position, false)?;
+        let scan = wal::scan(&files, manifest.log_position, false)?;
         let mut found: BTreeMap<Instance, OldBatch> = BTreeMap::new();
         for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
-            let damaged = |what: String| log::damaged(&files, frame.position, what);
+            let damaged = |what: String| wal::damaged(&files, frame.position, what);
             read_frame(frame, manifest.instance, &mut found).map_err(damaged)?;
         }
         let mut touches: HashMap<u32, u32> = HashMap::new();
@@ -73,7 +73,7 @@ impl DependencyLog {
                 keys.iter().for_each(|key| *touches.entry(*key).or_default() += 1);
             }
         }
-        Ok(DependencyLog { checkpoint: manifest.instance, batches: found.into_values().collect(), touches })
+        Ok(DependencyLogReport { checkpoint: manifest.instance, batches: found.into_values().collect(), touches })
     }
 
     /// Returns the total size of the headers, and the size that the paper's bitmaps of `bits` bits would have, in
@@ -161,9 +161,9 @@ fn old_batch(instance: Instance, header: Option<&Header>) -> OldBatch {
 
 #[cfg(test)]
 mod tests {
-    use super::{DependencyLog, Touched};
+    use super::{DependencyLogReport, Touched};
     use crate::batch::{BatchEncoder, LocalBatch, LocalCommand};
-    use crate::replica::{Replica, ReplicaOptions};
+    use crate::runtime::{Replica, ReplicaOptions};
     use skink_engine::command::{Command, Put, PutMode};
     use skink_engine::env::Environment;
     use std::sync::mpsc;
@@ -173,7 +173,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("data");
         let environment = Environment::real();
-        assert!(DependencyLog::read(&environment, &root).is_err(), "the directory does not exist yet");
+        assert!(DependencyLogReport::read(&environment, &root).is_err(), "the directory does not exist yet");
         let replica = Replica::start(environment.clone(), &root, ReplicaOptions::default()).unwrap();
         let mut encoder = BatchEncoder::default();
         let mut execute = |commands: Vec<Command>| {
@@ -189,7 +189,7 @@ mod tests {
         execute(vec![put("a"), put("b")]);
         execute(vec![put("a")]);
         execute(vec![Command::Flush]);
-        let found = DependencyLog::read(&environment, &root).unwrap();
+        let found = DependencyLogReport::read(&environment, &root).unwrap();
         let digest = |key: &str| replica.engine().hash(key.as_bytes()).digest();
         let mut both = vec![digest("a"), digest("b")];
         both.sort_unstable();

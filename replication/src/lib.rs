@@ -9,28 +9,26 @@
 
 pub mod alarm;
 pub mod batch;
+pub mod bootstrap;
 mod compression;
-pub mod crew;
+pub mod deduplication;
 pub mod executor;
-pub mod formation;
 #[cfg(test)]
 mod golden;
 pub mod header;
-pub mod identity;
 pub mod inspect;
 mod log_preparation;
 pub mod node;
+pub mod parallelizer;
 pub mod paxos;
 mod payload_reader;
 pub mod read_ahead;
 pub mod recovery;
-pub mod replica;
 pub mod restore;
-pub mod scheduler;
+pub mod runtime;
 pub mod status;
 pub mod transport;
 pub mod wire;
-pub mod workers;
 
 mod background;
 mod encoding;

@@ -3,7 +3,7 @@
 //! This needs its own thread: under load the WAL fills about one file per second, while a checkpoint or a compaction
 //! can occupy the background thread for longer. Writes to an unprepared file also wait for the file system.
 
-use crate::replica::{Shared, spawn};
+use crate::runtime::{Shared, spawn};
 use skink_engine::error::Fault;
 use skink_engine::position::LogPosition;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Maximum time to wait for a wake-up; also the retry interval on a full disk.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checks for the end of replay.
 const OLD_STEP: Duration = Duration::from_millis(20);
 
@@ -59,14 +59,14 @@ fn run(shared: &Shared) -> Result<(), Fault> {
         let next = LogPosition::new(shared.next_log_file.load(Ordering::Acquire));
         let engine = &shared.engine;
         let files = engine.log_files();
-        let room = if files.needs_room(next) { engine.check_room_for_log_file() } else { Ok(()) };
+        let room = if files.needs_room(next) { engine.check_disk_space_for_log_file() } else { Ok(()) };
         match room.and_then(|()| files.prepare(next)) {
             // A nearly full disk only postpones preallocation: the writer creates the file itself, or rejects what does
             // not fit. Creating it here would take the space needed by accepted writes that are not yet executed.
             Err(fault) if !fault.is_transient() => return Err(fault),
             _ => {}
         }
-        std::thread::park_timeout(PATIENCE);
+        std::thread::park_timeout(TIMEOUT);
     }
     Ok(())
 }

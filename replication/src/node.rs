@@ -7,52 +7,52 @@
 
 mod availability;
 mod batches;
-mod burst;
 mod checkpoints;
 mod clocks;
-mod courtesy;
 mod cycle;
+mod deferred_scan;
+mod dependency_log;
 mod digests;
 mod divergence;
-mod early;
 mod execution;
+mod execution_budget;
+mod fetch_requests;
 mod flow;
 mod handoff;
-mod inbox;
+mod health;
 mod latency;
 mod learner;
-mod log;
 mod members;
 pub mod message;
-mod older_copy;
+mod out_of_order;
 mod output;
 mod parallel;
-mod part;
+mod partial_batch;
 mod payloads;
 mod peer_alarms;
 mod piggyback;
-mod plan;
+mod proposal_queue;
 mod proposals;
-mod questions;
 mod reads;
+mod recovery_throttle;
+mod rollback_detection;
 mod start;
 mod status;
 mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
-mod unfit;
-mod unread;
+mod wal;
 
 pub(crate) use checkpoints::max_sync_len;
 pub use clocks::MAX_LEAD_MS;
 pub(crate) use clocks::OrderedTime;
 pub use divergence::{Fingerprints, LogHistory, LogSummary};
-pub(crate) use handoff::PartReader;
-pub use handoff::{Fallback, HandoffOptions, HandoffReport, Jump};
+pub(crate) use handoff::ChunkReader;
+pub use handoff::{Fallback, FastForward, HandoffOptions, HandoffReport};
 pub use members::ChangeReply;
-pub use output::{Channel, Output, Passes, Question, ReadKey, TellReads, Touches, View};
-pub use start::{Membership, OrderingFacts};
+pub use output::{Channel, Output, ReadBatch, ReadCallback, ReadKey, ReadSet, ReadView, ReadyReads};
+pub use start::{Membership, OrderingMetadata};
 pub(crate) use status::SMALL_BACKLOG;
 pub use transfer::TransferReport;
 
@@ -60,7 +60,7 @@ use crate::batch::{BatchEncoder, LocalBatch};
 use crate::header::BatchId;
 use crate::paxos::{self, Ballot, Effect, Event, Leadership, Protocol, ReadId, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
-use crate::replica::BatchReply;
+use crate::runtime::BatchReply;
 use crate::wire::WireVersion;
 use batches::OwnBatches;
 use bytes::Bytes;
@@ -69,11 +69,11 @@ use digests::StateDigests;
 use divergence::DivergenceDetector;
 use execution::Execution;
 use handoff::Handoffs;
-use inbox::Inbox;
-use log::NodeLog;
+use health::Health;
 use members::Members;
 use message::PeerMessage;
 use payloads::{Need, Payloads};
+use proposal_queue::ProposalQueue;
 use reads::WaitingReads;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
@@ -83,7 +83,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use transfer::Transfers;
-use unfit::Unfit;
+use wal::NodeLog;
 
 /// Maximum size in bytes of a payload sent on the control channel, where it shares a socket write with its header.
 const SMALL_PAYLOAD: usize = 16 << 10;
@@ -92,9 +92,9 @@ const SMALL_NEW_PAYLOAD: usize = 64 << 10;
 /// Default number of batches that a server executes before it handles heartbeats and messages again.
 pub const DEFAULT_BURST: usize = 64;
 /// Default backlog, in batches, above which out-of-order execution starts. A few bursts clear a smaller one as quickly.
-pub const DEFAULT_EARLY_LAG: usize = 4 * DEFAULT_BURST;
+pub const DEFAULT_OUT_OF_ORDER_LAG: usize = 4 * DEFAULT_BURST;
 /// Default memory budget, in bytes, for the commands of partially executed batches.
-pub const DEFAULT_EARLY_BYTES: usize = 32 << 20;
+pub const DEFAULT_OUT_OF_ORDER_BYTES: usize = 32 << 20;
 /// Default number of payload bytes by which the replicated log may run ahead of the slowest member. This is more than
 /// proxies have in flight, and half the size of the payload cache.
 pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
@@ -121,10 +121,10 @@ pub struct NodeOptions {
     /// Options for hand-off.
     pub handoff: HandoffOptions,
     /// Backlog of delivered batches above which the commands that clients wait for are executed out of order.
-    pub early_lag: usize,
+    pub out_of_order_lag: usize,
     /// Bytes of commands of partially executed batches that stay cached between time slices, so that their payloads
     /// need not be read again.
-    pub early_bytes: usize,
+    pub out_of_order_bytes: usize,
     /// Approximate number of payload bytes that a member may have left to execute before the leader waits for it.
     pub flow_window: u64,
     /// Minimum size in bytes of a WAL write that runs in the background while batches are executed.
@@ -161,13 +161,13 @@ pub struct Node {
     protocol: Protocol,
     log: NodeLog,
     /// Present while the WAL scan is deferred and only the tail has been read.
-    unread: Option<unread::Unread>,
+    deferred_scan: Option<deferred_scan::DeferredScan>,
     payloads: Payloads,
-    old_questions: questions::OldQuestions,
+    old_payload_requests: fetch_requests::OldPayloadRequests,
     batches: OwnBatches,
     /// This new replica could not persist its incarnation because the disk was full. Retried every tick.
-    is_count_put_off: bool,
-    inbox: Inbox,
+    is_increment_deferred: bool,
+    proposal_queue: ProposalQueue,
     flow: flow::Flow,
     reads: WaitingReads,
     execution: Execution,
@@ -179,7 +179,7 @@ pub struct Node {
     statuses: PeerStatuses,
     peer_alarms: peer_alarms::PeerAlarms,
     clocks: clocks::Clocks,
-    courtesy: courtesy::Courtesy,
+    recovery_throttle: recovery_throttle::RecoveryThrottle,
     order_latency: latency::OrderLatency,
     /// Time taken to install all segments, if they were installed up front.
     installation: Option<Duration>,
@@ -196,11 +196,11 @@ pub struct Node {
     proposed_in: Ballot,
     /// Set after a request timed out: new requests are rejected at once until this probe read gets its read index.
     down: Option<ReadId>,
-    unfit: Unfit,
+    health: Health,
     takeover: takeover::Takeover,
     outputs: Vec<Output>,
     /// Needs polling: something changed, so another cycle may find work.
-    is_stirred: bool,
+    needs_poll: bool,
 }
 
 impl Node {
@@ -217,9 +217,9 @@ impl Node {
         self.now += 1;
         // Expire requests first, because the next step clears the disk-full state in order to retry.
         self.expire();
-        self.watch_room();
-        self.count_start_again()?;
-        self.leave_if_damaged()?;
+        self.watch_disk_space();
+        self.retry_increment_incarnation()?;
+        self.stop_if_corrupt()?;
         self.protocol.set_candidacy(self.candidacy());
         self.protocol.handle(Event::Tick);
         self.log.tick()?;
@@ -227,7 +227,7 @@ impl Node {
         if self.log.is_idle() && is_frame_due && self.log.has_room_for_a_frame()? {
             self.protocol.write_decided();
         }
-        self.look_for_majority();
+        self.probe_quorum();
         if self.batches.is_repeat_due(self.now, REPEAT) {
             self.propose_all();
         }
@@ -238,14 +238,14 @@ impl Node {
         self.tick_checkpoints();
         // A checkpoint transfer must finish before the next checkpoint, so only local client latency throttles it.
         let of_order = self.order_latency.tick().filter(|_| self.donations().is_empty());
-        self.courtesy.tick([self.batches.tick_latency(), of_order], self.options.handoff.per_tick);
+        self.recovery_throttle.tick([self.batches.tick_latency(), of_order], self.options.handoff.per_tick);
         self.tick_transfers();
         self.tick_handoffs();
         self.tick_members();
         for (peer, session) in self.divergence.due_for_retry(self.now) {
             self.outputs.push(Output::RestartSession { peer, session, reason: "retrying the log comparison" });
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
         Ok(())
     }
 
@@ -262,11 +262,11 @@ impl Node {
         self.send_last_digest(peer);
         self.peer_alarms.on_connect(peer);
         // Exchange status at once: an election may be imminent, and a recovering replica defers to those that serve.
-        self.say_status(&[peer]);
+        self.send_status(&[peer]);
         if self.leader() == Some(peer) {
             self.propose_all();
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
     }
 
     fn is_in(&self, peer: ReplicaId, session: SessionNumber) -> bool {
@@ -322,13 +322,13 @@ impl Node {
         let message = match PeerMessage::decode(body, open.version) {
             Ok(message) => message,
             Err(error) => {
-                self.statuses.garbled(peer, &error);
+                self.statuses.decode_error(peer, &error);
                 let reason = "undecodable message";
                 self.outputs.push(Output::RestartSession { peer, session, reason });
                 return Ok(());
             }
         };
-        self.is_stirred = true;
+        self.needs_poll = true;
         self.read_log_for(&message)?;
         match message {
             PeerMessage::Order(envelope) => {
@@ -336,7 +336,7 @@ impl Node {
                 self.order_received(peer, envelope);
             }
             PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
-            PeerMessage::Digest(digest) if self.digests.has_cut_with(peer) => self.digest_heard(peer, digest),
+            PeerMessage::Digest(digest) if self.digests.has_cut_with(peer) => self.on_peer_digest(peer, digest),
             PeerMessage::Summary(summary) => {
                 self.divergence.summary_received(peer, summary);
                 self.isolate_diverged_peers();
@@ -350,8 +350,8 @@ impl Node {
             PeerMessage::Payload { id, bytes } => self.payload_arrived(id, bytes)?,
             PeerMessage::Ask(request) => self.asked(peer, request)?,
             PeerMessage::AskOld { id, instance } => self.asked_for_old(peer, id, instance),
-            PeerMessage::Status(status, time_ms) => self.status_heard(peer, status, time_ms),
-            PeerMessage::Digest(digest) => self.digest_heard(peer, digest),
+            PeerMessage::Status(status, time_ms) => self.on_peer_status(peer, status, time_ms),
+            PeerMessage::Digest(digest) => self.on_peer_digest(peer, digest),
             PeerMessage::Transfer(transfer) => self.transfer_arrived(peer, transfer)?,
             PeerMessage::Handoff(handoff) => self.handoff_arrived(peer, handoff)?,
             PeerMessage::Change(change) => self.change_asked(peer, &change),
@@ -367,7 +367,7 @@ impl Node {
         {
             self.heard_of(peer, heartbeat.configuration);
             self.protocol.handle(Event::HeartbeatReceived { peer, heartbeat });
-            self.is_stirred = true;
+            self.needs_poll = true;
         }
     }
 
@@ -385,7 +385,7 @@ impl Node {
 
     /// Returns whether another cycle should follow immediately.
     pub fn has_work(&self) -> bool {
-        self.is_stirred || self.is_write_due() || self.gives()
+        self.needs_poll || self.is_write_due() || self.gives()
     }
 
     /// Takes the outputs that the runtime must perform now.
@@ -448,7 +448,7 @@ impl Node {
             Effect::ReadIndex { read, index } if self.down == Some(read) => self.is_up_again(index),
             Effect::ReadIndex { read, index } => {
                 self.reads.set_index(read, index);
-                self.is_stirred = true;
+                self.needs_poll = true;
             }
             // The read stays pending until it times out.
             Effect::RefuseRead { .. } => {}
@@ -459,17 +459,17 @@ impl Node {
 
     fn leadership_changed(&mut self, leadership: Leadership) {
         if !matches!(leadership, Leadership::Leads | Leadership::Prepares) {
-            self.inbox.clear();
+            self.proposal_queue.clear();
         }
         for read in self.reads.forget_indexes() {
             self.protocol.handle(Event::ReadArrived { read });
         }
         if leadership == Leadership::Leads {
             self.propose_all();
-            self.hand_in_change();
+            self.submit_change();
         }
         self.outputs.push(Output::LeadershipChanged(leadership));
-        self.is_stirred = true;
+        self.needs_poll = true;
     }
 
     // ---- sending ----

@@ -8,16 +8,15 @@
 //! the payload (O1). `docs/internals/consensus.md` lists the numbered rules and their rationale.
 
 mod admission;
-mod alone;
 mod change;
 mod checkpoints;
 mod configuration;
-mod departure;
 mod durability;
 mod entry;
 mod event;
 mod fetch;
 mod frame;
+mod high_water;
 mod learning;
 mod liveness;
 mod message;
@@ -31,11 +30,12 @@ mod recovery;
 mod rules;
 mod seeding;
 mod send;
+mod send_gate;
 mod sessions;
+mod standalone;
 mod state;
 mod storage;
-mod succession;
-mod vouched;
+mod transition;
 
 #[cfg(test)]
 mod tests;
@@ -43,7 +43,6 @@ mod tests;
 pub use change::{ChangeError, MembershipChange};
 pub use checkpoints::Needed;
 pub use configuration::{Ballot, Configuration, MAX_ADDRESS_LEN, ReplicaId};
-pub use departure::Gate;
 pub use durability::CycleNumber;
 pub use entry::{Barrier, Entry};
 pub use event::{Delivered, DeliveredContent, Effect, Event, Leadership, Refusal};
@@ -52,8 +51,9 @@ pub use liveness::Ticks;
 pub use message::{Envelope, Heartbeat, MAX_LEN, Message, MessageError, Request, Sequence, Sign, Sync};
 pub use protocol::{Options, Protocol, Start};
 pub use read_index::ReadId;
-pub use recovery::{CheckpointFacts, Recovery, RecoveryError};
+pub use recovery::{CheckpointMetadata, Recovery, RecoveryError};
 pub use rules::{Rule, Rules};
+pub use send_gate::Gate;
 pub use sessions::SessionNumber;
 pub use state::DurableState;
-pub use succession::Candidacy;
+pub use transition::Candidacy;

@@ -10,11 +10,11 @@
 
 use crate::header::BatchId;
 use crate::paxos::ReplicaId;
-use crate::replica::spawn;
+use crate::runtime::spawn;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
-use skink_engine::log::{BodyReader, LogFiles};
 use skink_engine::position::LogPosition;
+use skink_engine::wal::{BodyReader, LogFiles};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
@@ -43,19 +43,19 @@ pub(crate) struct PayloadReader {
     files: Arc<LogFiles>,
     wake: Wake,
     ends: Option<(Sender<Wanted>, Receiver<Read>)>,
-    under_way: FxHashSet<Wanted>,
+    in_flight: FxHashSet<Wanted>,
 }
 
 impl PayloadReader {
     /// Creates a reader for the WAL `files`. `wake` is called whenever a result is ready.
     pub(crate) fn new(files: Arc<LogFiles>, wake: impl Fn() + Send + Sync + 'static) -> PayloadReader {
-        PayloadReader { files, wake: Arc::new(wake), ends: None, under_way: FxHashSet::default() }
+        PayloadReader { files, wake: Arc::new(wake), ends: None, in_flight: FxHashSet::default() }
     }
 
     /// Requests a payload that is already in the WAL. Returns `false` if no thread is available, in which case the
     /// caller must read it.
     pub(crate) fn ask(&mut self, wanted: Wanted) -> bool {
-        if self.under_way.len() >= MAX_WANTED || !self.under_way.insert(wanted) {
+        if self.in_flight.len() >= MAX_WANTED || !self.in_flight.insert(wanted) {
             return true;
         }
         if self.ends.is_none() {
@@ -66,20 +66,20 @@ impl PayloadReader {
         }
         if self.ends.as_ref().is_none_or(|(asks, _)| asks.send(wanted).is_err()) {
             self.ends = None;
-            self.under_way.clear();
+            self.in_flight.clear();
         }
         self.ends.is_some()
     }
 
     /// Returns the number of requests whose results have not been taken.
-    pub(crate) fn under_way(&self) -> usize {
-        self.under_way.len()
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight.len()
     }
 
     /// Returns the next completed read without blocking.
     pub(crate) fn take(&mut self) -> Option<Read> {
         let (wanted, bytes) = self.ends.as_ref()?.1.try_recv().ok()?;
-        self.under_way.remove(&wanted);
+        self.in_flight.remove(&wanted);
         Some((wanted, bytes))
     }
 }
@@ -106,7 +106,7 @@ mod tests {
     use super::{Arc, BatchId, PayloadReader, ReplicaId, Wanted, channel};
     use skink_engine::engine::{Engine, EngineOptions};
     use skink_engine::env::sim::environment;
-    use skink_engine::log::FrameKind;
+    use skink_engine::wal::FrameKind;
     use std::path::Path;
 
     #[test]

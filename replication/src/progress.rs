@@ -1,7 +1,7 @@
 //! The execution progress that can be derived from headers alone.
 
+use crate::deduplication::{IdWindow, Verdict};
 use crate::header::Header;
-use crate::identity::{IdWindow, Verdict};
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 

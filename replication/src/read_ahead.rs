@@ -9,9 +9,9 @@
 
 use crate::batch::{self, LocalCommand};
 use crate::header::Header;
-use crate::replica::spawn;
-use skink_engine::log::{BodyReader, LogFiles};
+use crate::runtime::spawn;
 use skink_engine::position::LogPosition;
+use skink_engine::wal::{BodyReader, LogFiles};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};

@@ -38,7 +38,7 @@ impl RecoveryMode {
     }
 
     /// Returns whether a donor is asked for the writes of old commands.
-    pub fn hands_over(self) -> bool {
+    pub fn uses_handoff(self) -> bool {
         self == RecoveryMode::Handoff
     }
 

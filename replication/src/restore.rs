@@ -15,9 +15,9 @@ mod survivor;
 pub use clock::{ClockReset, ClockResetReport, DeadlineShift};
 pub use survivor::{Loss, LossCause, ReplayReport};
 
-use crate::inspect::{DependencyLog, Touched};
+use crate::inspect::{DependencyLogReport, Touched};
 use crate::progress::Progress;
-use crate::replica::is_unused_restore;
+use crate::runtime::is_unused_restore;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{Engine, Interrupt, Lineage, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 use skink_engine::env::Environment;
@@ -187,7 +187,7 @@ fn not_a_data_directory(source: &Path) -> Fault {
 
 /// Whether a data directory holds writes after an instance. A log that can't be read may hold some.
 fn has_writes_after(environment: &Environment, directory: &Directory, instance: Instance) -> bool {
-    let Ok(log) = DependencyLog::read(environment, directory.root()) else { return true };
+    let Ok(log) = DependencyLogReport::read(environment, directory.root()) else { return true };
     log.checkpoint > instance || log.batches.iter().any(|batch| batch.touched != Touched::Nothing)
 }
 

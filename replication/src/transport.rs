@@ -35,17 +35,17 @@ pub mod fuzzing;
 mod handshake;
 mod host;
 mod listener;
-mod lobby;
 mod negotiation;
 mod options;
 mod output;
 mod peer;
+mod pending_handshakes;
 mod resolve;
 mod round;
 mod secret;
 mod session;
 mod stream;
-mod trouble;
+mod warnings;
 
 #[cfg(test)]
 mod tests;
@@ -61,9 +61,9 @@ use bytes::Bytes;
 use discovery::{Discovery, Exchange};
 use host::{Agreed, Host};
 use listener::Listener;
-use lobby::Lobby;
 use mio::{Events, Poll, Token};
 use peer::Peer;
+use pending_handshakes::PendingHandshakes;
 use resolve::Resolver;
 use std::collections::BTreeMap;
 use std::io;
@@ -99,7 +99,7 @@ pub struct Transport {
     listener: Option<Listener>,
     host: Host,
     peers: BTreeMap<ReplicaId, Peer>,
-    lobby: Lobby,
+    pending_handshakes: PendingHandshakes,
     /// Discovery exchanges started by this replica.
     discoveries: BTreeMap<ReplicaId, Discovery>,
     /// Discovery exchanges started by peers.
@@ -127,7 +127,7 @@ impl Transport {
             listener,
             host,
             peers: BTreeMap::new(),
-            lobby: Lobby::default(),
+            pending_handshakes: PendingHandshakes::default(),
             discoveries: BTreeMap::new(),
             exchanges: Vec::new(),
         };
@@ -155,7 +155,7 @@ impl Transport {
     }
 
     /// Dials a peer once to exchange announcements, unless an exchange is already in progress. The result is a
-    /// `Discovered` event, or `Trouble` if the failure is new. Does nothing for a peer without an address.
+    /// `Discovered` event, or `Warning` if the failure is new. Does nothing for a peer without an address.
     pub fn discover(&mut self, peer: ReplicaId) {
         if self.peers.contains_key(&peer) && !self.discoveries.contains_key(&peer) {
             self.discoveries.insert(peer, Discovery::Wanted);
@@ -245,14 +245,14 @@ impl Transport {
         }
     }
 
-    /// Like [`Self::restart_session`], but reports `reason` as `Trouble`. It is reported only once, because the next
+    /// Like [`Self::restart_session`], but reports `reason` as `Warning`. It is reported only once, because the next
     /// session may fail in the same way.
-    pub fn give_up_session(&mut self, peer: ReplicaId, session: SessionNumber, reason: &str) {
+    pub fn abort_session(&mut self, peer: ReplicaId, session: SessionNumber, reason: &str) {
         let address = self.peers().remove(&peer).unwrap_or_default();
         let text = format!("restarting the session with replica {peer} at {address}: {reason}");
         // Restart first, because ending a long-lived session resets the deduplication of warnings.
         self.restart_session(peer, session);
-        self.host.trouble(Some(peer), text, Instant::now());
+        self.host.warning(Some(peer), text, Instant::now());
     }
 
     /// Ends a session if it is open, and delays the next one. Until then, the peer's attempts are refused with

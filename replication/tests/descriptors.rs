@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Timeout for events that must happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn replica(number: u8) -> ReplicaId {
     ReplicaId::new(number).unwrap()
@@ -27,7 +27,7 @@ fn until(transports: &mut [Transport; 2], is_meant: impl Fn(&TransportEvent) -> 
     let started = Instant::now();
     let mut events = Vec::new();
     while !events.iter().any(&is_meant) {
-        assert!(started.elapsed() < PATIENCE, "{events:?}");
+        assert!(started.elapsed() < TIMEOUT, "{events:?}");
         for transport in &mut *transports {
             transport.poll(Duration::from_millis(1), &mut events).unwrap();
         }
@@ -41,7 +41,7 @@ fn listener_backs_off_without_descriptors() {
     transports[0].set_peers(BTreeMap::from([(replica(2), "127.0.0.1:1".into())]));
     transports[1].set_peers(BTreeMap::from([(replica(1), first.to_string())]));
     // Queue a connection at the listener before using up the descriptors.
-    let stranger = TcpStream::connect(first).unwrap();
+    let unauthenticated = TcpStream::connect(first).unwrap();
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let few = rustix::process::Rlimit { current: Some(256), maximum: limit.maximum };
     rustix::process::setrlimit(rustix::process::Resource::Nofile, few).unwrap();
@@ -51,7 +51,7 @@ fn listener_backs_off_without_descriptors() {
     }
     until(
         &mut transports,
-        |event| matches!(event, TransportEvent::Trouble { peer: None, text } if text.contains("can't be accepted")),
+        |event| matches!(event, TransportEvent::Warning { peer: None, text } if text.contains("can't be accepted")),
     );
     let started = Instant::now();
     let (mut polls, mut events) = (0, Vec::new());
@@ -62,7 +62,7 @@ fn listener_backs_off_without_descriptors() {
     assert!(polls < 50, "{polls} polls in half a second");
     assert!(events.is_empty(), "reported once: {events:?}");
     // Once descriptors are free again, connections are accepted and sessions open.
-    drop((held, stranger));
+    drop((held, unauthenticated));
     for transport in &mut transports {
         transport.open_sessions(Agreement::new(b"same", "the same"), 1);
     }

@@ -20,7 +20,7 @@ use skink_engine::evaluate::Context;
 use skink_engine::position::{Instance, Revision};
 use skink_engine::verify::verify;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
-use skink_replication::replica::{Replica, ReplicaOptions};
+use skink_replication::runtime::{Replica, ReplicaOptions};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Timeout for events that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_FILE_LEN: usize = 4 << 20;
 /// The key that holds the number of executed batches.
 const COUNT: &str = "count";
@@ -47,7 +47,7 @@ fn start(environment: &Environment) -> Result<Replica, Fault> {
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_so() {
-        assert!(started.elapsed() < PATIENCE, "{what}");
+        assert!(started.elapsed() < TIMEOUT, "{what}");
         std::thread::sleep(Duration::from_micros(200));
     }
 }
@@ -156,7 +156,7 @@ fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there
         if is_in_order && result.is_ok() {
             let executed = replica.statistics().instance.load(Ordering::Relaxed);
             assert_eq!(replica.last_checkpoint().get(), executed, "a graceful shutdown leaves a checkpoint");
-            left = replica.engine().kept_checkpoints().pop();
+            left = replica.engine().retained_checkpoints().pop();
         }
         assert!(result.as_ref().err().is_none_or(|fault| matches!(fault, Fault::Io { .. })), "{result:?}");
     }
@@ -330,7 +330,7 @@ fn lazy_restore_with_expiring_keys_survives_full_disk() {
     let replica = start(&environment).unwrap();
     std::thread::sleep(Duration::from_millis(500));
     disk.set_faults(Faults::default());
-    until("the backup is never copied", || replica.has_stopped() || replica.engine().lent_count() == 0);
+    until("the backup is never copied", || replica.has_stopped() || replica.engine().backup_backed_count() == 0);
     replica.stop();
     replica.wait().unwrap();
 }

@@ -7,7 +7,7 @@ use skink_engine::engine::EngineOptions;
 use skink_engine::env::Environment;
 use skink_replication::batch::{BatchEncoder, LocalBatch, LocalCommand};
 use skink_replication::paxos::ReplicaId;
-use skink_replication::replica::{ClusterOptions, Replica, ReplicaOptions};
+use skink_replication::runtime::{ClusterOptions, Replica, ReplicaOptions};
 use skink_replication::status::Condition;
 use skink_replication::wire::WireVersions;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// Timeout for events that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Cluster {
     folder: tempfile::TempDir,
@@ -94,9 +94,9 @@ impl Cluster {
             let batch = LocalBatch { proxy: 1, time_ms: replica.read_time().now_ms, commands, content, payload };
             let (answer, answered) = mpsc::channel();
             replica.submit(batch, Box::new(move |outcome| drop(answer.send(outcome))));
-            match answered.recv_timeout(PATIENCE).unwrap() {
+            match answered.recv_timeout(TIMEOUT).unwrap() {
                 Ok(mut replies) => return replies.pop().unwrap(),
-                Err(refusal) => assert!(started.elapsed() < PATIENCE, "{refusal:?}"),
+                Err(refusal) => assert!(started.elapsed() < TIMEOUT, "{refusal:?}"),
             }
         }
     }
@@ -117,7 +117,7 @@ impl Cluster {
             if serve(Condition::Serving) == self.replicas.len() && lag == Some(0) && status.leader.is_some() {
                 return;
             }
-            assert!(started.elapsed() < PATIENCE, "{status:?}");
+            assert!(started.elapsed() < TIMEOUT, "{status:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }

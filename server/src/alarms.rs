@@ -5,7 +5,7 @@ use crate::encryption::NotAfter;
 use crate::io_thread::ServerContext;
 use skink_replication::alarm::{Alarm, Alarms};
 use skink_replication::paxos::ReplicaId;
-use skink_replication::replica::Replica;
+use skink_replication::runtime::Replica;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -3,7 +3,7 @@
 use crate::backup_dir;
 use crate::encryption::Certificate;
 use skink_engine::engine::EngineOptions;
-use skink_replication::replica::ReplicaOptions;
+use skink_replication::runtime::ReplicaOptions;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -12,8 +12,8 @@
 //! queue is empty. To bound memory, the server stops reading from a client that sends faster than it reads.
 
 mod absent;
+mod authentication;
 mod backup;
-mod identity;
 mod memory;
 mod operation;
 mod reading;
@@ -83,7 +83,7 @@ pub(crate) struct Connection {
     /// Output bytes charged to the IO thread's budget.
     long_output: usize,
     /// Whether the connection is blocked until other clients read their replies.
-    lacks_room: bool,
+    lacks_disk_space: bool,
     mailbox: Rc<Mailbox>,
     waiting: VecDeque<Waiting>,
     /// Number of entries in `waiting` that go through the replicated log.
@@ -134,13 +134,13 @@ impl Connection {
         Connection {
             socket,
             slot,
-            decoder: RequestDecoder::new(identity::request_limits(&context, is_known)),
+            decoder: RequestDecoder::new(authentication::request_limits(&context, is_known)),
             input: BytesMut::new(),
             input_memory: 0,
             long_input: 0,
             output: BytesMut::new(),
             long_output: 0,
-            lacks_room: false,
+            lacks_disk_space: false,
             mailbox: Rc::default(),
             waiting: VecDeque::new(),
             waiting_ordered: 0,
@@ -152,7 +152,7 @@ impl Connection {
             held: None,
             operation: None,
             session: Session::new(id, is_known),
-            deadline: identity::deadline(is_known),
+            deadline: authentication::deadline(is_known),
             auth_delay: None,
             version: ProtocolVersion::default(),
             is_closing: false,
@@ -167,7 +167,7 @@ impl Connection {
             self.answer_waiting();
             self.count_output();
             if self.has_room_for_replies() && self.operation.is_none() {
-                self.context.proxy.go_on_reading(&self.mailbox);
+                self.context.proxy.continue_reading(&self.mailbox);
             } else {
                 self.mailbox.release_views();
             }
@@ -188,7 +188,7 @@ impl Connection {
             let was_hindered = !self.can_begin();
             if self.output.len() >= MAX_OUTPUT {
                 // Yield between chunks of large replies. Other connections may free reply memory that this one needs.
-                self.lacks_room = !self.has_room_for_replies();
+                self.lacks_disk_space = !self.has_room_for_replies();
                 tokio::task::yield_now().await;
             }
             if std::future::poll_fn(|context| self.poll_events(context, has_more, was_hindered)).await.is_err() {
@@ -332,7 +332,7 @@ impl Connection {
         }
         let has_room = self.has_room_for_replies();
         // Other connections may have freed or used reply memory in the meantime.
-        let mut happened = std::mem::take(&mut self.lacks_room) && has_room;
+        let mut happened = std::mem::take(&mut self.lacks_disk_space) && has_room;
         if !has_room {
             // Register for wake-ups so that views delivered later are released too.
             self.mailbox.listen(context);
@@ -371,8 +371,8 @@ impl Connection {
         }
         if !self.can_begin() {
             // All other events have a waker registered. Do not read from the socket: this is the backpressure.
-            self.lacks_room = !self.has_room_for_replies();
-            if self.lacks_room {
+            self.lacks_disk_space = !self.has_room_for_replies();
+            if self.lacks_disk_space {
                 self.context.without_room.borrow_mut().push(context.waker().clone());
             }
             return Poll::Pending;
@@ -403,7 +403,7 @@ impl Connection {
     fn write_read(&mut self, result: Result<Reply, Fault>, shape: &Shape) {
         let before = self.output.len();
         let result = result.map(|reply| encode_reply(&reply, shape, self.version, &mut self.output));
-        self.tell_fault(result);
+        self.write_fault(result);
         self.bound_reply(before, NOT_READ);
     }
 
@@ -412,7 +412,7 @@ impl Connection {
         let reply_lost = if access == Access::Write { REPLY_LOST } else { NOT_READ };
         let error = match result {
             Ok(Reply::Failed(CommandError::Damaged(damage))) => {
-                return self.tell_fault(Err(Fault::corrupt(&damage.path, damage.offset, damage.what)));
+                return self.write_fault(Err(Fault::corrupt(&damage.path, damage.offset, damage.what)));
             }
             Ok(Reply::Failed(CommandError::ReplyLost)) => reply_lost.to_owned(),
             Ok(reply) => {
@@ -431,7 +431,7 @@ impl Connection {
         match fault {
             Fault::Full { .. } => format!("DISKFULL {fault}"),
             Fault::Corrupt { .. } => {
-                self.context.server.replica.met_damage(fault);
+                self.context.server.replica.on_corruption(fault);
                 format!("DAMAGED {fault}")
             }
             _ => {

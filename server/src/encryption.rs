@@ -1,6 +1,6 @@
 //! TLS for client connections. The certificate can be renewed without a restart.
 
-use crate::watched::Watched;
+use crate::hot_reload::HotReloaded;
 use std::path::PathBuf;
 use std::sync::Arc;
 use thiserror::Error;
@@ -57,7 +57,7 @@ struct Loaded {
 
 /// The current TLS configuration, reloaded when its files change.
 #[derive(Debug)]
-pub(crate) struct Encryption(Watched<Loaded, CertificateError>);
+pub(crate) struct Encryption(HotReloaded<Loaded, CertificateError>);
 
 impl Encryption {
     /// Reads the certificate.
@@ -65,7 +65,7 @@ impl Encryption {
     /// # Errors
     /// The certificate or key is unreadable or invalid.
     pub(crate) fn open(files: Certificate) -> Result<Encryption, CertificateError> {
-        Watched::open(vec![files.chain, files.key], read).map(Encryption)
+        HotReloaded::open(vec![files.chain, files.key], read).map(Encryption)
     }
 
     /// Returns the configuration to use for a new connection.
@@ -120,7 +120,7 @@ fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
 #[cfg(test)]
 mod tests {
     use super::{Certificate, CertificateError, Encryption};
-    use crate::watched::replace;
+    use crate::hot_reload::replace;
 
     #[test]
     fn certificate_requires_matching_key() {

@@ -29,9 +29,9 @@ use tokio::sync::oneshot;
 /// Connections at the same time. A new one evicts the oldest, so that idle sockets cannot keep a health check waiting.
 pub(crate) const MAX_CONNECTIONS: usize = 64;
 /// Timeout for a whole connection.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the request header. An idle client occupies a slot that others may need.
-const HEAD_PATIENCE: Duration = Duration::from_secs(1);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Back-off after an accept error, which usually means too many open files.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -108,10 +108,10 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
                     async { Ok::<_, Infallible>(answer) }
                 });
                 let mut server = http1::Builder::new();
-                server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE);
+                server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
                 let connection = server.serve_connection(TokioIo::new(stream), answer);
                 // Disconnects and timeouts need no handling.
-                let _ = tokio::time::timeout(PATIENCE, connection).await;
+                let _ = tokio::time::timeout(TIMEOUT, connection).await;
             }));
         }
     };

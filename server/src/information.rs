@@ -11,7 +11,7 @@ use crate::statement::ShowTopic;
 use bytes::Bytes;
 use skink_engine::command::{Access, Command, Footprint, Pattern};
 use skink_replication::alarm::Alarm;
-use skink_replication::scheduler::Kind;
+use skink_replication::parallelizer::Kind;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ pub(crate) const REDIS_VERSION: &str = "7.0.0";
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A replica that stalls for this long is reported as not ready.
-const STANDSTILL: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 type Fields = Vec<(&'static str, String)>;
 
 /// Returns whether this replica is serving requests.
 pub(crate) fn is_ready(server: &ServerContext) -> bool {
     let is_ready = server.replica.statistics().is_ready.load(Ordering::Relaxed);
-    is_ready && server.replica.stands_still_for() < STANDSTILL && !is_corrupt(server)
+    is_ready && server.replica.stalled_for() < STALL_THRESHOLD && !is_corrupt(server)
 }
 
 /// Whether some reads fail here because stored data is corrupt.
@@ -104,9 +104,9 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("log_writes", count(&statistics.cycles)),
                 ("flow_control_ms", count(&statistics.flow_control_ms)),
                 ("parked_reads", count(&statistics.parked_reads)),
-                ("early_reads", count(&statistics.early_reads)),
+                ("early_reads", count(&statistics.out_of_order_reads)),
                 ("parked_batches", count(&statistics.parked_batches)),
-                ("early_commands", count(&statistics.early_commands)),
+                ("early_commands", count(&statistics.out_of_order_commands)),
                 ("checkpoints", count(&statistics.checkpoints)),
                 ("checkpoint_stall_us", count(&statistics.checkpoint_stall_us)),
             ],
@@ -126,7 +126,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("log_lines_dropped", count(&server.config.log_lines_dropped)),
                 ("segments", engine.segment_count().to_string()),
                 ("segments_installed", engine.installed_count().to_string()),
-                ("segments_in_backup", engine.lent_count().to_string()),
+                ("segments_in_backup", engine.backup_backed_count().to_string()),
                 ("live_bytes", engine.live_bytes().to_string()),
                 ("unwritten_bytes", engine.unwritten_bytes().to_string()),
             ],
@@ -228,12 +228,12 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("save", String::new()),
         ("recovery.mode", config.replica.recovery.to_string()),
         ("requirepass", String::new()),
-        ("scheduler", config.replica.scheduler.to_string()),
+        ("scheduler", config.replica.parallelizer.to_string()),
         ("segments", shape.segments.to_string()),
         ("timeout", "0".to_string()),
         ("workers", config.replica.workers.to_string()),
     ];
-    if let Kind::Bitmap { bits } = config.replica.scheduler {
+    if let Kind::Bitmap { bits } = config.replica.parallelizer {
         all.push(("bitmap_bits", bits.to_string()));
     }
     if let Some(cluster) = &config.replica.cluster {
@@ -294,7 +294,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         }
         ShowTopic::Checkpoints => {
             let names = ["instance", "folder"].map(String::from).to_vec();
-            let rows = engine.kept_checkpoints().into_iter();
+            let rows = engine.retained_checkpoints().into_iter();
             std::iter::once(names)
                 .chain(rows.map(|(instance, folder)| vec![instance.to_string(), folder.display().to_string()]))
                 .collect()

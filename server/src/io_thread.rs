@@ -4,12 +4,12 @@ use crate::admission::{Admission, Slot};
 use crate::config::ServerConfig;
 use crate::connection::Connection;
 use crate::encryption::Encryption;
+use crate::log_limiter::LogLimiter;
 use crate::metrics::Commands;
 use crate::passwords::Passwords;
 use crate::proxy::Proxy;
-use crate::seldom::Seldom;
 use crate::socket::Socket;
-use skink_replication::replica::Replica;
+use skink_replication::runtime::Replica;
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -49,7 +49,7 @@ pub struct ServerContext {
     /// TLS, if there is a certificate.
     pub encryption: Option<Encryption>,
     /// Rate limiter for log lines about failed client connections.
-    pub troubles: Seldom,
+    pub warning_limiter: LogLimiter,
     /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.
     pub saving: Arc<AtomicBool>,
     /// Permits for range reads.
@@ -143,7 +143,7 @@ async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id
         Ok(socket) => Connection::new(context, socket, slot, id).run().await,
         // A port probe, such as a TCP health check.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
-        Err(error) if context.server.troubles.may_tell() => {
+        Err(error) if context.server.warning_limiter.may_log() => {
             let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());
             tracing::info!("{client} can't be served: {error}");
         }

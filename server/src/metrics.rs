@@ -190,7 +190,7 @@ fn state(page: &mut Page, server: &ServerContext) {
     );
     page.gauge("skink_segments", "Segments.", engine.segment_count());
     page.gauge("skink_segments_installed", "Segments installed since the start.", engine.installed_count());
-    page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", engine.lent_count());
+    page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", engine.backup_backed_count());
     let refuses = u8::from(server.replica.admit(false).is_err());
     page.gauge("skink_writes_refused_for_disk_space", "1 while writes are refused for lack of disk space.", refuses);
     let waits = u8::from(server.replica.is_stalled());

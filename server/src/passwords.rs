@@ -5,11 +5,11 @@
 //! also read the data, and a slow check would let unauthenticated clients delay everyone else.
 
 use crate::auth_throttle::AuthThrottle;
+use crate::hot_reload::HotReloaded;
+use crate::log_limiter::LogLimiter;
 use crate::redis::{Credentials, WRONG_PASSWORD};
 use crate::resp::Frame;
-use crate::seldom::Seldom;
 use crate::source::Source;
-use crate::watched::Watched;
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -64,10 +64,10 @@ pub enum PasswordError {
 /// The currently valid passwords.
 #[derive(Debug)]
 pub(crate) struct Passwords {
-    file: Watched<Lines, PasswordError>,
+    file: HotReloaded<Lines, PasswordError>,
     /// Number of failed authentication attempts.
     refused: AtomicU64,
-    told: Seldom,
+    told: LogLimiter,
     throttle: AuthThrottle,
 }
 
@@ -86,11 +86,11 @@ impl Passwords {
     /// # Errors
     /// The file is unreadable, empty, or contains a password of invalid length.
     pub(crate) fn open(path: PathBuf) -> Result<Passwords, PasswordError> {
-        let file = Watched::open(vec![path], |paths| paths.first().map_or(Ok(Lines(Vec::new())), read))?;
+        let file = HotReloaded::open(vec![path], |paths| paths.first().map_or(Ok(Lines(Vec::new())), read))?;
         Ok(Passwords {
             file,
             refused: AtomicU64::new(0),
-            told: Seldom::default(),
+            told: LogLimiter::default(),
             throttle: AuthThrottle::new(Instant::now()),
         })
     }
@@ -118,7 +118,7 @@ impl Passwords {
 
     fn refuse(&self, client: Option<IpAddr>) {
         let refused = 1 + self.refused.fetch_add(1, Ordering::Relaxed);
-        if self.told.may_tell() {
+        if self.told.may_log() {
             let client = client.map_or_else(|| "a client".to_string(), |address| address.to_string());
             tracing::warn!(refused, "{client} sent a wrong password");
         }
@@ -158,9 +158,9 @@ fn read(path: &PathBuf) -> Result<Lines, PasswordError> {
 #[cfg(test)]
 mod tests {
     use super::{NO_PASSWORD, PasswordError, Passwords, answer};
+    use crate::hot_reload::replace;
     use crate::redis::{Credentials, Password, WRONG_PASSWORD};
     use crate::resp::Frame;
-    use crate::watched::replace;
     use bytes::Bytes;
 
     const FIRST: &str = "the first password";

@@ -4,34 +4,34 @@
 //! connections --submit--> pending --flush--> batch --> replica ... --> outcome --> mailboxes of the connections
 //! ```
 //!
-//! In a cluster, reads are batched the same way, but as a read barrier (a `Question`) instead of as commands. Each read
-//! executes once the local state of its keys includes every write acknowledged before the read arrived. A read that
-//! waits for old commands delays only the later requests on its own connection.
+//! In a cluster, reads are batched the same way, but as a read barrier (a `ReadBatch`) instead of as commands. Each
+//! read executes once the local state of its keys includes every write acknowledged before the read arrived. A read
+//! that waits for old commands delays only the later requests on its own connection.
 //!
 //! A batch is sent as soon as the pipeline has a free slot. When idle, a batch is a single command; under load it holds
 //! the commands that arrived while earlier batches were in flight. All state belongs to one thread, so there are no
 //! locks.
 
-mod askers;
+mod active_connections;
 mod at_once;
+mod quota;
 mod reads;
-mod share;
-pub mod standstill;
+pub mod stall;
 
 pub use at_once::Held;
-pub use reads::{goes_by_clock, read_at_present};
+pub use reads::{read_at_present, uses_local_clock};
 
 use crate::metrics::Commands;
-use askers::Askers;
+use active_connections::ActiveConnections;
 use at_once::{Taker, UnitReplies};
+use quota::{InFlightTotals, Quota};
 use reads::{ReadQueue, Reads};
-use share::{Share, UnderWay};
 use skink_engine::command::{Command, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use skink_replication::header::{Content, Digests};
-use skink_replication::node::{Passes, View};
-use skink_replication::replica::Replica;
+use skink_replication::node::{ReadView, ReadyReads};
+use skink_replication::runtime::Replica;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
 
 /// How often commands waiting for a slot check whether the batches ahead of them are parked.
-const LOOK_FOR_SLOTS: Duration = Duration::from_millis(3);
+const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Maximum number of commands in a batch.
 const MAX_BATCH_COMMANDS: usize = 16_384;
 /// Size in bytes at which a batch is closed. With several batches in flight, one is sent while another is written and a
@@ -62,7 +62,7 @@ pub enum Delivery {
     /// The reply to a command. A large reply is charged to the memory budget until it is taken.
     Reply(Result<Reply, WriteError>, Option<Held>),
     /// A read may be executed now, as long as the view is kept.
-    Pass(Result<View, Refusal>),
+    Pass(Result<ReadView, Refusal>),
     /// The result of a read (`None` if a key's expiry is in doubt), and the memory charged until it is taken.
     Read(Result<Option<Reply>, Fault>, Held),
     /// A read was ready, but there was no memory for its reply. [`Proxy::ask_again`] retries it in the same position.
@@ -99,7 +99,7 @@ impl Mailbox {
 
     /// Releases the views of ready reads and marks them for retry, so that a slow client does not hold a view.
     pub fn release_views(&self) {
-        let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(View::Held(_)))));
+        let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(ReadView::Held(_)))));
         self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Again));
     }
 
@@ -196,7 +196,7 @@ pub enum Outcome {
     /// The outcome of the batch with this number.
     Batch(u64, BatchOutcome),
     /// Reads released from the read batch with this number, and the replies of units that the callback executed.
-    Reads(u64, Passes, Result<View, Refusal>, Vec<UnitReplies>),
+    Reads(u64, ReadyReads, Result<ReadView, Refusal>, Vec<UnitReplies>),
 }
 
 #[derive(Default)]
@@ -221,13 +221,13 @@ pub struct Proxy {
     replica: Arc<Replica>,
     /// The largest batch that fits the WAL, in bytes. No command is larger.
     max_batch_len: usize,
-    share: Share,
+    quota: Quota,
     state: RefCell<State>,
     /// Bytes of buffered replies, from commands and from reads executed in the barrier's callback.
     held: Arc<AtomicUsize>,
     has_pending: Notify,
     outcomes: mpsc::UnboundedSender<Outcome>,
-    askers: Cell<Askers>,
+    active_connections: Cell<ActiveConnections>,
     commands: Arc<Commands>,
 }
 
@@ -241,18 +241,29 @@ impl Proxy {
     ) -> (Rc<Proxy>, mpsc::UnboundedReceiver<Outcome>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
         let max_batch_len = replica.max_batch_len();
-        let share = if replica.is_among_others() { Share::among_others(proxies) } else { Share::ALONE };
+        let quota = if replica.is_clustered() { Quota::clustered(proxies) } else { Quota::STANDALONE };
         let (state, has_pending) = (RefCell::default(), Notify::new());
-        let (held, askers) = (Arc::default(), Cell::default());
-        let proxy = Proxy { id, replica, max_batch_len, share, state, held, has_pending, outcomes, askers, commands };
+        let (held, active_connections) = (Arc::default(), Cell::default());
+        let proxy = Proxy {
+            id,
+            replica,
+            max_batch_len,
+            quota,
+            state,
+            held,
+            has_pending,
+            outcomes,
+            active_connections,
+            commands,
+        };
         (Rc::new(proxy), receiver)
     }
 
     /// Records that a connection started one or more requests, and whether it is waiting for a write.
     pub fn heard(&self, connection: u64, waits_for_write: bool) {
-        let mut askers = self.askers.get();
-        askers.note(connection, waits_for_write);
-        self.askers.set(askers);
+        let mut active_connections = self.active_connections.get();
+        active_connections.note(connection, waits_for_write);
+        self.active_connections.set(active_connections);
     }
 
     /// Queues a connection's command. `is_ordered` is false for a read that only has to follow the connection's earlier
@@ -283,18 +294,18 @@ impl Proxy {
         let parked = self.replica.statistics().parked_batches.load(Ordering::Relaxed) as usize;
         let bytes = state.in_flight.values().map(|batch| batch.bytes).sum();
         let payload_bytes = state.in_flight.values().map(|batch| batch.payload_bytes).sum();
-        let under_way = UnderWay { batches: state.in_flight.len(), bytes, payload_bytes };
-        self.share.has_room(under_way, parked, state.pending_bytes >= MAX_BATCH_BYTES)
+        let in_flight_totals = InFlightTotals { batches: state.in_flight.len(), bytes, payload_bytes };
+        self.quota.has_room(in_flight_totals, parked, state.pending_bytes >= MAX_BATCH_BYTES)
     }
 
     /// Returns whether commands are waiting for a slot that may be freed by parking, which produces no outcome.
     fn may_be_parked(&self) -> bool {
-        self.replica.is_among_others() && !self.state.borrow().pending.is_empty()
+        self.replica.is_clustered() && !self.state.borrow().pending.is_empty()
     }
 
     fn flush(&self) {
         // Requests must not pile up at a stalled replica, only to execute after their clients have given up.
-        self.give_up_if_it_stands_still();
+        self.fail_if_stalled();
         self.flush_reads();
         let mut state = self.state.borrow_mut();
         state.turn = None;
@@ -324,7 +335,7 @@ impl Proxy {
             state.last_batch += 1;
             let number = state.last_batch;
             // Execute inline if this thread has nothing else to do until the batch completes.
-            let helps = commands.len() <= self.askers.get().commands_at_once()
+            let helps = commands.len() <= self.active_connections.get().commands_at_once()
                 && state.in_flight.is_empty()
                 && commands.iter().any(|local| local.is_ordered)
                 && payload.len() <= MAX_OWN_WRITE
@@ -371,7 +382,7 @@ impl Proxy {
 
     /// Sends batches and delivers replies until the thread ends.
     pub async fn run(self: Rc<Self>, mut outcomes: mpsc::UnboundedReceiver<Outcome>) {
-        let mut looks = tokio::time::interval(standstill::LOOK);
+        let mut looks = tokio::time::interval(stall::LOOK);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -385,10 +396,10 @@ impl Proxy {
                     tokio::task::yield_now().await;
                 }
                 () = self.has_pending.notified() => {}
-                () = tokio::time::sleep(LOOK_FOR_SLOTS), if self.may_be_parked() => {}
-                _ = looks.tick(), if self.replica.is_among_others() => {
-                    self.give_up_if_it_stands_still();
-                    self.give_up_overdue();
+                () = tokio::time::sleep(SLOT_POLL_INTERVAL), if self.may_be_parked() => {}
+                _ = looks.tick(), if self.replica.is_clustered() => {
+                    self.fail_if_stalled();
+                    self.fail_overdue();
                 }
             }
             self.flush();

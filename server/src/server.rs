@@ -1,19 +1,19 @@
 //! Starting and stopping a server.
 
 use crate::admission::{Admission, Slot};
+use crate::bootstrap_listener::BootstrapListener;
 use crate::config::ServerConfig;
 use crate::encryption::{CertificateError, Encryption};
 use crate::http::Monitor;
 use crate::io_thread::{self, ServerContext};
 use crate::limits::{check_server_memory, room_for_connections};
+use crate::log_limiter::LogLimiter;
 use crate::passwords::{PasswordError, Passwords};
-use crate::reception::Reception;
-use crate::seldom::Seldom;
 use crate::source::Source;
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_replication::replica::Replica;
+use skink_replication::runtime::Replica;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -144,9 +144,10 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let format = Directory::at(&config.data).read_format(&environment);
     room_for_connections(&config, format.map_or(config.engine.segments, |format| format.shape.segments).into())?;
     let may_wait = Replica::waits_for_others(&environment, &config.data, &replica_options);
-    let reception = may_wait.then(|| Reception::open(&listener)).transpose().map_err(StartError::Thread)?;
+    let bootstrap_listener =
+        may_wait.then(|| BootstrapListener::open(&listener)).transpose().map_err(StartError::Thread)?;
     let replica = Replica::start(environment, &config.data, replica_options);
-    reception.into_iter().for_each(Reception::close);
+    bootstrap_listener.into_iter().for_each(BootstrapListener::close);
     let replica = Arc::new(replica?);
     // A replica that has just joined a cluster has that cluster's number of segments.
     let max_connections = room_for_connections(&config, replica.engine().segment_count())?;
@@ -168,7 +169,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         connections_total: AtomicU64::new(0),
         requests: AtomicU64::new(0),
         commands: Arc::default(),
-        troubles: Seldom::default(),
+        warning_limiter: LogLimiter::default(),
         passwords,
         range_reads: Arc::new(tokio::sync::Semaphore::new(crate::io_thread::MAX_RANGE_READS)),
         backups: Arc::new(tokio::sync::Semaphore::new(crate::limits::MAX_BACKUPS)),

@@ -4,7 +4,7 @@ use crate::cli::{InspectArguments, InspectCommand};
 use crate::verify::bytes;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_replication::inspect::{DependencyLog, OldBatch, Touched};
+use skink_replication::inspect::{DependencyLogReport, OldBatch, Touched};
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -31,13 +31,13 @@ pub struct InspectError {
 /// Fails if the path is not a data directory, or is corrupt or unreadable.
 pub fn run(arguments: &InspectArguments) -> Result<ExitCode, InspectError> {
     let InspectCommand::Deplog { folder, limit } = &arguments.command;
-    let found = DependencyLog::read(&Environment::real(), folder)
+    let found = DependencyLogReport::read(&Environment::real(), folder)
         .map_err(|source| InspectError { folder: folder.display().to_string(), source })?;
     let _ = io::stdout().write_all(text(&found, *limit).as_bytes());
     Ok(ExitCode::SUCCESS)
 }
 
-fn text(found: &DependencyLog, limit: usize) -> String {
+fn text(found: &DependencyLogReport, limit: usize) -> String {
     let count = |is: fn(&Touched) -> bool| found.batches.iter().filter(|batch| is(&batch.touched)).count();
     let payloads: u64 = found.batches.iter().map(|batch| u64::from(batch.payload_len)).sum();
     let (headers, bitmaps) = found.sizes(BITMAP_BITS);
@@ -90,7 +90,7 @@ fn row(batch: &OldBatch) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{DependencyLog, OldBatch, Touched, text};
+    use super::{DependencyLogReport, OldBatch, Touched, text};
     use skink_engine::position::Instance;
     use std::collections::HashMap;
 
@@ -104,7 +104,7 @@ mod tests {
             batch(10, Touched::Nothing),
         ];
         let touches = HashMap::from([(1, 1), (2, 1), (0xabc, 7)]);
-        let found = DependencyLog { checkpoint: at(7), batches, touches };
+        let found = DependencyLogReport { checkpoint: at(7), batches, touches };
         let shown = text(&found, 2);
         for part in [
             "newest checkpoint              7\n",
@@ -119,7 +119,7 @@ mod tests {
             assert!(shown.contains(part), "{part:?} in\n{shown}");
         }
         assert_eq!(text(&found, 0).lines().count(), 10, "only the summary");
-        let with_hole = DependencyLog { checkpoint: at(4), ..found };
+        let with_hole = DependencyLogReport { checkpoint: at(4), ..found };
         assert!(text(&with_hole, 0).ends_with("missing from this log          5 to 7\n"));
     }
 }

@@ -21,7 +21,7 @@ use thiserror::Error;
 /// The state of a replica that the queried server cannot reach.
 const UNREACHABLE: &str = "unreachable";
 /// Interval between status polls.
-const LOOK_STEP: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why `skink replica` failed.
 #[derive(Debug, Error)]
@@ -73,7 +73,7 @@ pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
         }
         ReplicaCommand::Replace { replica } => {
             let row = find(&mut client, *replica)?.ok_or(ReplicaError::NoMember(*replica))?;
-            if row.has_saved_all() && goes_on_serving(&mut client, *replica)? {
+            if row.has_saved_all() && keeps_serving(&mut client, *replica)? {
                 say(&format!(
                     "replica {replica} is serving: it needs no replacement, or has already been replaced. To give it a \
                      new disk, stop it first"
@@ -147,9 +147,9 @@ fn progress(row: &ReplicaRow, hint: &str) -> String {
 
 /// Returns whether the replica keeps serving for a few more polls. Its peers take a moment to notice that it restarted
 /// with an empty disk.
-fn goes_on_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, ReplicaError> {
+fn keeps_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, ReplicaError> {
     for _ in 0..4 {
-        std::thread::sleep(LOOK_STEP);
+        std::thread::sleep(POLL_INTERVAL);
         if !find(client, replica)?.ok_or(ReplicaError::Gone(replica))?.has_saved_all() {
             return Ok(false);
         }
@@ -170,7 +170,7 @@ fn wait_for(client: &mut Client, replica: ReplicaId, hint: &str) -> Result<(), R
         if row.has_saved_all() {
             return Ok(());
         }
-        std::thread::sleep(LOOK_STEP);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

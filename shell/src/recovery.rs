@@ -6,7 +6,7 @@ use crate::shell::harmless;
 use std::collections::BTreeMap;
 
 /// The states of a replica that is still recovering.
-const ON_ITS_WAY: [&str; 2] = ["connecting", "catching up"];
+const RECOVERING_STATES: [&str; 2] = ["connecting", "catching up"];
 
 /// The rows included in machine-readable output.
 const FIELDS: [&str; 19] = [
@@ -71,7 +71,7 @@ impl Recovery {
 
     /// Returns whether recovery is still in progress.
     pub fn goes_on(&self) -> bool {
-        ON_ITS_WAY.contains(&self.text("state"))
+        RECOVERING_STATES.contains(&self.text("state"))
     }
 
     /// Formats the progress as three lines that fit a narrow terminal, most important first.

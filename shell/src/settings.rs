@@ -69,7 +69,7 @@ pub struct Settings {
     pub checkpoint_seconds: Option<Within<1, { u32::MAX }>>,
     /// Scheduler that finds non-conflicting commands to execute in parallel [default: table]
     #[arg(long, value_name = "NAME")]
-    pub scheduler: Option<Scheduler>,
+    pub parallelizer: Option<Parallelizer>,
     /// Bitmap size per batch in bits, for --scheduler bitmap [default: 1000000]
     #[arg(long, value_name = "N")]
     pub bitmap_bits: Option<Within<64, 100_000_000>>,
@@ -120,7 +120,7 @@ pub struct ClusterSettings {
 /// The algorithm that finds non-conflicting commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Scheduler {
+pub enum Parallelizer {
     /// Per command, using a table of the last command to access each key.
     Table,
     /// Per batch, using a bitmap of its keys.
@@ -205,7 +205,7 @@ impl Settings {
             max_value_mb,
             checkpoint_log_mb,
             checkpoint_seconds,
-            scheduler,
+            parallelizer,
             bitmap_bits,
             workers,
             pin_workers,
@@ -227,7 +227,7 @@ impl Settings {
             max_value_mb: max_value_mb.or(other.max_value_mb),
             checkpoint_log_mb: checkpoint_log_mb.or(other.checkpoint_log_mb),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
-            scheduler: scheduler.or(other.scheduler),
+            parallelizer: parallelizer.or(other.parallelizer),
             bitmap_bits: bitmap_bits.or(other.bitmap_bits),
             workers: workers.or(other.workers),
             pin_workers: pin_workers.or(other.pin_workers),

@@ -39,7 +39,7 @@ const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: 
 /// Shorter timeouts for fetching recovery progress, so that a replica that is down does not delay the rest.
 const GLANCE: Timeouts = Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
 /// How often to check for Ctrl-C.
-const PATIENCE: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Exit code when no server answers.
 const EXIT_UNREACHABLE: u8 = 3;
@@ -60,9 +60,9 @@ pub enum StatusError {
 
 /// The error when no server reports the status. Holds each server's error.
 #[derive(Debug, Error)]
-pub struct NobodyTells(Vec<ReplicasError>);
+pub struct NoAnswer(Vec<ReplicasError>);
 
-impl fmt::Display for NobodyTells {
+impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("cannot get the cluster status from any server")?;
         self.0.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
@@ -74,7 +74,7 @@ impl fmt::Display for NobodyTells {
     }
 }
 
-impl NobodyTells {
+impl NoAnswer {
     /// Returns whether a server is up but refused the connection at its connection limit.
     fn is_connection_limit(&self) -> bool {
         self.0.iter().any(|error| match error {
@@ -174,7 +174,7 @@ fn watch(servers: &mut Servers, interval: Duration) -> Result<ExitCode, StatusEr
             if must_stop.load(Ordering::Relaxed) {
                 return Ok(code);
             }
-            std::thread::sleep(PATIENCE.min(interval));
+            std::thread::sleep(TIMEOUT.min(interval));
         }
         if must_stop.load(Ordering::Relaxed) {
             return Ok(code);
@@ -197,7 +197,7 @@ struct Servers {
 }
 
 impl Servers {
-    fn look(&mut self) -> Result<Look, NobodyTells> {
+    fn look(&mut self) -> Result<Look, NoAnswer> {
         // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()
             && let Ok(report) = Report::ask(&mut client)
@@ -223,7 +223,7 @@ impl Servers {
             }
         }
         let best = answers.into_iter().min_by_key(|(.., report)| report.unreachable());
-        let (address, client, report) = best.ok_or(NobodyTells(errors))?;
+        let (address, client, report) = best.ok_or(NoAnswer(errors))?;
         Ok(self.looked(address, client, report))
     }
 

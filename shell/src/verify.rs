@@ -50,8 +50,8 @@ fn summary(folder: &Path, found: &VerifyReport, elapsed: Duration) -> String {
     if found.torn > 0 {
         lines.push(("torn last write", format!("{}, never acknowledged; harmless", bytes(found.torn))));
     }
-    if found.lent_files > 0 {
-        lines.push(("segments still in the backup", format!("{}; keep the backup", found.lent_files)));
+    if found.backup_backed_files > 0 {
+        lines.push(("segments still in the backup", format!("{}; keep the backup", found.backup_backed_files)));
     }
     if found.incoming > 0 {
         lines.push(("checkpoint being received", format!("{}, not in use; harmless", bytes(found.incoming))));
@@ -101,8 +101,13 @@ mod tests {
         assert!(text.starts_with("verified d in 1.5 s\n"), "{text}");
         assert!(text.contains("2 (3.0 MiB)") && text.contains("clean") && !text.contains("torn"), "{text}");
         let fault = Fault::corrupt(Path::new("f"), 8, "the checksum is wrong");
-        let damaged =
-            VerifyReport { torn: 9, lent_files: 3, incoming: 2048, damage: vec![fault], ..VerifyReport::default() };
+        let damaged = VerifyReport {
+            torn: 9,
+            backup_backed_files: 3,
+            incoming: 2048,
+            damage: vec![fault],
+            ..VerifyReport::default()
+        };
         let text = summary(Path::new("d"), &damaged, Duration::ZERO);
         assert!(text.contains("DAMAGED in 1 place") && text.contains("9 bytes, never acknowledged"), "{text}");
         assert!(text.contains("2.0 KiB, not in use") && text.contains("3; keep the backup"), "{text}");

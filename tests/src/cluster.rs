@@ -23,7 +23,7 @@ pub fn others(replica: usize) -> Vec<usize> {
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A pause long enough for a replica to detect it as a stall.
-const STANDSTILL: Duration = Duration::from_millis(600);
+const STALL_THRESHOLD: Duration = Duration::from_millis(600);
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
@@ -296,7 +296,7 @@ impl Cluster {
             // A replica that has just stalled votes but does not campaign.
             let rival = self.server(REPLICAS.iter().sum::<usize>() - leader - replica);
             rival.pause();
-            std::thread::sleep(STANDSTILL);
+            std::thread::sleep(STALL_THRESHOLD);
             self.server(leader).pause();
             rival.resume();
             self.leader_of(&others(leader));

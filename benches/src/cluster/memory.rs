@@ -16,7 +16,7 @@ const OVERLOAD: (usize, usize) = (512, 50);
 const STEADY: (usize, usize) = (64, 16);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// Memory samples per sample of disk usage and replica state, which are slower to take.
-const SELDOM: usize = 20;
+const RARE: usize = 20;
 /// Extra time allowed for the load, in case a step hangs.
 const LIMIT: Duration = Duration::from_secs(60);
 const MIB: f64 = (1 << 20) as f64;
@@ -134,7 +134,7 @@ fn sample(cluster: &Cluster, standing: Option<usize>, duration: Duration) -> io:
         let end = Instant::now() + duration / 3;
         for number in (0..).take_while(|number| *number == 0 || Instant::now() < end) {
             most.memory = most.memory.max(largest(&pids)?);
-            if number % SELDOM == 0 {
+            if number % RARE == 0 {
                 for replica in replicas() {
                     most.disk = most.disk.max(tree_bytes(&replica.folder)?);
                 }

@@ -7,8 +7,8 @@ use skink_engine::env::Environment;
 use skink_engine::evaluate::Context;
 use skink_engine::position::Revision;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand};
-use skink_replication::node::{Passes, Question, Touches};
-use skink_replication::replica::{Replica, ReplicaOptions};
+use skink_replication::node::{ReadBatch, ReadSet, ReadyReads};
+use skink_replication::runtime::{Replica, ReplicaOptions};
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -58,13 +58,13 @@ impl Skink {
     /// After a crash the log's commands on a key are executed before it is read, as a server does it.
     fn await_old_commands(&self, key: &[u8]) {
         let (sender, passed) = std::sync::mpsc::channel();
-        let touches = vec![Touches::keys([key.to_vec().into()], |key| self.engine().hash(key))];
-        let tell = move |passes: Passes, _| {
-            if passes != Passes::Some(Vec::new()) {
+        let touches = vec![ReadSet::keys([key.to_vec().into()], |key| self.engine().hash(key))];
+        let tell = move |passes: ReadyReads, _| {
+            if passes != ReadyReads::Some(Vec::new()) {
                 let _ = sender.send(());
             }
         };
-        self.replica.when_current(Question { touches, is_present: false, tell: Arc::new(tell) });
+        self.replica.when_current(ReadBatch { touches, is_present: false, tell: Arc::new(tell) });
         let _ = passed.recv();
     }
 

@@ -3,7 +3,7 @@
 use crate::workload::{Random, Zipf};
 use skink_engine::command::Access;
 use skink_engine::key::KeyHash;
-use skink_replication::scheduler::Touch;
+use skink_replication::parallelizer::Touch;
 
 /// Commands of a batch.
 pub const COMMANDS: usize = 50;

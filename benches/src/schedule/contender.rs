@@ -5,9 +5,9 @@
 //! time: the paper's proxies do that.
 
 use super::batches::{Draw, Mix};
-use skink_replication::scheduler::{
-    BatchNumber, Bitmap, BitmapScheduler, Finder, Footprints, GraphScheduler, Scheduler, SequentialScheduler,
-    TableScheduler, Unit,
+use skink_replication::parallelizer::{
+    BatchNumber, Bitmap, BitmapParallelizer, Finder, Footprints, GraphParallelizer, Parallelizer,
+    SequentialParallelizer, TableParallelizer, Unit,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -87,41 +87,43 @@ impl Supply {
 /// A scheduler and where it stands in the supply.
 pub struct Feed<'s> {
     supply: &'s Supply,
-    scheduler: AnyScheduler,
+    parallelizer: AnyParallelizer,
     /// What the scheduler gave away to be done without it, and where it finds the next batch.
     finder: Option<(Finder, Footprints)>,
     admitted: u64,
 }
 
 /// The bitmaps have a way in of their own.
-enum AnyScheduler {
-    Bitmap(BitmapScheduler),
-    Other(Box<dyn Scheduler>),
+enum AnyParallelizer {
+    Bitmap(BitmapParallelizer),
+    Other(Box<dyn Parallelizer>),
 }
 
 impl<'s> Feed<'s> {
     /// A new scheduler for so many workers. With one worker, the table is what the pool builds for it: none.
     pub fn new(contender: Contender, workers: usize, supply: &'s Supply) -> Feed<'s> {
-        let scheduler = match contender {
-            Contender::Bitmap(bits) => AnyScheduler::Bitmap(BitmapScheduler::new(workers, bits)),
-            Contender::Graph => AnyScheduler::Other(Box::<GraphScheduler>::default()),
-            Contender::Table(_) if workers > 1 => AnyScheduler::Other(Box::<TableScheduler>::default()),
-            Contender::Table(_) | Contender::Sequential => AnyScheduler::Other(Box::<SequentialScheduler>::default()),
+        let parallelizer = match contender {
+            Contender::Bitmap(bits) => AnyParallelizer::Bitmap(BitmapParallelizer::new(workers, bits)),
+            Contender::Graph => AnyParallelizer::Other(Box::<GraphParallelizer>::default()),
+            Contender::Table(_) if workers > 1 => AnyParallelizer::Other(Box::<TableParallelizer>::default()),
+            Contender::Table(_) | Contender::Sequential => {
+                AnyParallelizer::Other(Box::<SequentialParallelizer>::default())
+            }
         };
-        Feed { supply, scheduler, finder: None, admitted: 0 }
+        Feed { supply, parallelizer, finder: None, admitted: 0 }
     }
 
     /// Does what it can without the scheduler in [`prepare`](Feed::prepare), as the worker pool does.
     pub fn split(mut self) -> Feed<'s> {
-        self.finder = self.scheduler().take_finder().map(|finder| (finder, Footprints::default()));
+        self.finder = self.parallelizer().take_finder().map(|finder| (finder, Footprints::default()));
         self
     }
 
     /// The scheduler.
-    pub fn scheduler(&mut self) -> &mut dyn Scheduler {
-        match &mut self.scheduler {
-            AnyScheduler::Bitmap(scheduler) => scheduler,
-            AnyScheduler::Other(scheduler) => &mut **scheduler,
+    pub fn parallelizer(&mut self) -> &mut dyn Parallelizer {
+        match &mut self.parallelizer {
+            AnyParallelizer::Bitmap(parallelizer) => parallelizer,
+            AnyParallelizer::Other(parallelizer) => &mut **parallelizer,
         }
     }
 
@@ -145,14 +147,14 @@ impl<'s> Feed<'s> {
         let place = self.admitted as usize % self.supply.footprints.len();
         self.admitted += 1;
         let batch = BatchNumber::new(self.admitted);
-        match &mut self.scheduler {
-            AnyScheduler::Bitmap(scheduler) => {
+        match &mut self.parallelizer {
+            AnyParallelizer::Bitmap(parallelizer) => {
                 let bitmap = Arc::clone(&self.supply.bitmaps[place]);
-                scheduler.admit_prepared(batch, self.supply.footprints[place].len(), bitmap);
+                parallelizer.admit_prepared(batch, self.supply.footprints[place].len(), bitmap);
             }
-            AnyScheduler::Other(scheduler) => {
+            AnyParallelizer::Other(parallelizer) => {
                 let prepared = self.finder.as_ref().map(|(_, footprints)| footprints);
-                scheduler.admit(batch, prepared.unwrap_or(&self.supply.footprints[place]));
+                parallelizer.admit(batch, prepared.unwrap_or(&self.supply.footprints[place]));
             }
         }
     }
@@ -217,7 +219,7 @@ impl<'s> Loop<'s> {
     }
 
     fn has_room(&mut self) -> bool {
-        self.feed.scheduler().outstanding() + super::batches::COMMANDS <= self.most
+        self.feed.parallelizer().outstanding() + super::batches::COMMANDS <= self.most
     }
 
     /// Goes on for so long. Reading the clock takes as long as scheduling a command or two, so it is read when something was
@@ -238,12 +240,12 @@ impl<'s> Loop<'s> {
                 }
             }
             for (worker, hand) in self.hands.iter_mut().enumerate() {
-                let scheduler = self.feed.scheduler();
+                let parallelizer = self.feed.parallelizer();
                 if let Some(unit) = hand.take() {
                     self.scheduled += unit.commands().len() as u64;
-                    scheduler.complete(unit);
+                    parallelizer.complete(unit);
                 }
-                *hand = scheduler.next_ready(worker, self.take);
+                *hand = parallelizer.next_ready(worker, self.take);
             }
         }
     }

@@ -11,8 +11,8 @@ use skink_engine::key::KeyHash;
 use skink_engine::position::{Instance, Revision};
 use skink_replication::batch::LocalCommand;
 use skink_replication::executor::{self, Executor, execute_in_order};
-use skink_replication::scheduler::Kind;
-use skink_replication::workers::{Options, Pool, Work};
+use skink_replication::parallelizer::Kind;
+use skink_replication::parallelizer::pool::{Options, Pool, Work};
 use std::hint::black_box;
 use std::sync::Arc;
 use std::thread;
@@ -163,7 +163,7 @@ fn through(mut pool: Pool, works: Vec<Work>) -> Result<Duration, Fault> {
 /// # Errors
 /// What the pool stopped at.
 pub fn own_costs(mix: Mix) -> Result<OwnCosts, Fault> {
-    let options = Options { workers: 2, scheduler: Kind::Sequential, inline_below_ns: 0, ..Options::default() };
+    let options = Options { workers: 2, parallelizer: Kind::Sequential, inline_below_ns: 0, ..Options::default() };
     let mut pool = Pool::start(&options, Arc::new(Spinning { steps: 0 }))?;
     let (mut before, mut after) = (Vec::new(), Vec::new());
     let mut done = Vec::new();

@@ -12,7 +12,7 @@
 
 use super::contender::{Contender, Costs, Feed, Supply, TAKE, window};
 use skink_engine::command::Access;
-use skink_replication::scheduler::{self, BatchNumber, Unit};
+use skink_replication::parallelizer::{self, BatchNumber, Unit};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::hint::black_box;
@@ -187,7 +187,7 @@ pub fn run(setting: Setting, supply: &Supply) -> Outcome {
             Event::Worker(worker) => simulation.turn(worker),
         }
     }
-    assert_eq!(simulation.feed.scheduler().outstanding(), 0, "all is executed");
+    assert_eq!(simulation.feed.parallelizer().outstanding(), 0, "all is executed");
     let (batches, commands) = (setting.batches as f64, setting.batches as f64 * super::batches::COMMANDS as f64);
     let costs = Costs {
         prepare_ns: simulation.preparing.sum_ns / batches,
@@ -224,7 +224,7 @@ impl Simulation<'_> {
         }
         if self.setting.turn.is_none() {
             let room = window(self.setting.workers) * super::batches::COMMANDS;
-            self.is_full = self.feed.scheduler().outstanding() + super::batches::COMMANDS > room;
+            self.is_full = self.feed.parallelizer().outstanding() + super::batches::COMMANDS > room;
             if self.is_full {
                 return;
             }
@@ -247,13 +247,13 @@ impl Simulation<'_> {
         let done = std::mem::take(&mut self.hands[worker]);
         let commands: usize = done.iter().map(|unit| unit.commands().len()).sum();
         self.begun -= commands;
-        let ((), took) = self.giving.time(|| done.into_iter().for_each(|unit| self.feed.scheduler().complete(unit)));
+        let ((), took) = self.giving.time(|| done.into_iter().for_each(|unit| self.feed.parallelizer().complete(unit)));
         self.locked(took + self.setting.costs.map_or(0.0, |costs| costs.give_ns * commands as f64));
         if self.take(worker) {
             self.begin(worker);
         } else {
             self.sleeping.insert(worker);
-            if self.feed.scheduler().binds_workers() {
+            if self.feed.parallelizer().binds_workers() {
                 self.offer();
             }
         }
@@ -263,7 +263,7 @@ impl Simulation<'_> {
         let owner = self.setting.workers - 1;
         if let Some(Turn { batches, own }) = self.setting.turn
             && self.is_joined
-            && self.feed.scheduler().outstanding() == 0
+            && self.feed.parallelizer().outstanding() == 0
             && self.sleeping.remove(&owner)
         {
             let delay_ns = if worker == owner { 0.0 } else { self.setting.wake.delay_ns };
@@ -274,7 +274,7 @@ impl Simulation<'_> {
 
     /// How many commands a worker takes.
     fn share(&mut self) -> usize {
-        let share = (self.feed.scheduler().outstanding() - self.begun) / self.setting.workers;
+        let share = (self.feed.parallelizer().outstanding() - self.begun) / self.setting.workers;
         let by_time = |time_ns: f64| (time_ns / self.setting.command_ns) as usize;
         let most = by_time(if self.sleeping.is_empty() { TAKE_NS } else { TAKE_ALONE_NS });
         share.max(by_time(TAKE_ALONE_NS)).min(TAKE).min(self.setting.contender.take()).min(most).max(1)
@@ -283,20 +283,20 @@ impl Simulation<'_> {
     /// A worker takes something if there is something.
     fn take(&mut self, worker: usize) -> bool {
         let most = self.share();
-        let scheduler = self.feed.scheduler();
-        let (units, took) = self.giving.time(|| scheduler::take(scheduler, worker, most).collect::<Vec<_>>());
+        let parallelizer = self.feed.parallelizer();
+        let (units, took) = self.giving.time(|| parallelizer::take(parallelizer, worker, most).collect::<Vec<_>>());
         self.locked(took);
         self.begun += units.iter().map(|unit| unit.commands().len()).sum::<usize>();
         self.hands[worker] = units;
         !self.hands[worker].is_empty()
     }
 
-    /// Whether somebody else is awake who can wake those who sleep; `himself` is 1 if who asks is one of those who are awake.
+    /// Whether another thread is awake who can wake those who sleep; `himself` is 1 if who asks is one of those who are awake.
     fn is_another_awake(&mut self, himself: usize) -> bool {
         let workers = if self.is_joined { self.setting.workers } else { self.setting.threads() };
         self.sleeping.len() + himself < workers
             && self.setting.command_ns < TAKE_NS
-            && !self.feed.scheduler().binds_workers()
+            && !self.feed.parallelizer().binds_workers()
     }
 
     /// A worker executes what it has, after it has looked for work for others.
@@ -308,10 +308,10 @@ impl Simulation<'_> {
         self.at(begin + self.setting.command_ns * commands as f64, Event::Worker(worker));
     }
 
-    /// Whoever leaves the lock wakes one of those who sleep if there is work for it, or all where work is bound to workers; when he is
+    /// A thread that releases the lock wakes one of those who sleep if there is work for it, or all where work is bound to workers; when he is
     /// done with that.
     fn offer(&mut self) -> f64 {
-        let binds_workers = self.feed.scheduler().binds_workers();
+        let binds_workers = self.feed.parallelizer().binds_workers();
         let mut woken = Vec::new();
         for worker in self.sleeping.clone() {
             if self.take(worker) {
@@ -370,7 +370,7 @@ mod tests {
     const FREE: Costs = Costs { prepare_ns: 0.0, admit_ns: 0.0, give_ns: 0.0 };
 
     #[test]
-    fn without_costs_and_conflicts_cores_add_up_and_no_scheduler_beats_the_ideal() {
+    fn without_costs_and_conflicts_cores_add_up_and_no_parallelizer_beats_the_ideal() {
         for contender in ALL {
             for mix in [Mix::Conflicts(0), Mix::Conflicts(50), Mix::Transactions] {
                 let supply = Supply::new(contender, mix, 200, 1);

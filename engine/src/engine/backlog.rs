@@ -32,7 +32,7 @@ pub(super) enum Load {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// Writeback is deferred.
-    PutOff,
+    Deferred,
     /// Writeback alternates with the WAL.
     Due,
     /// Writeback takes priority over all other background work.
@@ -73,7 +73,7 @@ impl Backlog {
         let slack = self.allowance / 2 + segment.min(BURST * self.allowance);
         if load == Load::Adoption || load == Load::Burst && self.burst_spent.is_none() {
             self.ceiling = bytes + slack;
-            return Urgency::PutOff;
+            return Urgency::Deferred;
         }
         let lowered = self.ceiling.saturating_sub((self.allowance as f64 * passed.as_secs_f64()) as u64);
         self.ceiling = lowered.min(bytes + slack).max(self.allowance + slack);
@@ -84,7 +84,7 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::Load::{Adoption, Burst, Usual};
-    use super::Urgency::{Due, Overdue, PutOff};
+    use super::Urgency::{Deferred, Due, Overdue};
     use super::{Backlog, Duration, Load, Urgency};
 
     /// Checks the urgency of samples taken every 500 ms, with an allowance of 100 and a segment size of 10.
@@ -108,18 +108,18 @@ mod tests {
 
     #[test]
     fn handoff_backlog_is_overdue_only_when_growing() {
-        course(&[(9000, Adoption, PutOff), (9000, Usual, Due), (5000, Usual, Due), (5011, Usual, Overdue)]);
+        course(&[(9000, Adoption, Deferred), (9000, Usual, Due), (5000, Usual, Due), (5011, Usual, Overdue)]);
     }
 
     #[test]
     fn handoff_backlog_must_shrink() {
-        course(&[(9000, Adoption, PutOff), (9000, Usual, Due), (9000, Usual, Overdue), (8900, Usual, Due)]);
+        course(&[(9000, Adoption, Deferred), (9000, Usual, Due), (9000, Usual, Overdue), (8900, Usual, Due)]);
     }
 
     #[test]
     fn short_gap_does_not_allow_second_burst() {
         course(&[
-            (799, Burst, PutOff),
+            (799, Burst, Deferred),
             (800, Burst, Due),
             (700, Burst, Due),
             (100, Burst, Due),
@@ -127,13 +127,13 @@ mod tests {
             (200, Burst, Overdue),
             (100, Usual, Due),
             (100, Usual, Due),
-            (200, Burst, PutOff),
+            (200, Burst, Deferred),
         ]);
     }
 
     #[test]
     fn second_burst_waits_for_drained_backlog() {
         let calm = (101, Usual, Due);
-        course(&[(799, Burst, PutOff), (800, Burst, Due), calm, calm, calm, (501, Burst, Overdue)]);
+        course(&[(799, Burst, Deferred), (800, Burst, Due), calm, calm, calm, (501, Burst, Overdue)]);
     }
 }

@@ -3,7 +3,7 @@
 //! Any program can copy a checkpoint folder. This module copies less: each segment file only up to its length in the
 //! cut.
 
-use super::lender::lent_len;
+use super::lazy_restore::backup_backed_len;
 use super::source::{OpenFile, allocate_copy, copy_to_new};
 use super::{Engine, PinnedCheckpoint};
 use crate::directory::Directory;
@@ -68,7 +68,7 @@ impl Engine {
             return Err(Fault::Refused(format!("{shown} is inside a data directory; choose a folder outside it")));
         }
         let mut claim = Claim::make(disk, folder, (self.environment.random)())?;
-        let copied = self.check_room_for_backup(folder, &self.segment_cuts()).and_then(|()| {
+        let copied = self.check_disk_space_for_backup(folder, &self.segment_cuts()).and_then(|()| {
             take_checkpoint()?;
             // The pin keeps the checkpoint during the copy, which can take minutes, without blocking later checkpoints.
             self.copy_checkpoint(&self.newest_checkpoint()?, &mut claim)
@@ -86,9 +86,9 @@ impl Engine {
         copied
     }
 
-    fn check_room_for_backup(&self, folder: &Path, cuts: &[SegmentCut]) -> Result<(), Fault> {
+    fn check_disk_space_for_backup(&self, folder: &Path, cuts: &[SegmentCut]) -> Result<(), Fault> {
         let free = self.environment.disk.free_bytes(folder).map_err(Fault::io("checking free space at", folder))?;
-        let needed = cuts.iter().map(lent_len).sum::<u64>() + self.room_for_writes();
+        let needed = cuts.iter().map(backup_backed_len).sum::<u64>() + self.min_free_for_writes();
         if free < needed {
             return Err(Fault::Refused(format!(
                 "the disk of {} has {} MiB free, and the backup needs {} MiB; free some space or use another disk",
@@ -103,7 +103,7 @@ impl Engine {
     fn copy_checkpoint(&self, source: &PinnedCheckpoint, claim: &mut Claim<'_>) -> Result<BackupInfo, Fault> {
         let (folder, manifest) = (claim.folder, source.manifest());
         let bytes: u64 = manifest.files().map(|(_, cut)| cut.length).sum();
-        self.check_room_for_backup(folder, &manifest.segments)?;
+        self.check_disk_space_for_backup(folder, &manifest.segments)?;
         for (id, cut) in manifest.files() {
             let name = Place::segment_name(id, cut.generation);
             copy_to_new(&self.place, id, &cut, &source.open(&name)?, &claim.next(&name)?)?;

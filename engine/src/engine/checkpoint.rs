@@ -1,7 +1,7 @@
 //! Cuts and checkpoints. A cut is a consistent point of the whole state; a checkpoint makes it durable.
 
-use super::kept::{CheckpointFolder, KeptCheckpoint};
-use super::pace::{Pace, WRITEBACK_STEP};
+use super::retention::{CheckpointFolder, RetainedCheckpoint};
+use super::writeback_throttle::{WRITEBACK_STEP, WritebackThrottle};
 use super::{Background, Engine, PendingCut, quick_check};
 use crate::env::map::POPULATE_STEP;
 use crate::env::{DiskFile, Open};
@@ -116,14 +116,14 @@ impl Engine {
             return self.newest_info(started);
         }
         // An on-demand restore must first copy every segment that the cut references.
-        while self.bring_lent()? {}
+        while self.bring_backup_backed()? {}
         let last = self.background.lock().checkpoints.last().map(|checkpoint| Arc::clone(&checkpoint.segments));
-        let mut pace = match is_clean_stop || self.hurries.load(Ordering::Relaxed) {
-            true => Pace::new(self, 0),
-            false => Pace::beside_the_log(self, self.wants_space()),
+        let mut throttle = match is_clean_stop || self.hurries.load(Ordering::Relaxed) {
+            true => WritebackThrottle::new(self, 0),
+            false => WritebackThrottle::sharing_disk_with_wal(self, self.wants_space()),
         };
         // Segments may be compacted meanwhile; the pending cut keeps their old files alive.
-        let new_bytes = self.sync_segments(cut, last.as_deref(), &mut pace)?;
+        let new_bytes = self.sync_segments(cut, last.as_deref(), &mut throttle)?;
         let mut background = self.background.lock();
         let manifest = Manifest {
             shape: self.format.shape,
@@ -140,7 +140,7 @@ impl Engine {
         let folder = Manifest::folder(&self.directory.checkpoints(), cut.instance);
         self.write_folder(&mut background, &folder, &manifest, previous.as_deref())?;
         *self.place.checkpoint.lock() = Some(folder.clone());
-        background.checkpoints.push(KeptCheckpoint {
+        background.checkpoints.push(RetainedCheckpoint {
             instance: cut.instance,
             folder: CheckpointFolder::new(folder),
             log_position: cut.log_position,
@@ -149,8 +149,8 @@ impl Engine {
         // Later cuts are still waiting for their checkpoints.
         self.pending_cuts.lock().retain(|pending| pending.instance > cut.instance);
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
-        let pace = Mutex::new(pace);
-        self.drop_old_checkpoints(&mut background, cut.replaced, &|| self.keep_up(&mut pace.lock()).map(drop))?;
+        let throttle = Mutex::new(throttle);
+        self.drop_old_checkpoints(&mut background, cut.replaced, &|| self.keep_up(&mut throttle.lock()).map(drop))?;
         Ok(CheckpointInfo {
             instance: cut.instance,
             new_bytes,
@@ -198,13 +198,18 @@ impl Engine {
     }
 
     /// Syncs the changed segment files up to the cut and returns the number of new bytes.
-    fn sync_segments(&self, cut: &Cut, before: Option<&Vec<SegmentCut>>, pace: &mut Pace) -> Result<u64, Fault> {
+    fn sync_segments(
+        &self,
+        cut: &Cut,
+        before: Option<&Vec<SegmentCut>>,
+        throttle: &mut WritebackThrottle,
+    ) -> Result<u64, Fault> {
         let mut new_bytes = 0;
         let mut group = SyncGroup::new(self.environment.disk.as_ref());
         let clock = &self.environment.clock;
         let mut synced = clock.elapsed();
         for (number, segment) in cut.segments.iter().enumerate() {
-            pace.compute(|| self.image_cut(number, segment))?;
+            throttle.compute(|| self.image_cut(number, segment))?;
             let old = before.and_then(|before| before.get(number)).copied().unwrap_or_default();
             if segment.length == 0 || (old.generation, old.length) == (segment.generation, segment.length) {
                 continue;
@@ -216,11 +221,11 @@ impl Engine {
             let file = group.open(path.clone(), Open::ReadWrite)?;
             quick_check::extend_segment(&self.segments[number], file.as_ref())
                 .map_err(Fault::io("extending", &path))?;
-            self.write_back(id, segment.generation, file.as_ref(), start, pace)?;
+            self.write_back(id, segment.generation, file.as_ref(), start, throttle)?;
             if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
-                pace.write(|| group.sync())?;
+                throttle.write(|| group.sync())?;
                 synced = clock.elapsed();
-                self.leave_the_disk(pace)?;
+                self.leave_the_disk(throttle)?;
             }
         }
         group.sync()?;
@@ -239,7 +244,7 @@ impl Engine {
         generation: Generation,
         file: &dyn DiskFile,
         start: u64,
-        pace: &mut Pace,
+        throttle: &mut WritebackThrottle,
     ) -> Result<(), Fault> {
         let path = self.place.segment_path(id, generation);
         let end = file.len().map_err(Fault::io("asking for the length of", &path))?;
@@ -256,7 +261,7 @@ impl Engine {
             {
                 let installed = guard.installed_mut();
                 if installed.length() <= installed.given() + SYNC_REST {
-                    installed.give_to_disk(installed.length());
+                    installed.begin_writeback(installed.length());
                     break;
                 }
                 // Skip what write-behind has already written, which it does in whole `POPULATE_STEP` units.
@@ -265,11 +270,11 @@ impl Engine {
                     at = written;
                     continue;
                 }
-                installed.give_to_disk(at + len);
+                installed.begin_writeback(at + len);
             }
-            pace.write(|| self.disk_cache.write_back(file, &path, at, len))?;
+            throttle.write(|| self.disk_cache.write_back(file, &path, at, len))?;
             at += len;
-            self.leave_the_disk(pace)?;
+            self.leave_the_disk(throttle)?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@
 
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
-use crate::log::LogFiles;
+use crate::wal::LogFiles;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,9 +66,9 @@ impl DiskCache {
 #[cfg(test)]
 mod tests {
     use super::MAX_UNFLUSHED;
-    use crate::engine::pace::OVERDUE_STEP;
     use crate::engine::tests::put;
     use crate::engine::write_behind::Unwritten;
+    use crate::engine::writeback_throttle::OVERDUE_STEP;
     use crate::engine::{Engine, EngineOptions, Identity, Opened, WriteBehind};
     use crate::env::Open;
     use crate::env::sim::{Faults, SimDisk, environment};

@@ -3,7 +3,7 @@
 //! The donor sends the manifest and each segment file up to its length in the cut. Index images are not sent; the
 //! receiver builds its own.
 
-use super::kept::CheckpointFolder;
+use super::retention::CheckpointFolder;
 use super::source::OpenFile;
 use super::{Background, Engine};
 use crate::env::Environment;

@@ -4,7 +4,7 @@ use super::Engine;
 use super::view::Locked;
 use crate::command::{Command, Footprint, Reply};
 use crate::error::Fault;
-use crate::evaluate::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_beside};
+use crate::evaluate::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_local};
 use crate::key::SegmentId;
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Installed, record_len};
@@ -44,8 +44,8 @@ impl Engine {
     ///
     /// # Panics
     /// Panics if the command writes.
-    pub fn read_beside(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_beside(command, &self.lock_for(command)?, time, self.format().shape.max_value_len as usize)
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_local(command, &self.lock_for(command)?, time, self.format().shape.max_value_len as usize)
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of

@@ -8,7 +8,7 @@
 //! The file `HOLDS` lists the holds with their deadlines, so that they survive a restart and `verify` knows which checkpoints
 //! have no claim on the log.
 
-use super::kept::CheckpointFolder;
+use super::retention::CheckpointFolder;
 use super::{Background, Engine};
 use crate::directory::Directory;
 use crate::env::Environment;

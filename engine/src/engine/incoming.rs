@@ -88,7 +88,7 @@ impl Engine {
         };
         files::remove_folder(disk, &folder.path)?;
         self.expects_checkpoint.store(true, Ordering::Relaxed);
-        let needed = manifest.files().map(|(_, cut)| cut.length).sum::<u64>() + self.room_reserve();
+        let needed = manifest.files().map(|(_, cut)| cut.length).sum::<u64>() + self.disk_space_reserve();
         let room = self.check_free(needed, "receiving a checkpoint in");
         self.room_wanted.store(if room.is_err() { needed } else { 0 }, Ordering::Relaxed);
         room?;

@@ -8,7 +8,7 @@
 //! The in-memory state changes after the durable state, and no step in between can fail.
 
 use super::incoming::CheckedIncoming;
-use super::kept::{CheckpointFolder, KeptCheckpoint};
+use super::retention::{CheckpointFolder, RetainedCheckpoint};
 use super::{CheckpointInfo, Engine};
 use crate::error::Fault;
 use crate::files;
@@ -48,7 +48,7 @@ impl Engine {
         let mut background = self.background.lock();
         let manifest = Manifest { log_position, is_clean_stop: false, ordering, ..incoming.manifest.clone() };
         self.check_is_newer(manifest.instance)?;
-        if self.lent_count() > 0 {
+        if self.backup_backed_count() > 0 {
             return Err(Fault::Refused("an on-demand restore is still copying segments from the backup".into()));
         }
         if let Some(pending) = self.pending_cuts.lock().last()
@@ -70,7 +70,7 @@ impl Engine {
         }
         self.begins_at(manifest.instance);
         let replaced = self.wait_at(&manifest, &folder);
-        background.checkpoints.push(KeptCheckpoint {
+        background.checkpoints.push(RetainedCheckpoint {
             instance: manifest.instance,
             folder: CheckpointFolder::new(folder),
             log_position,

@@ -1,6 +1,6 @@
 //! Background maintenance, one segment at a time: compaction, index images and scrubbing.
 
-use super::pace::LogIs;
+use super::writeback_throttle::WalLoad;
 use super::{Background, Engine};
 use crate::error::Fault;
 use crate::files;
@@ -16,11 +16,11 @@ const SPACE_PERCENT: u64 = 225;
 /// compaction tolerates more dead data.
 const KEEP_PERCENT: u64 = 190;
 const KEEP_PERCENT_SHARED: u64 = 215;
-/// The dead fraction of a segment file, in eighths, that triggers compaction. `PUT_OFF` applies while the disk is in
+/// The dead fraction of a segment file, in eighths, that triggers compaction. `DEAD_EIGHTHS_DEFERRED` applies while the disk is in
 /// use, and during a long-lived pin or catch-up, when compaction frees nothing. `FULL` applies on a full disk and to a
 /// file near its maximum length.
 const DEAD_EIGHTHS: u64 = 4;
-const DEAD_EIGHTHS_PUT_OFF: u64 = 6;
+const DEAD_EIGHTHS_DEFERRED: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
 /// The threshold for the file with the most dead bytes, once the total across all files is too high.
 const DEAD_EIGHTHS_IN_TURN: u64 = 2;
@@ -78,13 +78,13 @@ impl Engine {
     pub fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.drop_retired();
         // Finish an on-demand restore before compacting: its checkpoint needs each segment's current file.
-        if self.bring_lent()? {
+        if self.bring_backup_backed()? {
             return Ok(true);
         }
         self.remove_flushed()?;
         self.expire_holds()?;
         let is_full = self.is_disk_full();
-        if self.give_back_room(is_full)? {
+        if self.reclaim_disk_space(is_full)? {
             return Ok(true);
         }
         let (start, damaged) = {
@@ -105,18 +105,18 @@ impl Engine {
             let installed = guard.installed();
             let may_compact = !self.is_adopting.load(Ordering::Acquire);
             let has_no_time = disk_is == DiskIs::Behind || self.is_catching_up.load(Ordering::Relaxed);
-            let is_put_off = self.pins.is_any_lasting() || !is_full && has_no_time;
-            let eighths = match is_put_off {
+            let is_deferred = self.pins.is_any_lasting() || !is_full && has_no_time;
+            let eighths = match is_deferred {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
-                true => DEAD_EIGHTHS_PUT_OFF,
+                true => DEAD_EIGHTHS_DEFERRED,
                 false if is_full => DEAD_EIGHTHS_FULL,
                 false if disk_is == DiskIs::Free => DEAD_EIGHTHS,
-                false => DEAD_EIGHTHS_PUT_OFF,
+                false => DEAD_EIGHTHS_DEFERRED,
             };
             let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
             let hinders = segment.hinders_ranges() && installed.dead_bytes() > 0;
             let has_time = matches!(disk_is, DiskIs::Free | DiskIs::Shared);
-            let is_early = !is_put_off && (is_next || has_time && (guard.is_rewritten() || hinders));
+            let is_early = !is_deferred && (is_next || has_time && (guard.is_rewritten() || hinders));
             let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
             // A compaction that runs out of space has only starved other writers. Images, too, can wait on a full disk.
@@ -352,7 +352,7 @@ impl Engine {
     /// Returns whether space is too short to retain a second checkpoint.
     pub(super) fn is_short_of_space(&self, background: &Background) -> bool {
         let (total, _) = self.space_estimate(background);
-        let percent = if self.log_is() == LogIs::InDemand { KEEP_PERCENT_SHARED } else { KEEP_PERCENT };
+        let percent = if self.log_is() == WalLoad::InDemand { KEEP_PERCENT_SHARED } else { KEEP_PERCENT };
         self.is_disk_full() || total > (self.live_bytes() / 100).saturating_mul(percent).max(SPACE_FLOOR)
     }
 

@@ -3,20 +3,20 @@
 use super::create::{create, log_files};
 use super::disk_cache::DiskCache;
 use super::holds::Holds;
-use super::kept::{CheckpointFolder, KeptCheckpoint, REPLACED, given_up_number};
-use super::lender::lent_len;
+use super::lazy_restore::backup_backed_len;
 use super::pins::Pins;
+use super::retention::{CheckpointFolder, REPLACED, RetainedCheckpoint, retired_number};
 use super::write_behind::{ALLOWANCE, Unwritten};
-use super::{Background, Engine, hard_links, leftovers, lender, names};
+use super::{Background, Engine, hard_links, lazy_restore, names, obsolete_files};
 use crate::command::DEFAULT_MAX_VALUE_LEN;
 use crate::directory::{Directory, Format, Stage};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
-use crate::log::{LogFiles, LogScan, LogWriter};
 use crate::manifest::{Manifest, Shape};
-use crate::segment::{Lent, Place, Segment};
+use crate::segment::{BackupBacked, Place, Segment};
+use crate::wal::{LogFiles, LogScan, LogWriter};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,7 +62,7 @@ const ADDRESS_BUDGET: u64 = 16 << 40;
 /// The largest length addressable by 32-bit offsets in units of 8 bytes.
 const MAX_SEGMENT_LEN: u64 = 32 << 30;
 /// With fewer free bytes than this, startup removes obsolete files before it continues.
-pub(super) const ROOM_TO_START: u64 = 256 << 20;
+pub(super) const MIN_FREE_AT_STARTUP: u64 = 256 << 20;
 
 /// The checkpoint and WAL found when opening a data directory.
 pub struct Opened {
@@ -84,7 +84,7 @@ impl Engine {
     /// Fails if the directory is unusable or corrupt, or on an IO error.
     pub fn open(environment: Environment, root: &Path, options: EngineOptions) -> Result<(Engine, Opened), Fault> {
         let (engine, opened) = Engine::open_at_tail(environment, root, options, None)?;
-        engine.give_up_unreadable()?;
+        engine.retire_unreadable()?;
         Ok((engine, opened))
     }
 
@@ -92,7 +92,7 @@ impl Engine {
     /// can be located. A caller that needs the rest [extends](LogScan::extend_back) the scan back to the manifest's
     /// position.
     ///
-    /// The caller must call [`Engine::give_up_unreadable`] before writing anything.
+    /// The caller must call [`Engine::retire_unreadable`] before writing anything.
     ///
     /// # Errors
     /// Those of [`Engine::open`].
@@ -154,19 +154,24 @@ impl Engine {
         let mut holds = Holds::load(&environment, &directory);
         checkpoints.retain(|kept| kept.instance == manifest.instance || !holds.detach(kept.instance, &kept.folder));
         let newest = checkpoints.last().map(|checkpoint| checkpoint.folder.path());
-        let lent = match &newest {
-            Some(newest) => lender::lent(&environment, &directory, &manifest, newest)?,
-            None => Lent::default(),
+        let backup_backed = match &newest {
+            Some(newest) => lazy_restore::backup_backed(&environment, &directory, &manifest, newest)?,
+            None => BackupBacked::default(),
         };
         let limits = environment.disk.limits();
         limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
-        let place = Place { lent: Arc::new(lent), ..place(&environment, &directory, &format.shape, newest) };
-        let mut leftovers = leftovers::tidy(&place, &manifest, &directory.segments_aside())?;
+        let place =
+            Place { backup_backed: Arc::new(backup_backed), ..place(&environment, &directory, &format.shape, newest) };
+        let mut obsolete_files = obsolete_files::tidy(&place, &manifest, &directory.segments_aside())?;
         let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("inspecting", directory.root()))?;
-        let borrowed: u64 = manifest.files().filter(|(id, _)| place.lent.has(*id)).map(|(_, cut)| lent_len(&cut)).sum();
-        if free < ROOM_TO_START + borrowed {
+        let borrowed: u64 = manifest
+            .files()
+            .filter(|(id, _)| place.backup_backed.has(*id))
+            .map(|(_, cut)| backup_backed_len(&cut))
+            .sum();
+        if free < MIN_FREE_AT_STARTUP + borrowed {
             // Replay needs this space and cannot wait for background removal.
-            while leftovers.remove_one(&environment, &directory)? {}
+            while obsolete_files.remove_one(&environment, &directory)? {}
             given_up.drain(..).try_for_each(|folder| files::remove_folder(environment.disk.as_ref(), &folder))?;
         }
         let from = manifest.log_position;
@@ -175,7 +180,7 @@ impl Engine {
         let log = match writes.and_then(|writes| LogScan::of_tail(&log_files, from, writes)) {
             Some(tail) => tail,
             // Ignore the manifest's clean-stop flag: the WAL may have grown since it was written.
-            None => crate::log::scan_with(&log_files, from, writer.is_some(), &log_files.outline_from(from))?,
+            None => crate::wal::scan_with(&log_files, from, writer.is_some(), &log_files.outline_from(from))?,
         };
         if log.torn > 0 {
             tracing::warn!(
@@ -188,7 +193,7 @@ impl Engine {
             None => LogWriter::resume(Arc::clone(&log_files), &log)?,
         };
         let segments = manifest.segments.iter().enumerate();
-        let highest = manifest.segments.iter().map(|cut| cut.generation).fold(leftovers.highest, Ord::max);
+        let highest = manifest.segments.iter().map(|cut| cut.generation).fold(obsolete_files.highest, Ord::max);
         let disk_cache = DiskCache::new(Arc::clone(&environment.disk), Arc::clone(&log_files), directory.format());
         let engine = Engine {
             segments: segments.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
@@ -205,7 +210,7 @@ impl Engine {
                 checkpoints,
                 holds,
                 unreadable,
-                given_up_count: given_up.iter().filter_map(|folder| given_up_number(folder)).max().unwrap_or(0),
+                retired_count: given_up.iter().filter_map(|folder| retired_number(folder)).max().unwrap_or(0),
                 given_up: given_up.into_iter().map(CheckpointFolder::new).collect(),
                 to_remove: Vec::new(),
                 next_segment: 0,
@@ -216,7 +221,7 @@ impl Engine {
             garbage: Mutex::default(),
             flushed: Mutex::default(),
             first_unnamed: AtomicU32::new(highest.next().0),
-            leftovers: Mutex::new(leftovers),
+            obsolete_files: Mutex::new(obsolete_files),
             pending_cuts: Mutex::default(),
             is_receiving: Arc::default(),
             expects_checkpoint: AtomicBool::new(false),
@@ -227,7 +232,7 @@ impl Engine {
             disk_cache: Arc::new(disk_cache),
             hurries: AtomicBool::new(false),
             is_adopting: AtomicBool::new(false),
-            untraced: AtomicU64::new(manifest.instance.get()),
+            tombstone_horizon: AtomicU64::new(manifest.instance.get()),
             environment,
         };
         Ok((engine, Opened { manifest, log, writer }))
@@ -241,7 +246,7 @@ impl Engine {
     ///
     /// # Errors
     /// Fails on an IO error.
-    pub fn give_up_unreadable(&self) -> Result<(), Fault> {
+    pub fn retire_unreadable(&self) -> Result<(), Fault> {
         let mut background = self.background.lock();
         for folder in std::mem::take(&mut background.unreadable) {
             self.give_up(&mut background, CheckpointFolder::new(folder))?;
@@ -274,7 +279,7 @@ pub(crate) fn place(
         images: Arc::new(directory.images()),
         checkpoint: Arc::new(Mutex::new(checkpoint)),
         spares: Arc::default(),
-        lent: Arc::default(),
+        backup_backed: Arc::default(),
         seed: shape.seed,
         segments: shape.segments,
         capacity: (ADDRESS_BUDGET / u64::from(shape.segments)).min(MAX_SEGMENT_LEN),
@@ -284,7 +289,7 @@ pub(crate) fn place(
 /// The checkpoints found at startup.
 struct Checkpoints {
     /// The valid checkpoints, oldest first.
-    kept: Vec<KeptCheckpoint>,
+    kept: Vec<RetainedCheckpoint>,
     /// The manifest of the newest valid checkpoint.
     manifest: Manifest,
     /// Folders whose manifest is corrupt.
@@ -301,18 +306,18 @@ fn checkpoints(environment: &Environment, directory: &Directory, format: &Format
     for name in disk.list(&folder).map_err(Fault::io("listing", &folder))? {
         match Manifest::instance_of_name(&name) {
             Some(instance) => instances.push(instance),
-            None if given_up_number(Path::new(&name)).is_some() => given_up.push(folder.join(name)),
+            None if retired_number(Path::new(&name)).is_some() => given_up.push(folder.join(name)),
             // An unfinished checkpoint of the previous process.
             None => files::remove_folder(disk, &folder.join(name))?,
         }
     }
-    let (mut kept, mut newest): (Vec<KeptCheckpoint>, Option<Manifest>) = (Vec::new(), None);
+    let (mut kept, mut newest): (Vec<RetainedCheckpoint>, Option<Manifest>) = (Vec::new(), None);
     let (mut damage, mut unreadable) = (None, Vec::new());
     for instance in instances {
         let path = Manifest::folder(&folder, instance);
         match Manifest::read(disk, &path) {
             Ok(manifest) if manifest.shape == format.shape && manifest.instance == instance => {
-                kept.push(KeptCheckpoint {
+                kept.push(RetainedCheckpoint {
                     instance,
                     folder: CheckpointFolder::new(path),
                     log_position: manifest.log_position,

@@ -4,7 +4,7 @@ use super::Engine;
 use super::view;
 use crate::command::{Command, Range, Reply};
 use crate::error::Fault;
-use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_beside};
+use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::key::{KeyHash, SegmentId};
 use crate::position::Instance;
 use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
@@ -158,8 +158,8 @@ impl PinnedCut {
     ///
     /// # Panics
     /// Panics if the command writes.
-    pub fn read_beside(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_beside(command, self, time, self.engine.format().shape.max_value_len as usize)
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_local(command, self, time, self.engine.format().shape.max_value_len as usize)
     }
 
     /// Returns the time of the cut, in milliseconds since the Unix epoch.

@@ -5,20 +5,20 @@
 //! ```
 //!
 //! A restore that fails erases what it wrote. One that is killed leaves a directory marked as half restored: no server opens it,
-//! and the next restore erases it. An on-demand restore copies no segments here; see `lender.rs`.
+//! and the next restore erases it. An on-demand restore copies no segments here; see `lazy_restore.rs`.
 //!
 //! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty WAL.
 
 use super::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use super::source::{BackupFolder, SegmentSource};
-use super::{Engine, lender, names};
+use super::{Engine, lazy_restore, names};
 use crate::directory::{Directory, Format, Stage};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::KeyHash;
-use crate::log::LogFiles;
 use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::Instance;
+use crate::wal::LogFiles;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -128,7 +128,7 @@ impl RestoreSource {
     /// Those of [`RestoreSource::open`].
     pub fn open_in(environment: &Environment, directory: &Directory, folder: &Path) -> Result<RestoreSource, Fault> {
         // During an on-demand restore, the file of an uncopied segment in `segments/` is incomplete.
-        let fallback = lender::lender_of(environment, directory)?.unwrap_or_else(|| directory.segments());
+        let fallback = lazy_restore::lazy_restore_of(environment, directory)?.unwrap_or_else(|| directory.segments());
         let (files, manifest) = BackupFolder::open_with(environment, folder, Some(fallback))?;
         Ok(RestoreSource { environment: environment.clone(), files, manifest })
     }
@@ -151,7 +151,7 @@ impl RestoreSource {
     ) -> Result<RestoreInfo, RestoreError> {
         let environment = &self.environment;
         if options.is_on_demand {
-            lender::check_that_it_stays(environment, self.files.folder())?;
+            lazy_restore::check_that_it_stays(environment, self.files.folder())?;
         }
         let max_value_len = self.manifest.shape.max_value_len;
         let log_file_len = options.log_file_len.unwrap_or_else(|| fitting_log_file_len(max_value_len));
@@ -180,7 +180,7 @@ impl RestoreSource {
         let environment = &self.environment;
         // A server needs space for the next WAL file as well.
         let log_files = if is_on_demand { 2 } else { 1 };
-        check_room(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
+        check_disk_space(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
         // The old cluster's members and ballots mean nothing to the new one.
         let mut manifest = Manifest { ordering: Vec::new(), ..self.manifest.clone() };
         let rewrite = match lineage {
@@ -194,7 +194,7 @@ impl RestoreSource {
         };
         let (mut result, mut damaged_images) = (manifest.clone(), Vec::new());
         let fill = |folder: &Path| match is_on_demand {
-            true => lender::note(environment, directory, self.files.folder()),
+            true => lazy_restore::note(environment, directory, self.files.folder()),
             false => self.copy_files(folder, interrupt).map(|damaged| damaged_images = damaged),
         };
         let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
@@ -295,9 +295,9 @@ fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Faul
 }
 
 /// Checks the estimated space up front, so that a restore does not run out of it hours later.
-fn check_room(environment: &Environment, root: &Path, manifest: &Manifest, log_len: u64) -> Result<(), Fault> {
+fn check_disk_space(environment: &Environment, root: &Path, manifest: &Manifest, log_len: u64) -> Result<(), Fault> {
     let free = environment.disk.free_bytes(root).map_err(Fault::io("asking for free space at", root))?;
-    let needed = manifest.files().map(|(_, cut)| lender::lent_len(&cut)).sum::<u64>() + log_len;
+    let needed = manifest.files().map(|(_, cut)| lazy_restore::backup_backed_len(&cut)).sum::<u64>() + log_len;
     if free < needed {
         let shown = root.display();
         return Err(Fault::Refused(format!("{shown}: {free} bytes are free on this disk, and {needed} are needed")));

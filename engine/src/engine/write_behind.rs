@@ -10,7 +10,7 @@
 //! [backlog](super::backlog) determines how urgently data is written.
 
 use super::backlog::{Backlog, Load, Urgency};
-use super::pace::{LogIs, LogWatch, OVERDUE_STEP, Pace, WRITEBACK_STEP};
+use super::writeback_throttle::{OVERDUE_STEP, WRITEBACK_STEP, WalLoad, WalLoadMonitor, WritebackThrottle};
 use super::{DiskIs, Engine};
 use crate::env::map::POPULATE_STEP;
 use crate::error::Fault;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Dirty bytes allowed across all segments. Hot keys are overwritten in place while their records are dirty.
 pub(super) const ALLOWANCE: u64 = 32 << 20;
 /// The interval for checking whether a burst has ended.
-const BURST_LOOK: Duration = Duration::from_millis(20);
+const BURST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most steps before control returns to the caller, even if the WAL is owed no pause.
 const MAX_STEPS: usize = 16;
 
@@ -30,23 +30,23 @@ pub(super) struct Unwritten {
     /// Dirty bytes allowed per segment.
     allowance: u64,
     backlog: Backlog,
-    log: LogWatch,
+    log: WalLoadMonitor,
 }
 
 impl Unwritten {
     /// Divides a total `allowance`, in bytes, among `segments` segments.
     pub(super) fn new(segments: u16, allowance: u64) -> Unwritten {
         let allowance = (allowance / u64::from(segments)).max(POPULATE_STEP);
-        Unwritten { allowance, backlog: Backlog::new(allowance * u64::from(segments)), log: LogWatch::default() }
+        Unwritten { allowance, backlog: Backlog::new(allowance * u64::from(segments)), log: WalLoadMonitor::default() }
     }
 }
 
 /// Drives write-behind. Use it on the thread that runs [maintenance](Engine::maintain).
 pub struct WriteBehind {
-    pace: Pace,
+    throttle: WritebackThrottle,
     /// The end of the current pause for the WAL, by [`Clock::elapsed`](crate::env::Clock::elapsed).
     rests_until: Duration,
-    removes_leftovers: bool,
+    removes_obsolete_files: bool,
 }
 
 /// The result of [`WriteBehind::go_on`].
@@ -61,13 +61,17 @@ pub struct Behind {
 impl WriteBehind {
     /// Creates the driver for `engine`.
     pub fn new(engine: &Engine) -> WriteBehind {
-        WriteBehind { pace: Pace::beside_the_log(engine, false), rests_until: Duration::ZERO, removes_leftovers: false }
+        WriteBehind {
+            throttle: WritebackThrottle::sharing_disk_with_wal(engine, false),
+            rests_until: Duration::ZERO,
+            removes_obsolete_files: false,
+        }
     }
 
-    /// Makes write-behind also remove [obsolete files](Engine::remove_leftover), under the same throttle: freeing a
-    /// file delays the WAL just as a write does.
-    pub fn take_on_leftovers(&mut self) {
-        self.removes_leftovers = true;
+    /// Makes write-behind also remove [obsolete files](Engine::remove_obsolete_file), under the same throttle: freeing
+    /// a file delays the WAL just as a write does.
+    pub fn take_on_obsolete_files(&mut self) {
+        self.removes_obsolete_files = true;
     }
 
     /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue.
@@ -77,14 +81,14 @@ impl WriteBehind {
     pub fn go_on(&mut self, engine: &Engine) -> Result<Behind, Fault> {
         let clock = &engine.environment.clock;
         let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
-        let removes = self.removes_leftovers;
-        let remove = || match removes.then(|| engine.remove_leftover()) {
+        let removes = self.removes_obsolete_files;
+        let remove = || match removes.then(|| engine.remove_obsolete_file()) {
             Some(Err(fault)) if fault.is_transient() || fault.is_permission_denied() => Ok(false),
             result => result.unwrap_or(Ok(false)),
         };
         // During a burst or with overdue data, the throttled loop below may not run for long, so remove files here too.
         match engine.write_overdue()? {
-            Urgency::PutOff => return remove().and(again(BURST_LOOK, DiskIs::Busy)),
+            Urgency::Deferred => return remove().and(again(BURST_POLL_INTERVAL, DiskIs::Busy)),
             Urgency::Overdue => {
                 (0..MAX_STEPS).try_for_each(|_| remove().map(drop))?;
                 return again(Duration::ZERO, DiskIs::Behind);
@@ -95,15 +99,15 @@ impl WriteBehind {
             return again(rest, DiskIs::Busy);
         }
         for _ in 0..MAX_STEPS {
-            let has_removed = self.pace.write(remove)?;
-            if !self.pace.write(|| engine.write_step(WRITEBACK_STEP))? && !has_removed {
+            let has_removed = self.throttle.write(remove)?;
+            if !self.throttle.write(|| engine.write_step(WRITEBACK_STEP))? && !has_removed {
                 // Discard the owed pause: the WAL has the disk anyway, and hours of idle polling would add up to a long
                 // one.
-                self.pace.take_turn();
-                let disk_is = if engine.log_is() == LogIs::Quiet { DiskIs::Free } else { DiskIs::Shared };
+                self.throttle.take_turn();
+                let disk_is = if engine.log_is() == WalLoad::Quiet { DiskIs::Free } else { DiskIs::Shared };
                 return Ok(Behind { again_in: None, disk_is });
             }
-            if let Some(turn) = self.pace.take_turn() {
+            if let Some(turn) = self.throttle.take_turn() {
                 self.rests_until = clock.elapsed() + turn;
                 return again(turn, DiskIs::Busy);
             }
@@ -123,7 +127,7 @@ impl Engine {
         self.unwritten.lock().backlog.spend_burst(self.environment.clock.elapsed());
     }
 
-    pub(super) fn log_is(&self) -> LogIs {
+    pub(super) fn log_is(&self) -> WalLoad {
         self.unwritten.lock().log.look(&self.log_files, self.environment.clock.elapsed())
     }
 
@@ -132,7 +136,7 @@ impl Engine {
         let (now, is_given) = (self.environment.clock.elapsed(), self.pins.is_any_lasting());
         let (bytes, segment) = (self.unwritten_bytes(), self.live_bytes() / self.segments.len() as u64);
         let Unwritten { backlog, log, .. } = &mut *self.unwritten.lock();
-        let load = match log.look(&self.log_files, now) == LogIs::Busy || is_given {
+        let load = match log.look(&self.log_files, now) == WalLoad::Busy || is_given {
             _ if self.is_adopting.load(Ordering::Acquire) => Load::Adoption,
             true => Load::Burst,
             false => Load::Usual,
@@ -165,7 +169,7 @@ impl Engine {
         let end = (start + len).min(tail) / POPULATE_STEP * POPULATE_STEP;
         // A flush command may have emptied the segment before it was locked.
         if end > start
-            && let Some((file, path)) = guard.installed_mut().give_to_disk(end)
+            && let Some((file, path)) = guard.installed_mut().begin_writeback(end)
         {
             drop(guard);
             self.disk_cache.write_back(file.as_ref(), &path, start, end - start)?;

@@ -95,12 +95,12 @@ pub(crate) fn compact(
     let (place, generation, snapshot) =
         (guard.installed().place.clone(), guard.installed().generation, guard.installed().length());
     let Some(file) = guard.installed().share() else { return Ok(None) };
-    let (untraced, live_bytes) = (guard.installed().untraced, guard.installed().totals.live_bytes);
+    let (tombstone_horizon, live_bytes) = (guard.installed().tombstone_horizon, guard.installed().totals.live_bytes);
     drop(guard);
 
     // Copy the live records in file order.
     let mut new = Installed::empty(&place, segment.id(), new_generation);
-    new.untraced = untraced;
+    new.tombstone_horizon = tombstone_horizon;
     new.allocate(live_bytes)?;
     let mut offset = PAGE_LEN as u64;
     let mut chunk: Vec<Record<'_>> = Vec::with_capacity(LOOKUPS_PER_LOCK);
@@ -191,7 +191,7 @@ impl Installed {
         self.write(self.hash(record.key), record.key, record.head, value, 0)?;
         // An in-place put also leaves the length unchanged, hence the tombstone check.
         if stored.is_none() && self.length() == before {
-            self.untraced = self.untraced.max(record.head.revision);
+            self.tombstone_horizon = self.tombstone_horizon.max(record.head.revision);
         }
         Ok(())
     }

@@ -7,10 +7,10 @@
 //! Commands wait for the install, and after a reboot every page comes from disk. For a large file, only the image and
 //! the records after it are therefore read, sequentially.
 
+use super::backup_backed::{self, BackupBacked};
 use super::file::{AppendFile, RecordFile};
 use super::image::Image;
 use super::installed::{ImageAt, Installed};
-use super::lent::{self, Lent};
 use super::{SegmentCut, Totals};
 use crate::env::map::Appender;
 use crate::env::{Environment, Open};
@@ -58,7 +58,7 @@ pub(crate) struct Place {
     /// blocks and allocating new ones.
     pub(crate) spares: Arc<Mutex<Vec<PathBuf>>>,
     /// Segments that exist only in the backup being restored.
-    pub(crate) lent: Arc<Lent>,
+    pub(crate) backup_backed: Arc<BackupBacked>,
     /// Maximum length of a segment file, in bytes.
     pub(crate) capacity: u64,
 }
@@ -163,8 +163,8 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
         return Ok(installed);
     }
     let path = place.segment_path(id, cut.generation);
-    let appender = match place.lent.has(id) {
-        true => lent::borrow(place, id, cut, &path)?,
+    let appender = match place.backup_backed.has(id) {
+        true => backup_backed::borrow(place, id, cut, &path)?,
         false => map(place, cut, &path)?,
     };
     let file = AppendFile::new(appender, path);

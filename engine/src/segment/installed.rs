@@ -8,11 +8,11 @@
 //! visible to readers outside the lock, and has not been submitted for writeback. Otherwise the new version is
 //! appended.
 
-use super::ages::Ages;
 use super::delta::{Delta, DeltaSlot};
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
 use super::record::{Content, Head, Kind, Record};
+use super::zone_map::ZoneMap;
 use super::{SegmentCut, Totals, install};
 use crate::command::Access;
 use crate::env::DiskFile;
@@ -66,9 +66,9 @@ pub(crate) struct Installed {
     pub(super) delta: Delta,
     pub(super) totals: Totals,
     /// Tombstone GC horizon: the revision of the newest tombstone that compaction dropped.
-    pub(super) untraced: Revision,
+    pub(super) tombstone_horizon: Revision,
     /// Zone map of the records written since this generation was installed or created.
-    pub(super) ages: Ages,
+    pub(super) zone_map: ZoneMap,
 }
 
 impl Installed {
@@ -87,8 +87,8 @@ impl Installed {
             imaged: 0,
             delta: Delta::default(),
             totals: Totals::default(),
-            untraced: Revision::default(),
-            ages: Ages::default(),
+            tombstone_horizon: Revision::default(),
+            zone_map: ZoneMap::default(),
         }
     }
 
@@ -119,8 +119,8 @@ impl Installed {
 
     /// Returns the tombstone GC horizon: the newest deletion whose tombstone was dropped since the segment was
     /// installed.
-    pub fn untraced(&self) -> Revision {
-        self.untraced
+    pub fn tombstone_horizon(&self) -> Revision {
+        self.tombstone_horizon
     }
 
     /// Returns the number of keys in the image and in the delta, including tombstones.
@@ -321,14 +321,14 @@ impl Installed {
         {
             let head = Head { previous: old.previous, ..head };
             if self.appender().overwrite(*offset, head.record_len as usize, |room| head.write(key, value, room)) {
-                self.ages.note(*offset, head.revision.instance());
+                self.zone_map.note(*offset, head.revision.instance());
                 self.count_overwritten(*offset, &Totals::of(old, hash), &Totals::of(&head, hash));
                 return Ok(());
             }
         }
         let head = Head { previous: previous.map_or(0, |(_, offset, _)| offset), ..head };
         let offset = self.appender().append(head.record_len as usize, |room| head.write(key, value, room));
-        self.ages.note(offset, head.revision.instance());
+        self.zone_map.note(offset, head.revision.instance());
         self.point_to(hash, previous.map(|(found, _, old)| (found, old)), &head, offset);
         Ok(())
     }
@@ -401,7 +401,7 @@ impl Installed {
 
     /// Prepares the file for writeback up to `end`: drops its page table entries to make writeback cheap
     /// ([`Appender::forget`]) and disables in-place updates below that offset. Returns the file and its path.
-    pub(crate) fn give_to_disk(&mut self, end: u64) -> Option<(Arc<dyn DiskFile>, Arc<PathBuf>)> {
+    pub(crate) fn begin_writeback(&mut self, end: u64) -> Option<(Arc<dyn DiskFile>, Arc<PathBuf>)> {
         let RecordFile::Appended(AppendFile { appender, path, given }) = &mut self.file else { return None };
         let end = end.clamp(*given, appender.tail());
         appender.forget(*given, end - *given);

@@ -138,7 +138,7 @@ impl NextImage {
                 new.index_records(indexed, tail)?;
                 assert_eq!(new.totals, old.totals, "S3: the new index has the same totals as the old one");
                 new.file = std::mem::take(&mut old.file);
-                (new.untraced, new.ages) = (old.untraced, std::mem::take(&mut old.ages));
+                (new.tombstone_horizon, new.zone_map) = (old.tombstone_horizon, std::mem::take(&mut old.zone_map));
                 let old = guard.replace(new, false);
                 drop(guard);
                 drop(old);

@@ -127,9 +127,9 @@ impl Installed {
     /// `since`. `since` must not precede the instance at which the segment was installed.
     pub(crate) fn changes_step(&self, from: u32, since: Instance, limit: usize) -> ScanStep {
         let (mut offsets, mut sifted) = (Vec::new(), 0);
-        let is_changed = |offset: &u64| self.ages.may_be_after(*offset, since);
+        let is_changed = |offset: &u64| self.zone_map.may_be_after(*offset, since);
         let mut end = u64::from(from);
-        if !self.ages.has_any_after(since) {
+        if !self.zone_map.has_any_after(since) {
             return ScanStep { offsets, wanted: end..1 << 32, seed: self.place.seed, usual_len: 0 };
         }
         let limit = limit.max(1);

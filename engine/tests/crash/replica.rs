@@ -11,11 +11,11 @@ use skink_engine::engine::{Cut, Engine, EngineOptions};
 use skink_engine::env::sim::{Faults, SimDisk, environment};
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
-use skink_engine::log::{BodyReader, FrameKind, LogWriter, MAX_FRAME_OVERHEAD};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::testing::model::agree;
 use skink_engine::testing::state::scan_all;
 use skink_engine::verify::verify;
+use skink_engine::wal::{BodyReader, FrameKind, LogWriter, MAX_FRAME_OVERHEAD};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 

@@ -17,7 +17,7 @@ pub(super) struct Maintenance {
     pub(super) has_worked: bool,
     pub(super) is_disk_full: bool,
     /// Files made obsolete by the last checkpoint are still being removed.
-    pub(super) has_leftovers: bool,
+    pub(super) has_obsolete_files: bool,
 }
 
 pub(super) struct SpaceWatch {
@@ -36,7 +36,7 @@ impl SpaceWatch {
 
     /// Returns whether to check now: periodically during maintenance, and once after it ends.
     pub(super) fn is_due(&mut self, maintenance: Maintenance, now: Instant) -> bool {
-        let Maintenance { had_worked, has_worked, is_disk_full, has_leftovers } = maintenance;
+        let Maintenance { had_worked, has_worked, is_disk_full, has_obsolete_files } = maintenance;
         if !is_disk_full {
             self.relief_step = RELIEF_STEP;
         }
@@ -46,7 +46,7 @@ impl SpaceWatch {
             false => had_worked || self.awaits_removal,
         };
         // Another checkpoint would delete at once the files that the last one left for gradual removal.
-        self.awaits_removal = !is_disk_full && (is_due || self.awaits_removal) && has_leftovers;
+        self.awaits_removal = !is_disk_full && (is_due || self.awaits_removal) && has_obsolete_files;
         let is_due = is_due && !self.awaits_removal;
         if is_due {
             self.due = now + STEP;
@@ -66,9 +66,9 @@ mod tests {
     use super::{Duration, Instant, Maintenance, SpaceWatch};
 
     const IDLE: Maintenance =
-        Maintenance { had_worked: false, has_worked: false, is_disk_full: false, has_leftovers: false };
+        Maintenance { had_worked: false, has_worked: false, is_disk_full: false, has_obsolete_files: false };
     const WORK: Maintenance = Maintenance { has_worked: true, ..IDLE };
-    const REMOVAL: Maintenance = Maintenance { has_leftovers: true, ..IDLE };
+    const REMOVAL: Maintenance = Maintenance { has_obsolete_files: true, ..IDLE };
     const FULL: Maintenance = Maintenance { is_disk_full: true, ..REMOVAL };
 
     /// Returns the steps, `ms` milliseconds apart, at which a check is due. Every check requests a checkpoint.

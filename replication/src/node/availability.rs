@@ -3,7 +3,7 @@
 
 use super::batches::PendingReply;
 use super::reads::Passing;
-use super::{Node, Output, Passes, Question, View};
+use super::{Node, Output, ReadBatch, ReadView, ReadyReads};
 use crate::batch::{Refusal, WriteError};
 use crate::paxos::{Event, ReplicaId};
 use crate::status::Condition;
@@ -12,18 +12,18 @@ use skink_engine::position::Instance;
 use std::sync::Arc;
 
 /// Ticks between two probes for whether a quorum is responding again.
-const LOOK_TICKS: u64 = 50;
+const PROBE_TICKS: u64 = 50;
 
 impl Node {
     /// Returns whether this is a standalone replica that has finished replaying its WAL. With no peers it never falls
     /// behind again, and executes nothing out of order.
-    pub(super) fn is_over_the_old(&self) -> bool {
-        self.protocol.is_alone() && self.executed() >= self.old
+    pub(super) fn is_standalone_replay_complete(&self) -> bool {
+        self.protocol.is_standalone() && self.executed() >= self.old
     }
 
     /// Returns whether this is a standalone replica whose state, from now on, includes every acknowledged write.
-    pub fn is_current_alone(&self) -> bool {
-        self.is_over_the_old() && self.is_in_order()
+    pub fn is_current_standalone(&self) -> bool {
+        self.is_standalone_replay_complete() && self.is_in_order()
     }
 
     /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
@@ -38,7 +38,7 @@ impl Node {
                     && !self.members.have_changed()
             }
             // A standalone replica keeps serving reads, because no peer can have newer data.
-            Condition::DiskFull => self.protocol.is_alone(),
+            Condition::DiskFull => self.protocol.is_standalone(),
             _ => false,
         };
         answers && self.refusal().is_none()
@@ -47,25 +47,25 @@ impl Node {
     /// Returns whether a command on all keys was ordered during a hand-off. All later commands then wait for the
     /// complete state.
     fn needs_all(&self) -> bool {
-        self.handoffs.is_open() && self.execution.plan.barrier(Instance::MAX).is_some()
+        self.handoffs.is_open() && self.execution.dependency_log.barrier(Instance::MAX).is_some()
     }
 
     /// Linearizable read barrier: each read waits until its keys reflect all writes acknowledged so far. The callback
     /// runs on the node's thread, between two batches.
-    pub fn when_current(&mut self, question: Question) {
+    pub fn when_current(&mut self, question: ReadBatch) {
         self.execution.rest.asked(self.now);
         if question.is_present {
             // Between time slices the state is a log prefix, unless a batch waits for disk space. Reads proceed even
             // then.
-            let view = View::Held(Arc::clone(&self.execution.early.views));
-            return self.outputs.push(Output::Pass(question.tell, Passes::Rest, Ok(view)));
+            let view = ReadView::Held(Arc::clone(&self.execution.out_of_order.views));
+            return self.outputs.push(Output::Pass(question.tell, ReadyReads::Rest, Ok(view)));
         }
         match self.refusal() {
-            Some(refusal) => self.outputs.push(Output::Pass(question.tell, Passes::Rest, Err(refusal))),
+            Some(refusal) => self.outputs.push(Output::Pass(question.tell, ReadyReads::Rest, Err(refusal))),
             None => {
-                self.foresee_read(&question.touches);
+                self.prefetch_read(&question.touches);
                 self.reads.add(question);
-                self.is_stirred = true;
+                self.needs_poll = true;
             }
         }
     }
@@ -98,16 +98,16 @@ impl Node {
 
     /// Repeats the probe read that detects a responding quorum. Too many other reads may have been pending the first
     /// time.
-    pub(super) fn look_for_majority(&mut self) {
-        if let Some(read) = self.down.filter(|_| self.now.is_multiple_of(LOOK_TICKS)) {
+    pub(super) fn probe_quorum(&mut self) {
+        if let Some(read) = self.down.filter(|_| self.now.is_multiple_of(PROBE_TICKS)) {
             self.protocol.handle(Event::ReadArrived { read });
         }
     }
 
     /// Fails the requests that have timed out.
     pub(super) fn expire(&mut self) {
-        if self.protocol.is_alone() {
-            return self.expire_alone();
+        if self.protocol.is_standalone() {
+            return self.expire_standalone();
         }
         let ticks = self.options.ticks(self.options.request_timeout);
         let (mut batches, reads) = (self.batches.expired(self.now, ticks), self.reads.expired(self.now, ticks));
@@ -136,7 +136,7 @@ impl Node {
                 "this replica{is_why} has not received the writes that the read must see within {ms} ms; use another \
                  replica, or try again later"
             );
-            self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::CatchingUp(why))));
+            self.outputs.push(Output::Pass(tell, ReadyReads::Rest, Err(Refusal::CatchingUp(why))));
         }
         let (batches, reads) = (batches.unknown, reads.without_index);
         // While timed-out batches remain, no write is accepted, so no further timeout would reveal the lost quorum.
@@ -145,26 +145,26 @@ impl Node {
         if batches.is_empty() && reads.is_empty() && !is_lost_since {
             return;
         }
-        if reads.is_empty() && self.down.is_none() && self.hears_majority() {
-            return self.tell_of_hindrance(batches, ms);
+        if reads.is_empty() && self.down.is_none() && self.is_quorum_responsive() {
+            return self.fail_blocked_writes(batches, ms);
         }
         let why = format!("no majority of the replicas answered within {ms} ms");
         self.answer_uncertain(batches, &why);
         for tell in reads {
-            self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::NoMajority(why.clone()))));
+            self.outputs.push(Output::Pass(tell, ReadyReads::Rest, Err(Refusal::NoMajority(why.clone()))));
         }
         if self.down.is_none() {
             let read = self.reads.new_id();
             self.down = Some(read);
             self.protocol.handle(Event::ReadArrived { read });
             for tell in self.reads.drain() {
-                self.outputs.push(Output::Pass(tell, Passes::Rest, Err(Refusal::NoMajority(why.clone()))));
+                self.outputs.push(Output::Pass(tell, ReadyReads::Rest, Err(Refusal::NoMajority(why.clone()))));
             }
         }
     }
 
     /// Returns whether the leader is reachable and a quorum of voters has reported recently.
-    fn hears_majority(&self) -> bool {
+    fn is_quorum_responsive(&self) -> bool {
         let is_heard = |member: ReplicaId| self.statuses.has_vote(member) && self.statuses.says(member).is_some();
         let configuration = self.configuration();
         let heard = configuration.members().iter().filter(|member| **member == self.own || is_heard(**member));
@@ -172,7 +172,7 @@ impl Node {
     }
 
     /// Describes why writes are not being committed although a quorum is reachable.
-    fn hindrance(&self) -> String {
+    fn blocking_reason(&self) -> String {
         if self.own_status().condition == Condition::DiskFull {
             return "this replica's disk is full".into();
         }
@@ -193,8 +193,8 @@ impl Node {
     }
 
     /// Fails writes that timed out although a quorum is reachable.
-    fn tell_of_hindrance(&mut self, batches: Vec<PendingReply>, ms: u128) {
-        let why = self.hindrance();
+    fn fail_blocked_writes(&mut self, batches: Vec<PendingReply>, ms: u128) {
+        let why = self.blocking_reason();
         tracing::warn!(batches = batches.len(), "{why}: writes were not ordered within {ms} ms");
         self.answer_uncertain(batches, &format!("{why}: the write was not ordered within {ms} ms"));
     }
@@ -209,7 +209,7 @@ impl Node {
         let hindered = || {
             Refusal::CatchingUp(format!(
                 "{}: earlier writes are still pending; the request was not executed, try again later",
-                self.hindrance()
+                self.blocking_reason()
             ))
         };
         self.refusal().or_else(|| self.batches.are_given_up().then(hindered))
@@ -217,8 +217,8 @@ impl Node {
 
     /// Like `expire`, for a standalone replica. Its clients wait for a slow disk indefinitely, and time out only if the
     /// disk is full.
-    fn expire_alone(&mut self) {
-        if !self.lacks_room() {
+    fn expire_standalone(&mut self) {
+        if !self.lacks_disk_space() {
             return;
         }
         let ticks = self.options.ticks(self.options.request_timeout);
@@ -266,7 +266,7 @@ impl Node {
             self.outputs.push(Output::Answer(reply, Err(untouched.clone().into())));
         }
         for tell in self.reads.drain() {
-            self.outputs.push(Output::Pass(tell, Passes::Rest, Err(untouched.clone())));
+            self.outputs.push(Output::Pass(tell, ReadyReads::Rest, Err(untouched.clone())));
         }
         for Passing { tell, passes, .. } in self.reads.drain_parked() {
             self.outputs.push(Output::Pass(tell, passes, Err(untouched.clone())));

@@ -12,7 +12,7 @@ use super::Output;
 use super::latency::Latency;
 use crate::batch::{LocalBatch, LocalCommand, WriteError};
 use crate::header::{BatchId, Header};
-use crate::replica::BatchReply;
+use crate::runtime::BatchReply;
 use bytes::Bytes;
 use skink_engine::command::Reply;
 use skink_engine::env::Clock;
@@ -64,16 +64,16 @@ pub(super) struct Outstanding {
 }
 
 /// The waiter for the reply to a batch that is being executed.
-pub(super) struct Asker {
+pub(super) struct Waiter {
     pub(super) reply: PendingReply,
     /// The tick at which the batch was submitted.
     submitted: u64,
 }
 
-impl Asker {
+impl Waiter {
     /// Takes the reply callback if the waiter has waited for `ticks` ticks.
-    pub(super) fn take_late(asker: &mut Option<Asker>, now: u64, ticks: u64) -> Option<PendingReply> {
-        asker.take_if(|asker| now.saturating_sub(asker.submitted) >= ticks).map(|asker| asker.reply)
+    pub(super) fn take_late(waiter: &mut Option<Waiter>, now: u64, ticks: u64) -> Option<PendingReply> {
+        waiter.take_if(|waiter| now.saturating_sub(waiter.submitted) >= ticks).map(|waiter| waiter.reply)
     }
 }
 
@@ -84,9 +84,9 @@ impl Outstanding {
     }
 
     /// Splits the batch into its commands and its waiter.
-    pub(super) fn into_parts(self) -> (Vec<LocalCommand>, Option<Asker>) {
+    pub(super) fn into_parts(self) -> (Vec<LocalCommand>, Option<Waiter>) {
         let submitted = self.submitted;
-        (self.commands, self.reply.map(|reply| Asker { reply, submitted }))
+        (self.commands, self.reply.map(|reply| Waiter { reply, submitted }))
     }
 }
 

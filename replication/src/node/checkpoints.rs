@@ -8,14 +8,14 @@
 //! Some cuts are local to one replica: those that persist a hand-off, and those that free disk space.
 //!
 //! A checkpoint allows the WAL before it to be trimmed, as far as Paxos permits. Its manifest holds the consensus state
-//! at the cut ([`OrderingFacts`](super::OrderingFacts)).
+//! at the cut ([`OrderingMetadata`](super::OrderingMetadata)).
 
 use super::message::StateDigest;
 use super::{Node, OWN_PROXY, Output};
 use crate::batch::LocalBatch;
 use crate::header::{BatchId, Content};
 use crate::paxos::Event;
-use crate::replica::CheckpointReply;
+use crate::runtime::CheckpointReply;
 use crate::transport::MAX_BODY_LEN;
 use bytes::Bytes;
 use skink_engine::engine::{CheckpointInfo, Cut};
@@ -32,12 +32,12 @@ const FRAMES_UNSAVED: u64 = 6;
 
 /// Intervals between two checkpoints while a member is catching up, because a checkpoint trims the log that it needs.
 /// The stricter replay throttle applies only during the first interval.
-const INTERVALS_PUT_OFF: u64 = 2;
-const _: () = assert!(INTERVALS_PUT_OFF * FRAMES_DUE < FRAMES_FULL, "a postponed checkpoint must not block clients");
+const INTERVALS_DEFERRED: u64 = 2;
+const _: () = assert!(INTERVALS_DEFERRED * FRAMES_DUE < FRAMES_FULL, "a postponed checkpoint must not block clients");
 
 /// Ticks for which a follower that needs disk space waits for a marker. The leader has the same state, and needs the
 /// space at about the same time.
-const MARKER_PATIENCE: u64 = 100;
+const MARKER_TIMEOUT: u64 = 100;
 
 /// Entries below a checkpoint that are freed per tick (about 0.1 ms). Freeing tens of thousands at once would stall all
 /// clients for 10 ms.
@@ -58,7 +58,7 @@ pub(super) struct Checkpoints {
     /// Ticks for which callers have waited while no quorum was reachable or execution was blocked.
     unreached: u64,
     /// Cuts that are being made durable.
-    under_way: usize,
+    in_flight: usize,
     /// Bytes of ordering frames that those cuts will allow to be trimmed.
     cut_frame_bytes: u64,
     /// Whether the last finished checkpoint failed.
@@ -84,7 +84,7 @@ impl Checkpoints {
             markers: BTreeMap::new(),
             wanted: Vec::new(),
             unreached: 0,
-            under_way: 0,
+            in_flight: 0,
             cut_frame_bytes: 0,
             has_failed: false,
             last,
@@ -97,12 +97,12 @@ impl Checkpoints {
         }
     }
 
-    pub(super) fn is_under_way(&self) -> bool {
-        self.under_way > 0
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.in_flight > 0
     }
 
     pub(super) fn is_wanted(&self) -> bool {
-        self.is_under_way() || !self.wanted.is_empty() || !self.markers.is_empty()
+        self.is_in_flight() || !self.wanted.is_empty() || !self.markers.is_empty()
     }
 
     /// Records that a checkpoint from another replica has replaced the state.
@@ -118,12 +118,12 @@ impl Checkpoints {
 
     /// Fails all waiting callers with `why`, and forgets the markers in flight.
     pub(super) fn refuse(&mut self, why: &str) {
-        self.tell_waiting(why);
+        self.fail_waiters(why);
         self.markers.clear();
     }
 
     /// Fails all waiting callers with `why`.
-    fn tell_waiting(&mut self, why: &str) {
+    fn fail_waiters(&mut self, why: &str) {
         for reply in self.markers.values_mut().chain([&mut self.wanted]).flat_map(std::mem::take) {
             reply(Err(why.into()));
         }
@@ -142,7 +142,7 @@ impl Node {
             Some(refusal) => reply(Err(refusal.to_string())),
             None => self.checkpoints.wanted.push(reply),
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
         self.propose_marker();
     }
 
@@ -150,18 +150,18 @@ impl Node {
     fn refuse_unreached(&mut self) {
         let waits = !self.checkpoints.wanted.is_empty() || !self.checkpoints.markers.is_empty();
         let is_apart = waits && (self.is_looking() || self.is_full());
-        let hindrance = (!self.checkpoints.markers.is_empty()).then(|| self.full_disk_in_majority()).flatten();
+        let blocking_reason = (!self.checkpoints.markers.is_empty()).then(|| self.full_disk_in_majority()).flatten();
         let state = &mut self.checkpoints;
-        state.unreached = if is_apart || hindrance.is_some() { state.unreached + 1 } else { 0 };
+        state.unreached = if is_apart || blocking_reason.is_some() { state.unreached + 1 } else { 0 };
         if state.unreached < self.options.ticks(self.options.request_timeout) {
             return;
         }
         let ms = self.options.request_timeout.as_millis();
-        match hindrance.filter(|_| !is_apart) {
+        match blocking_reason.filter(|_| !is_apart) {
             // Keep the marker in flight. Otherwise each request would add another for as long as that disk is full.
             Some(why) => self
                 .checkpoints
-                .tell_waiting(&format!("{why}: no checkpoint was ordered within {ms} ms; free some space")),
+                .fail_waiters(&format!("{why}: no checkpoint was ordered within {ms} ms; free some space")),
             None if self.is_full() => self
                 .checkpoints
                 .refuse(&format!("this replica's disk is full, and still was after {ms} ms; free some space")),
@@ -178,17 +178,17 @@ impl Node {
             self.note_stall(begun);
         }
         if self.is_interval_over(1) {
-            self.courtesy.hurry();
+            self.recovery_throttle.hurry();
         }
         let state = &self.checkpoints;
-        let last = if self.protocol.is_alone() { state.last } else { state.last_of_all };
-        let has_news = self.executed() > last || state.has_failed && !state.is_under_way();
-        if self.has_long_log() && self.may_cut_alone() {
+        let last = if self.protocol.is_standalone() { state.last } else { state.last_of_all };
+        let has_news = self.executed() > last || state.has_failed && !state.is_in_flight();
+        if self.has_long_log() && self.may_cut_standalone() {
             // Nothing, not even a marker, can be ordered until there is another cut.
-            return self.cut_alone();
+            return self.cut_standalone();
         }
         let state = &self.checkpoints;
-        let intervals = if self.statuses.is_any_catching_up(self.configuration()) { INTERVALS_PUT_OFF } else { 1 };
+        let intervals = if self.statuses.is_any_catching_up(self.configuration()) { INTERVALS_DEFERRED } else { 1 };
         let is_due = has_news && self.is_interval_over(intervals) && !self.is_full();
         if self.leads() && is_due && state.wanted.is_empty() && state.markers.is_empty() {
             self.checkpoints.wanted.push(Box::new(|_| ()));
@@ -210,7 +210,7 @@ impl Node {
 
     fn frames_reach(&self, eighths: u64, bytes: u64) -> bool {
         // A standalone replica has no follower to sync.
-        !self.protocol.is_alone() && bytes >= max_sync_len(self.engine.format().log_file_len) / 8 * eighths
+        !self.protocol.is_standalone() && bytes >= max_sync_len(self.engine.format().log_file_len) / 8 * eighths
     }
 
     /// Returns whether the retained log is so long that nothing more may be proposed until the next checkpoint.
@@ -223,7 +223,7 @@ impl Node {
 
     fn propose_marker(&mut self) {
         let state = &self.checkpoints;
-        if state.wanted.is_empty() || state.is_under_way() || !state.markers.is_empty() || self.refusal().is_some() {
+        if state.wanted.is_empty() || state.is_in_flight() || !state.markers.is_empty() || self.refusal().is_some() {
             return;
         }
         if !self.execution.is_in_order() {
@@ -273,14 +273,14 @@ impl Node {
     pub(super) fn cut(&mut self, instance: Instance, replies: Vec<CheckpointReply>, turn: u32) {
         let cut = self.cut_here(instance);
         self.checkpoints.last_of_all = instance;
-        self.tell_digest(digest_of(&cut));
+        self.broadcast_digest(digest_of(&cut));
         self.outputs.push(Output::Checkpoint { cut, replies, turn });
     }
 
     /// Takes a local cut after a hand-off, so that a restart need not repeat the hand-off.
-    pub(super) fn cut_handed_over(&mut self) {
-        if self.may_cut_alone() && self.handoffs.is_cut_due(self.now, self.engine.last_checkpoint()) {
-            self.cut_alone();
+    pub(super) fn cut_after_handoff(&mut self) {
+        if self.may_cut_standalone() && self.handoffs.is_cut_due(self.now, self.engine.last_checkpoint()) {
+            self.cut_standalone();
         }
     }
 
@@ -288,8 +288,8 @@ impl Node {
     /// it is postponed while a member may need the log, unless the disk is full. The files kept meanwhile are only
     /// those that the retained checkpoints refer to. Call every tick until the checkpoint is taken.
     pub fn free_space(&mut self) {
-        let is_due = self.all_peers_serve() && !self.checkpoints.is_under_way();
-        let has_waited = is_due && self.now >= *self.checkpoints.space_wanted.get_or_insert(self.now) + MARKER_PATIENCE;
+        let is_due = self.all_peers_serve() && !self.checkpoints.is_in_flight();
+        let has_waited = is_due && self.now >= *self.checkpoints.space_wanted.get_or_insert(self.now) + MARKER_TIMEOUT;
         if has_waited || is_due && self.leads() || self.engine.is_disk_full() {
             self.make_room();
         }
@@ -298,7 +298,7 @@ impl Node {
     /// Takes a checkpoint to free disk space. The leader requests a cluster-wide one, unless its disk is full and a
     /// marker may not fit in its WAL.
     pub fn make_room(&mut self) {
-        if self.checkpoints.is_under_way() {
+        if self.checkpoints.is_in_flight() {
             return;
         }
         if !self.leads() || self.engine.is_disk_full() {
@@ -310,9 +310,9 @@ impl Node {
 
     /// Takes a local cut if possible, without delaying the next marker, which the peers need to trim their WALs.
     pub(super) fn cut_between_markers(&mut self) {
-        if self.may_cut_alone() {
+        if self.may_cut_standalone() {
             let (taken, log_position) = (self.checkpoints.taken, self.checkpoints.log_position);
-            self.cut_alone();
+            self.cut_standalone();
             (self.checkpoints.taken, self.checkpoints.log_position) = (taken, log_position);
         }
     }
@@ -327,27 +327,27 @@ impl Node {
 
     /// Takes a local cut, unless something prevents it.
     pub(super) fn cut_if_possible(&mut self) {
-        if self.may_cut_alone() && !self.engine.is_disk_full() {
-            self.cut_alone();
+        if self.may_cut_standalone() && !self.engine.is_disk_full() {
+            self.cut_standalone();
         }
     }
 
-    fn may_cut_alone(&self) -> bool {
+    fn may_cut_standalone(&self) -> bool {
         let is_here = self.execution.is_in_order() && self.executed() >= self.configuration().start();
-        is_here && !self.checkpoints.is_under_way() && !self.has_unread_log()
+        is_here && !self.checkpoints.is_in_flight() && !self.has_unread_log()
     }
 
     /// Takes a local cut at the last executed instance.
-    pub(super) fn cut_alone(&mut self) {
+    pub(super) fn cut_standalone(&mut self) {
         let cut = self.cut_here(self.executed());
-        self.digests.note_alone(digest_of(&cut));
+        self.digests.note_local_digest(digest_of(&cut));
         self.outputs.push(Output::Checkpoint { cut, replies: Vec::new(), turn: 0 });
     }
 
     /// Returns whether a cut could not trim the WAL found at startup, because nothing has been written since. After one
     /// more frame, the next cut can.
     pub(super) fn lacks_frame_for_cuts(&self) -> bool {
-        self.checkpoints.has_cut && !self.log.has_own_frame() && self.protocol.is_alone()
+        self.checkpoints.has_cut && !self.log.has_own_frame() && self.protocol.is_standalone()
     }
 
     fn cut_here(&mut self, instance: Instance) -> Cut {
@@ -355,13 +355,13 @@ impl Node {
         let log_position = self.log.start_of(self.protocol.needed_by(instance));
         self.protocol.handle(Event::Cut { log_position });
         let state = &mut self.checkpoints;
-        state.under_way += 1;
+        state.in_flight += 1;
         (state.space_wanted, state.has_cut) = (None, true);
         state.cut_frame_bytes += self.log.frame_bytes();
         (state.last, state.taken, state.log_position) = (instance, self.now, self.log.end());
         self.log.forget_frame_bytes();
         let progress = &self.execution.progress;
-        let facts = self.ordering_facts().encode();
+        let facts = self.ordering_metadata().encode();
         let cut = self.engine.cut(instance, progress.time_ms, log_position, progress.ids.to_manifest(), facts);
         self.checkpoints.stall = self.elapsed().saturating_sub(begun);
         cut
@@ -405,9 +405,9 @@ impl Node {
 
     /// Handles a finished checkpoint. `info` is `None` if it failed.
     pub fn checkpoint_done(&mut self, info: Option<&CheckpointInfo>) {
-        self.checkpoints.under_way = self.checkpoints.under_way.saturating_sub(1);
+        self.checkpoints.in_flight = self.checkpoints.in_flight.saturating_sub(1);
         self.checkpoints.has_failed = info.is_none();
-        if !self.checkpoints.is_under_way() {
+        if !self.checkpoints.is_in_flight() {
             self.checkpoints.cut_frame_bytes = 0;
         }
         if let Some(info) = info {
@@ -419,7 +419,7 @@ impl Node {
         if !self.has_saved_all() && !self.handoffs.is_open() {
             self.handoffs.save_later(self.now + self.options.handoff.cut_after);
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
     }
 
     /// Updates the bookkeeping after old WAL files may have been deleted.

@@ -4,14 +4,14 @@
 //! events -> begin_cycle ------> answer_decided -----> write --------> vote -------> end_cycle
 //!           | Paxos send gates  | execute and answer  | one durable   | a follower  | send, execute and answer
 //!           | frames to the WAL | what is already     | WAL write     | sends its   | what awaited the write;
-//!           | early sends       | durable             |               | vote first  | cuts, jumps, background work
+//!           | early sends       | durable             |               | vote first  | cuts, fast-forwards, background work
 //! ```
 //!
 //! A long WAL write starts before decided batches are executed and continues in the background, so that the two
 //! overlap.
 
 use super::Node;
-use super::burst::MAX_BURST_COMMANDS;
+use super::execution_budget::MAX_SLICE_COMMANDS;
 use crate::header::Content;
 use crate::paxos::{Delivered, DeliveredContent, Event};
 use skink_engine::error::Fault;
@@ -22,11 +22,11 @@ impl Node {
     /// # Errors
     /// Returns disk faults, after which the replica must stop.
     pub fn begin_cycle(&mut self) -> Result<(), Fault> {
-        self.is_stirred = false;
+        self.needs_poll = false;
         if self.has_unread_log() {
             return Ok(());
         }
-        self.look_at_segments();
+        self.poll_installation();
         self.execution.split = self.execution.split.or_else(|| self.known_decided());
         self.protocol.learn_ahead(self.is_learner());
         if let Some(read) = self.reads.close_group(self.now) {
@@ -48,7 +48,10 @@ impl Node {
         // With only a short backlog, execute in order first. Otherwise no checkpoint marker would find the state in
         // order.
         let is_far_behind = self.is_learner() && self.is_behind() && !self.is_up_to_date();
-        if !(self.log.has_work() || is_far_behind) || self.protocol.is_alone() || self.handoffs.is_about_to_jump() {
+        if !(self.log.has_work() || is_far_behind)
+            || self.protocol.is_standalone()
+            || self.handoffs.is_about_to_fast_forward()
+        {
             return Ok(false);
         }
         let delivered = &self.execution.delivered;
@@ -56,9 +59,9 @@ impl Node {
         // first.
         let is_plain = delivered.len() <= self.burst() && delivered.iter().all(is_of_commands);
         if is_far_behind {
-            self.plan_ahead();
-            self.execute_early()?;
-            self.pass_reads()?;
+            self.extend_dependency_log();
+            self.execute_out_of_order()?;
+            self.release_reads()?;
             self.pull();
         } else if is_plain && self.is_in_order() {
             let is_long = self.log.gathered() >= self.options.long_write && self.is_write_due();
@@ -68,9 +71,9 @@ impl Node {
                     self.log.begin_write()?;
                 }
                 self.execute_ready()?;
-                self.plan_ahead();
+                self.extend_dependency_log();
             }
-            self.pass_reads()?;
+            self.release_reads()?;
         }
         Ok(!self.outputs.is_empty())
     }
@@ -81,7 +84,7 @@ impl Node {
         let is_read = self.reads.parked() > 0 || self.reads.highest_index(self.execution.delivered()).is_some();
         is_read
             || delivered.iter().filter_map(Delivered::batch).any(|id| self.batches.get(&id).is_some())
-            || self.expected_commands(delivered.len()) as u64 > MAX_BURST_COMMANDS
+            || self.expected_commands(delivered.len()) as u64 > MAX_SLICE_COMMANDS
     }
 
     /// Allows long WAL writes to run in a separate thread from now on.
@@ -109,7 +112,7 @@ impl Node {
     /// Returns disk faults, after which the replica must stop.
     pub fn vote(&mut self) -> Result<(), Fault> {
         // The state may be replaced only directly after a write, before anything else is appended.
-        let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
+        let needs_written_log = self.handoffs.is_about_to_fast_forward() || self.transfers.is_receiving();
         if self.has_unread_log() || needs_written_log || self.leads() { Ok(()) } else { self.perform_all() }
     }
 
@@ -118,7 +121,7 @@ impl Node {
     /// # Errors
     /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
     pub fn end_cycle(&mut self) -> Result<(), Fault> {
-        self.jump()?;
+        self.fast_forward()?;
         if self.has_unread_log() {
             // Do this run's initial WAL write while waiting for the donor's answer.
             return if self.handoffs.is_asking() { self.log.begin() } else { Ok(()) };
@@ -133,12 +136,12 @@ impl Node {
         self.report_progress();
         self.give()?;
         self.send_read_payloads()?;
-        self.answer_old_questions()?;
-        self.plan_ahead();
-        self.execute_early()?;
-        self.execute_meanwhile()?;
-        self.execute_backwards()?;
-        self.pass_reads()?;
+        self.serve_old_payload_requests()?;
+        self.extend_dependency_log();
+        self.execute_out_of_order()?;
+        self.execute_new_commands()?;
+        self.execute_newest_first()?;
+        self.release_reads()?;
         self.pull();
         self.ask_donor_when_answered();
         self.divergence.check_majority(self.protocol.configuration(), &self.engine)?;

@@ -69,7 +69,7 @@ impl StateDigests {
 
     /// Records the digest of a local cut if peers have cut at the same instance. After a hand-off in an idle cluster,
     /// no marker may follow for a long time.
-    pub(super) fn note_alone(&mut self, digest: StateDigest) {
+    pub(super) fn note_local_digest(&mut self, digest: StateDigest) {
         if self.peers.contains_key(&digest.instance) {
             self.note_own(digest);
         }
@@ -86,7 +86,7 @@ impl StateDigests {
 
 impl Node {
     /// Records and broadcasts the digest of a cut that all replicas take.
-    pub(super) fn tell_digest(&mut self, digest: StateDigest) {
+    pub(super) fn broadcast_digest(&mut self, digest: StateDigest) {
         self.digests.note_own(digest);
         let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
         for peer in peers {
@@ -96,7 +96,7 @@ impl Node {
 
     /// Handles a peer's digest. A differing one is answered with the local digest, which the peer may lack. Only new
     /// digests are answered, so two replicas do not reply to each other forever.
-    pub(super) fn digest_heard(&mut self, peer: ReplicaId, digest: StateDigest) {
+    pub(super) fn on_peer_digest(&mut self, peer: ReplicaId, digest: StateDigest) {
         let (is_new, instance) = (self.digests.note_peer(peer, digest), digest.instance);
         if let Some(own) = self.digests.own.get(&instance).copied().filter(|own| is_new && *own != digest.digest) {
             self.send(peer, Channel::Control, &PeerMessage::Digest(StateDigest { instance, digest: own }));

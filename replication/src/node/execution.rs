@@ -3,29 +3,29 @@
 //! A batch whose payload is missing, or that hits a full disk, blocks all later batches. After a full disk the batch
 //! resumes at the command that failed: each command is executed completely or not at all.
 
-mod ahead;
-mod passing;
 mod payload;
+mod prefetch;
+mod read_release;
 
 use super::Node;
-use super::batches::{Asker, PendingReply};
-use super::burst::{Burst, Rest, Turn};
-use super::early::Early;
+use super::batches::{PendingReply, Waiter};
+use super::dependency_log::DependencyLog;
+use super::execution_budget::{ExecutionBudget, ReplayBackoff, TimeSlice};
+use super::out_of_order::OutOfOrder;
 use super::parallel::Parallel;
-use super::part::{Loaded, Part};
-use super::plan::Plan;
+use super::partial_batch::{Loaded, PartialBatch};
 use crate::batch::LocalCommand;
-use crate::crew::OnEngine;
+use crate::deduplication::Verdict;
 use crate::executor::{Work, execute_in_order};
 use crate::header::{BatchId, Content, Header};
-use crate::identity::Verdict;
+use crate::parallelizer::executor::OnEngine;
 use crate::paxos::{Barrier, Delivered, DeliveredContent};
 use crate::progress::Progress;
 use crate::read_ahead::ReadAhead;
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
-use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::BodyReader;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ const HEAVY_BYTES: u64 = 128 << 20;
 struct Current {
     commands: Vec<LocalCommand>,
     replies: Vec<Reply>,
-    asker: Option<Asker>,
+    waiter: Option<Waiter>,
 }
 
 /// The state of execution.
@@ -65,10 +65,10 @@ pub(super) struct Execution {
     /// While segments are being installed: how many are, and the tick at which that count last changed.
     pub(super) installed: (usize, u64),
     /// During a hand-off, the instance of the donor's cut. In-order execution is paused while this is set.
-    floor: Option<Instance>,
-    pub(super) plan: Plan,
-    pub(super) early: Early,
-    pub(super) rest: Rest,
+    snapshot_index: Option<Instance>,
+    pub(super) dependency_log: DependencyLog,
+    pub(super) out_of_order: OutOfOrder,
+    pub(super) rest: ReplayBackoff,
     /// Prefetches the payloads of the next batches.
     pub(super) ahead: Option<ReadAhead>,
     pub(super) parallel: Parallel,
@@ -92,10 +92,10 @@ impl Execution {
             are_installed: false,
             reading_ticks: None,
             installed: (0, 0),
-            floor: None,
-            plan: Plan::default(),
-            early: Early::default(),
-            rest: Rest::default(),
+            snapshot_index: None,
+            dependency_log: DependencyLog::default(),
+            out_of_order: OutOfOrder::default(),
+            rest: ReplayBackoff::default(),
             ahead: None,
             parallel: Parallel::default(),
             commands: 0,
@@ -134,7 +134,7 @@ impl Execution {
 
     pub(super) fn is_stalled(&self) -> bool {
         // Never stall during a hand-off: closing the sessions would stop it.
-        self.floor.is_none() && self.is_full() && self.delivered.len() > MAX_DELIVERED
+        self.snapshot_index.is_none() && self.is_full() && self.delivered.len() > MAX_DELIVERED
     }
 
     /// Returns whether execution is waiting for disk space.
@@ -154,7 +154,7 @@ impl Execution {
 
     /// Removes and returns the replies of batches that are blocked on a full disk and have waited for `ticks` ticks.
     pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> Vec<PendingReply> {
-        let current = self.current.as_mut().and_then(|current| Asker::take_late(&mut current.asker, now, ticks));
+        let current = self.current.as_mut().and_then(|current| Waiter::take_late(&mut current.waiter, now, ticks));
         current.into_iter().chain(self.parallel.take_late(now, ticks)).collect()
     }
 
@@ -169,8 +169,8 @@ impl Execution {
         self.delivered.retain(|delivered| delivered.instance > progress.instance);
         self.delivered_bytes = self.delivered.iter().map(Delivered::payload_len).sum();
         // The new state lacks the effects of out-of-order execution beyond its own instance.
-        self.plan.clear();
-        self.early.clear();
+        self.dependency_log.clear();
+        self.out_of_order.clear();
         self.note_room(None);
         self.progress = progress;
     }
@@ -187,36 +187,36 @@ impl Execution {
 
     /// Returns whether the state reflects exactly a log prefix, with nothing executed out of order or in part.
     pub(super) fn is_in_order(&self) -> bool {
-        self.floor.is_none() && !self.is_within_a_batch() && self.last_early() <= self.progress.instance
+        self.snapshot_index.is_none() && !self.is_within_a_batch() && self.last_out_of_order() <= self.progress.instance
     }
 
     /// Returns the last instance with a command that was executed out of order.
-    pub(super) fn last_early(&self) -> Instance {
-        self.plan.last_early()
+    pub(super) fn last_out_of_order(&self) -> Instance {
+        self.dependency_log.last_out_of_order()
     }
 
     /// Sets the instance up to which the state is being handed off, or clears it with `None`.
-    pub(super) fn set_floor(&mut self, floor: Option<Instance>) {
-        self.floor = floor;
-        self.plan.set_floor(floor.unwrap_or_default());
-        self.early.forget_chains();
+    pub(super) fn set_snapshot_index(&mut self, snapshot_index: Option<Instance>) {
+        self.snapshot_index = snapshot_index;
+        self.dependency_log.set_snapshot_index(snapshot_index.unwrap_or_default());
+        self.out_of_order.forget_chains();
     }
 
     /// Returns whether an instance is skipped because the hand-off delivers its effects.
-    pub(super) fn is_handed_over(&self, instance: Instance) -> bool {
-        self.floor.is_some_and(|floor| instance <= floor)
+    pub(super) fn is_covered_by_handoff(&self, instance: Instance) -> bool {
+        self.snapshot_index.is_some_and(|snapshot_index| instance <= snapshot_index)
     }
 
     /// Returns the instance up to which dependencies are known: every instance up to it is in the dependency log,
     /// executed, or covered by the hand-off, which needs no headers.
     fn known(&self) -> Instance {
-        let entered = self.plan.entered().filter(|_| self.goes_on());
-        entered.max(self.floor).unwrap_or(self.progress.instance)
+        let entered = self.dependency_log.entered().filter(|_| self.goes_on());
+        entered.max(self.snapshot_index).unwrap_or(self.progress.instance)
     }
 
-    /// Removes and returns the next delivered entry, if its instance is at most `floor`.
-    pub(super) fn take_up_to(&mut self, floor: Instance) -> Option<Delivered> {
-        let next = self.delivered.pop_front_if(|next| next.instance <= floor)?;
+    /// Removes and returns the next delivered entry, if its instance is at most `snapshot_index`.
+    pub(super) fn take_up_to(&mut self, snapshot_index: Instance) -> Option<Delivered> {
+        let next = self.delivered.pop_front_if(|next| next.instance <= snapshot_index)?;
         self.delivered_bytes -= next.payload_len();
         Some(next)
     }
@@ -231,7 +231,7 @@ impl Node {
     /// Executes decided batches whose payloads are available, for at most one time slice.
     pub(super) fn execute_ready(&mut self) -> Result<(), Fault> {
         let arrived = self.payloads.take_arrived();
-        let must_wait = self.is_just_started() || self.execution.floor.is_some() || self.handoffs.is_asking();
+        let must_wait = self.is_just_started() || self.execution.snapshot_index.is_some() || self.handoffs.is_asking();
         self.read_ahead(!must_wait);
         if must_wait || self.waits_for_segments() || self.waits_for_table() {
             return Ok(());
@@ -239,14 +239,15 @@ impl Node {
         let engine = Arc::clone(&self.engine);
         let mut reader = BodyReader::new(engine.log_files());
         // Use longer time slices well before the backlog counts as heavy.
-        let has_many =
-            self.execution.delivered.len() > self.early_lag() || self.execution.delivered_bytes > HEAVY_BYTES / 8;
+        let has_many = self.execution.delivered.len() > self.out_of_order_lag()
+            || self.execution.delivered_bytes > HEAVY_BYTES / 8;
         // A request takes several round trips, and a long time slice would delay each of them.
         let is_asked = self.batches.is_any_awaited() || self.reads.parked() > 0;
         let is_unhurried = !is_asked || !self.options.recovery.executes_ahead();
-        let mut burst = if has_many && is_unhurried { Burst::behind(arrived) } else { Burst::default() };
+        let mut burst =
+            if has_many && is_unhurried { ExecutionBudget::behind(arrived) } else { ExecutionBudget::default() };
         let (mut left, durable) = (self.burst(), self.protocol.deliverable());
-        let turn = Turn::begin(&engine);
+        let turn = TimeSlice::begin(&engine);
         // Back off only while replaying old commands. New ones keep arriving, so throttling them could prevent
         // catch-up.
         let are_old = self.is_replaying();
@@ -260,12 +261,12 @@ impl Node {
             }
             let before = (self.execution.batches, self.execution.commands);
             if self.execution.goes_on() && self.execution.current.is_none() {
-                let (by_crew, bytes) = self.execute_by_crew(&mut reader)?;
+                let (in_parallel, bytes) = self.execute_in_parallel(&mut reader)?;
                 if self.execution.parallel.is_busy() {
                     return Ok(());
                 }
-                if by_crew > 0 {
-                    burst.add(self.execution.batches - before.0, by_crew, bytes);
+                if in_parallel > 0 {
+                    burst.add(self.execution.batches - before.0, in_parallel, bytes);
                     left -= 1;
                     continue;
                 }
@@ -278,7 +279,7 @@ impl Node {
                 return Ok(());
             }
             // A batch that was already executed out of order does not count against the budget.
-            let (is_executed, mut bytes) = (self.execution.plan.is_executed(instance), 0);
+            let (is_executed, mut bytes) = (self.execution.dependency_log.is_executed(instance), 0);
             let goes_on = match next.content.clone() {
                 DeliveredContent::Header { header, payload } => {
                     if let Content::Commands { payload_len, .. } = header.content
@@ -311,7 +312,7 @@ impl Node {
         if are_old {
             self.execution.rest.after(&turn, burst.commands(), self.now);
         }
-        self.is_stirred |= self.execution.goes_on();
+        self.needs_poll |= self.execution.goes_on();
         Ok(())
     }
 
@@ -336,18 +337,18 @@ impl Node {
         let time_ms = self.execution.progress.time_ms.max(header.time_ms);
         if self
             .execution
-            .plan
+            .dependency_log
             .get(instance)
-            .and_then(|planned| planned.part.as_ref())
+            .and_then(|log_entry| log_entry.part.as_ref())
             .is_some_and(|part| part.is_begun())
         {
             return self.execute_rest(instance, header, payload, reader);
         }
         if self.execution.current.is_none() {
-            let Some((commands, asker)) = self.take_commands(instance, header, payload, reader)? else {
+            let Some((commands, waiter)) = self.take_commands(instance, header, payload, reader)? else {
                 return Ok(false);
             };
-            self.execution.current = Some(Current { commands, replies: Vec::new(), asker });
+            self.execution.current = Some(Current { commands, replies: Vec::new(), waiter });
         }
         let Some(current) = &mut self.execution.current else { return Ok(false) };
         let work = Work { instance, time_ms, commands: &current.commands };
@@ -355,9 +356,9 @@ impl Node {
         if !self.has_room(result)? {
             return Ok(false);
         }
-        if let Some(Current { commands, replies, asker }) = self.execution.current.take() {
+        if let Some(Current { commands, replies, waiter }) = self.execution.current.take() {
             self.execution.count(instance, commands.len());
-            self.batch_executed(instance, header, commands.len(), asker.map(|asker| (asker.reply, replies)));
+            self.batch_executed(instance, header, commands.len(), waiter.map(|waiter| (waiter.reply, replies)));
         }
         Ok(true)
     }
@@ -370,25 +371,25 @@ impl Node {
         payload: Option<LogPosition>,
         reader: &mut BodyReader<'_>,
     ) -> Result<bool, Fault> {
-        let planned = self.execution.plan.get_mut(instance);
-        let Some((mut part, time_ms)) = planned.and_then(|it| Some((it.part.take()?, it.time_ms))) else {
+        let log_entry = self.execution.dependency_log.get_mut(instance);
+        let Some((mut part, time_ms)) = log_entry.and_then(|it| Some((it.part.take()?, it.time_ms))) else {
             return Ok(false);
         };
-        let result = self.execute_part(&mut part, instance, time_ms, header, payload, reader);
+        let result = self.execute_partial_batch(&mut part, instance, time_ms, header, payload, reader);
         let is_over = matches!(result, Ok(true));
         if is_over {
             let own = self.batches.take(&header.id).and_then(|own| own.reply);
             let answer = own.and_then(|reply| Some((reply, part.take_replies()?)));
             self.batch_executed(instance, header, part.len(), answer);
-        } else if let Some(planned) = self.execution.plan.get_mut(instance) {
-            planned.part = Some(part);
+        } else if let Some(log_entry) = self.execution.dependency_log.get_mut(instance) {
+            log_entry.part = Some(part);
         }
         result
     }
 
-    fn execute_part(
+    fn execute_partial_batch(
         &mut self,
-        part: &mut Part,
+        part: &mut PartialBatch,
         instance: Instance,
         time_ms: u64,
         header: &Header,
@@ -447,7 +448,7 @@ impl Node {
 
     /// Handles an executed barrier, which marks where a replica that lost its disk rejoins the cluster.
     pub(super) fn barrier_passed(&mut self, barrier: Barrier) -> Result<(), Fault> {
-        if self.is_own_barrier(barrier) { self.count_start() } else { Ok(()) }
+        if self.is_own_barrier(barrier) { self.increment_incarnation() } else { Ok(()) }
     }
 
     pub(super) fn is_own_barrier(&self, barrier: Barrier) -> bool {
@@ -461,15 +462,17 @@ impl Node {
     }
 
     /// Returns whether a donor may still offer a cut, which would make it pointless to examine the delivered entries.
-    pub(super) fn may_still_jump(&self) -> bool {
-        self.handoffs.is_asking() || self.is_just_started() && self.looks_for_first_donor()
+    pub(super) fn may_still_fast_forward(&self) -> bool {
+        self.handoffs.is_asking() || self.is_just_started() && self.seeks_first_donor()
     }
 
     /// Returns whether the backlog is large enough to execute the commands that clients wait for out of order.
     pub(super) fn is_behind(&self) -> bool {
         let execution = &self.execution;
-        let is_far = execution.delivered.len() > self.early_lag() || execution.is_heavy() || execution.floor.is_some();
-        self.options.recovery.executes_ahead() && is_far && !self.is_over_the_old()
+        let is_far = execution.delivered.len() > self.out_of_order_lag()
+            || execution.is_heavy()
+            || execution.snapshot_index.is_some();
+        self.options.recovery.executes_ahead() && is_far && !self.is_standalone_replay_complete()
     }
 
     /// Returns whether this replica is behind and the next batch in log order is an old one.
@@ -484,7 +487,7 @@ impl Node {
 
     /// Returns the last instance with a command executed out of order. Irrelevant once in-order execution has reached
     /// it.
-    pub fn last_early(&self) -> Instance {
-        self.execution.last_early()
+    pub fn last_out_of_order(&self) -> Instance {
+        self.execution.last_out_of_order()
     }
 }

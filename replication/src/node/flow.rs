@@ -70,20 +70,20 @@ impl Node {
     /// Records a batch that has just been ordered.
     pub(super) fn note_ordered(&mut self, header: &Header) {
         // On a standalone replica, its own proxies already bound the backlog.
-        if !self.protocol.is_alone() {
+        if !self.protocol.is_standalone() {
             self.flow.window.push(self.protocol.accepted(), work(header), self.options.flow_window);
         }
     }
 
     pub(super) fn tick_flow(&mut self) {
-        if !self.leads() || self.protocol.is_alone() {
+        if !self.leads() || self.protocol.is_standalone() {
             return self.flow.clear();
         }
         self.note_members();
         let is_holding = std::mem::take(&mut self.flow.is_holding);
         self.flow.held_ticks += u64::from(is_holding);
-        let under_way = self.protocol.accepted().get().saturating_sub(self.executed().get());
-        let is_idle = is_holding && under_way.saturating_mul(IDLE_RATIO) < self.inbox.waiting() as u64;
+        let in_flight = self.protocol.accepted().get().saturating_sub(self.executed().get());
+        let is_idle = is_holding && in_flight.saturating_mul(IDLE_RATIO) < self.proposal_queue.waiting() as u64;
         for replica in self.flow.window.tick(is_idle, self.now) {
             tracing::warn!(
                 "replica {replica} is far slower than the leader: writes no longer wait for it, and it will fall \
@@ -119,7 +119,7 @@ impl Node {
     /// Returns the backlog allowed at a member, in batches of any size. At twice that it would execute out of order and
     /// skip checkpoint markers.
     fn allowed_backlog(&self) -> u64 {
-        self.options.early_lag.div_ceil(2) as u64
+        self.options.out_of_order_lag.div_ceil(2) as u64
     }
 
     /// Reports progress to the leader if the next periodic status might come too late for flow control.
@@ -130,7 +130,7 @@ impl Node {
         let is_due = is_news || unreported > self.options.flow_window / REPORTS;
         if is_due {
             (self.flow.unreported, self.flow.reported, self.flow.had_backlog) = (0, self.now, has_backlog);
-            self.say_status(self.leader().filter(|leader| *leader != self.own).as_slice());
+            self.send_status(self.leader().filter(|leader| *leader != self.own).as_slice());
         }
     }
 

@@ -9,45 +9,45 @@
 //!   all segments received: the state is that at F, and in-order execution continues after F
 //! ```
 //!
-//! The instance of the cut is the split point (`floor`): effects up to it arrive as versions, and commands after it are
-//! executed. A key is *handed over* once its version at the cut, or a newer one, is present locally. Versions carry
-//! their revisions and never replace a newer version, so the results of out-of-order execution are preserved. Until the
-//! hand-off completes, the state corresponds to no single instance: the replica executes nothing in order, takes no cut
-//! and does not act as a donor (R3).
+//! The instance of the cut is the split point (`snapshot_index`): effects up to it arrive as versions, and commands
+//! after it are executed. A key is *handed over* once its version at the cut, or a newer one, is present locally.
+//! Versions carry their revisions and never replace a newer version, so the results of out-of-order execution are
+//! preserved. Until the hand-off completes, the state corresponds to no single instance: the replica executes nothing
+//! in order, takes no cut and does not act as a donor (R3).
 //!
-//! Other up-to-date replicas serve segments as secondary donors ([`helpers`]).
+//! Other up-to-date replicas serve segments as secondary donors ([`secondaries`]).
 //!
 //! If the donor fails, the replica asks another one for a later cut. For segments that were already complete, only the
 //! writes since the earlier cut are transferred. None of this progress is durable: a replica that stops during a
 //! hand-off restarts from its checkpoint.
 
-mod asking;
+mod active;
 mod behind;
+mod chunk_reader;
 mod donor;
+mod donor_selection;
+mod fast_forward;
 mod finish;
-mod helpers;
-mod jump;
 mod keys;
-mod meanwhile;
 pub mod message;
-mod open;
+mod new_commands;
 mod options;
-mod parts;
 mod receiver;
+mod secondary_donors;
 
 use super::message::PeerMessage;
 use super::{Channel, Node};
 use crate::paxos::{ReplicaId, Request};
-pub use asking::Fallback;
-use asking::Why;
+use active::ActiveHandoff;
 use behind::HeldBatches;
-use donor::{Donor, Wish};
-use jump::HeldSessions;
-pub use jump::Jump;
+pub(crate) use chunk_reader::ChunkReader;
+use donor::{CutRequest, Donor};
+pub use donor_selection::Fallback;
+use donor_selection::Trigger;
+pub use fast_forward::FastForward;
+use fast_forward::HeldSessions;
 use message::Handoff;
-use open::Open;
 pub use options::HandoffOptions;
-pub(crate) use parts::PartReader;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,7 @@ const LOST_TICKS: u64 = 200;
 /// Ticks without a donor after which a peer that refuses is assumed to need a donor itself.
 const STRANDED_TICKS: u64 = 400;
 /// Donor timeout: ticks of silence after which another replica is asked.
-const PATIENCE: u64 = 200;
+const TIMEOUT: u64 = 200;
 /// Number of hand-off attempts across a log gap before falling back to a full checkpoint.
 const MAX_GAPS: u32 = 2;
 /// Number of keys whose memory is prefetched together before they are written.
@@ -91,19 +91,19 @@ pub(super) struct Handoffs {
     /// For each peer, the lowest local log end reported to it in this session, because an answer does not identify its
     /// request.
     told_log_ends: BTreeMap<ReplicaId, Instance>,
-    /// A lower bound on the local log end that the donor of the pending jump has checked.
+    /// A lower bound on the local log end that the donor of the pending fast-forward has checked.
     checked_log_end: Instance,
-    /// Donor requests made instead of a checkpoint request since the last jump.
+    /// Donor requests made instead of a checkpoint request since the last fast-forward.
     gaps: u32,
     /// Backlog, in batches, that justifies another hand-off. What remains after a hand-off is normally executed
     /// quickly.
     worth: usize,
-    /// The pending jump: a donor and the cut that it has pinned.
-    jump: Option<(ReplicaId, Jump)>,
+    /// The pending fast-forward: a donor and the cut that it has pinned.
+    fast_forward: Option<(ReplicaId, FastForward)>,
     held: HeldSessions,
     pub(super) batches: HeldBatches,
-    /// The instance of the last jump. Until a checkpoint covers it, its state may exist only in memory.
-    jumped: Instance,
+    /// The instance of the last fast-forward. Until a checkpoint covers it, its state may exist only in memory.
+    fast_forwarded: Instance,
     /// The instance of the current or last hand-off's cut.
     handed_over: Instance,
     /// Whether this replica's barrier has been delivered. Everything that it proposed from a lost disk precedes that.
@@ -121,9 +121,9 @@ enum Receiving {
     #[default]
     Nothing,
     /// Waiting for `peer` to answer a donor request or, if all connected peers have refused, for the next to connect.
-    Asking { peer: Option<ReplicaId>, since: u64, why: Why },
+    Asking { peer: Option<ReplicaId>, since: u64, why: Trigger },
     /// A hand-off is active.
-    Open(Box<Open>),
+    ActiveHandoff(Box<ActiveHandoff>),
 }
 
 /// The progress of a hand-off.
@@ -151,9 +151,9 @@ pub struct HandoffReport {
 
 impl Handoffs {
     /// Returns the active hand-off to this replica.
-    fn open(&mut self) -> Option<&mut Open> {
+    fn open(&mut self) -> Option<&mut ActiveHandoff> {
         match &mut self.receiving {
-            Receiving::Open(open) => Some(open),
+            Receiving::ActiveHandoff(open) => Some(open),
             _ => None,
         }
     }
@@ -166,17 +166,17 @@ impl Handoffs {
 
     /// Returns whether the initial donor request is outstanding, during which sessions are hidden from Paxos.
     pub(super) fn is_asking_first(&self) -> bool {
-        matches!(self.receiving, Receiving::Asking { why: Why::Start, .. })
+        matches!(self.receiving, Receiving::Asking { why: Trigger::Start, .. })
     }
 
-    /// Returns whether a donor has pinned a cut to which the Paxos log is about to jump.
-    pub(super) fn is_about_to_jump(&self) -> bool {
-        self.jump.is_some()
+    /// Returns whether a donor has pinned a cut to which the Paxos log is about to fast-forward.
+    pub(super) fn is_about_to_fast_forward(&self) -> bool {
+        self.fast_forward.is_some()
     }
 
     /// Returns the last instance that was executed locally when the active hand-off began.
     pub(super) fn base(&self) -> Option<Instance> {
-        if let Receiving::Open(open) = &self.receiving { Some(open.base) } else { None }
+        if let Receiving::ActiveHandoff(open) = &self.receiving { Some(open.base) } else { None }
     }
 
     /// Returns the instance that a checkpoint must reach before everything decided is durable here. The received state
@@ -197,7 +197,7 @@ impl Handoffs {
 
     /// Records that a fully durable state has replaced this one.
     fn saved_all(&mut self) {
-        (self.handed_over, self.cut_due) = (self.jumped, None);
+        (self.handed_over, self.cut_due) = (self.fast_forwarded, None);
     }
 
     /// Makes the pending cut due now, because a peer needs a checkpoint that includes the received state.
@@ -215,21 +215,21 @@ impl Handoffs {
         match &self.receiving {
             Receiving::Nothing => false,
             Receiving::Asking { peer: asked, .. } => *asked == Some(peer),
-            Receiving::Open(open) => open.donor.or(self.last_asked) == Some(peer),
+            Receiving::ActiveHandoff(open) => open.donor.or(self.last_asked) == Some(peer),
         }
     }
 
     pub(super) fn is_open(&self) -> bool {
-        matches!(self.receiving, Receiving::Open(_))
+        matches!(self.receiving, Receiving::ActiveHandoff(_))
     }
 
     /// Returns whether a hand-off is active and currently has a donor.
     pub(super) fn has_donor(&self) -> bool {
-        matches!(&self.receiving, Receiving::Open(open) if open.donor.is_some())
+        matches!(&self.receiving, Receiving::ActiveHandoff(open) if open.donor.is_some())
     }
 
-    fn of(&mut self, donor: ReplicaId, instance: Instance) -> Option<&mut Open> {
-        self.open().filter(|open| open.donor == Some(donor) && open.floor == instance)
+    fn of(&mut self, donor: ReplicaId, instance: Instance) -> Option<&mut ActiveHandoff> {
+        self.open().filter(|open| open.donor == Some(donor) && open.snapshot_index == instance)
     }
 }
 
@@ -241,31 +241,31 @@ impl Node {
     pub(super) fn tick_handoffs(&mut self) {
         let now = self.now;
         self.handoffs.donor.tick(now);
-        self.cut_handed_over();
-        self.let_go_for_room();
-        let takes_none = !self.takes_parts();
+        self.cut_after_handoff();
+        self.release_for_disk_space();
+        let takes_none = !self.accepts_chunks();
         match &mut self.handoffs.receiving {
-            Receiving::Nothing => self.look_for_donor_if_behind(),
+            Receiving::Nothing => self.seek_donor_if_behind(),
             Receiving::Asking { peer, since, .. } => {
                 if now.saturating_sub(*since) >= ANSWER_TICKS {
                     let fallback = if peer.is_some() { Fallback::Silence } else { Fallback::Refused };
                     self.ask_next_donor(fallback);
                 }
             }
-            Receiving::Open(open) => {
+            Receiving::ActiveHandoff(open) => {
                 open.forget_late(now);
-                open.spent = open.spent.saturating_sub(open.time_for_parts(now, self.options.handoff.taking));
+                open.spent = open.spent.saturating_sub(open.time_for_chunks(now, self.options.handoff.taking));
                 if takes_none {
                     open.heard = now;
                 }
-                if let Some(donor) = open.donor.filter(|_| now.saturating_sub(open.heard) >= PATIENCE) {
+                if let Some(donor) = open.donor.filter(|_| now.saturating_sub(open.heard) >= TIMEOUT) {
                     tracing::warn!(%donor, "hand-off donor timed out; trying another replica");
                     open.donor = None;
                 }
                 // Send keep-alives during a long transfer or while the disk is full, so that donors keep their cuts
                 // pinned.
                 let waits = now.is_multiple_of(RETRY_TICKS) && (takes_none || !open.on_the_way.is_empty());
-                let givers = if waits { open.givers() } else { Vec::new() };
+                let all_donors = if waits { open.all_donors() } else { Vec::new() };
                 let is_due = self.handoffs.asked.is_none_or(|asked| now.saturating_sub(asked) >= RETRY_TICKS);
                 // A donor that released its cut for disk space should not pin a new one while nothing can be fetched.
                 if open.donor.is_none()
@@ -273,10 +273,10 @@ impl Node {
                     && !takes_none
                     && let Some(peer) = self.next_donor()
                 {
-                    self.ask_donor(peer, Why::Behind);
+                    self.ask_donor(peer, Trigger::Behind);
                 }
-                for (giver, instance) in givers {
-                    self.hand(giver, Channel::Control, Handoff::PullKeys { instance, hashes: Vec::new() });
+                for (source_donor, instance) in all_donors {
+                    self.hand(source_donor, Channel::Control, Handoff::PullKeys { instance, hashes: Vec::new() });
                 }
             }
         }
@@ -284,9 +284,9 @@ impl Node {
 
     /// Returns whether to request segment chunks: the disk has space, and no checkpoint that is needed anyway will
     /// replace them.
-    fn takes_parts(&self) -> bool {
-        let Receiving::Open(open) = &self.handoffs.receiving else { return false };
-        let is_in_vain = self.transfers.bring(open.floor) && !self.has_headers_up_to(open.floor);
+    fn accepts_chunks(&self) -> bool {
+        let Receiving::ActiveHandoff(open) = &self.handoffs.receiving else { return false };
+        let is_in_vain = self.transfers.bring(open.snapshot_index) && !self.has_headers_up_to(open.snapshot_index);
         !self.execution.is_full() && !is_in_vain
     }
 
@@ -307,14 +307,14 @@ impl Node {
         match &mut self.handoffs.receiving {
             Receiving::Asking { peer: asked, .. } if *asked == Some(peer) => {
                 self.handoffs.asked = None;
-                self.go_on_without_donor(Fallback::Silence);
+                self.continue_without_donor(Fallback::Silence);
             }
-            Receiving::Open(open) if open.donor == Some(peer) => {
+            Receiving::ActiveHandoff(open) if open.donor == Some(peer) => {
                 tracing::warn!(donor = %peer, "hand-off donor disconnected; trying another replica");
                 open.donor = None;
                 self.handoffs.asked = None;
             }
-            Receiving::Open(open) => open.lose_helper(peer),
+            Receiving::ActiveHandoff(open) => open.lose_secondary(peer),
             _ => {}
         }
     }
@@ -322,16 +322,17 @@ impl Node {
     pub(super) fn handoff_arrived(&mut self, from: ReplicaId, handoff: Handoff) -> Result<(), Fault> {
         match handoff {
             Handoff::Ask { executed, at_least, log_end } => {
-                let wish = Wish { executed, at_least, log_end, since: self.now, is_help: false };
-                self.handoffs.donor.asked(from, wish);
+                let cut_request = CutRequest { executed, at_least, log_end, since: self.now, is_help: false };
+                self.handoffs.donor.asked(from, cut_request);
             }
-            Handoff::AskHelp { floor } => {
-                let (at_least, log_end) = (floor, Instance::ZERO);
-                let wish = Wish { executed: floor, at_least, log_end, since: self.now, is_help: true };
-                self.handoffs.donor.asked(from, wish);
+            Handoff::AskHelp { snapshot_index } => {
+                let (at_least, log_end) = (snapshot_index, Instance::ZERO);
+                let cut_request =
+                    CutRequest { executed: snapshot_index, at_least, log_end, since: self.now, is_help: true };
+                self.handoffs.donor.asked(from, cut_request);
             }
-            Handoff::Helps { floor, instance } => self.is_helped(from, floor, instance),
-            Handoff::PullKeys { instance, hashes } => self.give_keys(from, instance, hashes)?,
+            Handoff::Helps { snapshot_index, instance } => self.has_secondary_donors(from, snapshot_index, instance),
+            Handoff::PullKeys { instance, hashes } => self.serve_keys(from, instance, hashes)?,
             Handoff::PullRange { segment, .. } if usize::from(segment) >= self.engine.segment_count() => {}
             Handoff::PullRange { instance, base, segment, from: digest } => {
                 if let Some(answer) = self.handoffs.donor.pulled(from, instance, base, segment, digest, self.now) {
@@ -339,31 +340,35 @@ impl Node {
                 }
             }
             Handoff::Done { instance } => self.handoffs.donor.done(from, instance),
-            Handoff::Pinned { instance, time_ms, jump } => self.pinned(from, instance, time_ms, jump),
+            Handoff::Pinned { instance, time_ms, fast_forward } => self.pinned(from, instance, time_ms, fast_forward),
             Handoff::Refused => match self.handoffs.receiving {
                 Receiving::Asking { peer, .. } if peer == Some(from) => self.ask_next_donor(Fallback::Refused),
-                Receiving::Open(ref mut open) if open.donor == Some(from) => {
+                Receiving::ActiveHandoff(ref mut open) if open.donor == Some(from) => {
                     tracing::warn!(donor = %from, "hand-off donor cannot continue; trying another replica");
                     open.donor = None;
                     self.handoffs.asked = None;
                 }
-                Receiving::Open(ref open) if open.is_stranded(self.now) && self.can_begin_again() => {
+                Receiving::ActiveHandoff(ref open)
+                    if open.is_stranded(self.now) && self.can_restart_without_donor() =>
+                {
                     return Err(Fault::StartAgain(format!(
                         "no replica can complete the hand-off at instance {}: recovering from the local checkpoint \
                          by replay instead",
-                        open.floor
+                        open.snapshot_index
                     )));
                 }
-                Receiving::Open(ref mut open) if open.helpers.contains_key(&from) => open.lose_helper(from),
+                Receiving::ActiveHandoff(ref mut open) if open.secondaries.contains_key(&from) => {
+                    open.lose_secondary(from)
+                }
                 // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
-                Receiving::Open(ref open) if open.donor.is_none() && self.now >= open.heard + LOST_TICKS => {
-                    let at_least = open.floor.next();
+                Receiving::ActiveHandoff(ref open) if open.donor.is_none() && self.now >= open.heard + LOST_TICKS => {
+                    let at_least = open.snapshot_index.next();
                     self.send(from, Channel::Control, &PeerMessage::Ask(Request::Checkpoint { at_least }));
                 }
                 _ => {}
             },
             Handoff::Little => match self.handoffs.receiving {
-                Receiving::Asking { peer, .. } if peer == Some(from) => self.go_on_without_donor(Fallback::Little),
+                Receiving::Asking { peer, .. } if peer == Some(from) => self.continue_without_donor(Fallback::Little),
                 _ => {}
             },
             Handoff::Keys { instance, hashes, versions } => self.take_keys(from, instance, &hashes, &versions)?,
@@ -380,28 +385,28 @@ impl Node {
         self.batches.incarnation().is_none()
     }
 
-    /// Returns whether a restart could recover without a donor. After a jump it cannot: the entries up to the cut are
-    /// in neither the checkpoint nor the WAL.
-    fn can_begin_again(&self) -> bool {
-        self.handoffs.jumped <= self.engine.last_checkpoint() && !self.transfers.is_receiving()
+    /// Returns whether a restart could recover without a donor. After a fast-forward it cannot: the entries up to the
+    /// cut are in neither the checkpoint nor the WAL.
+    fn can_restart_without_donor(&self) -> bool {
+        self.handoffs.fast_forwarded <= self.engine.last_checkpoint() && !self.transfers.is_receiving()
     }
 
     /// Returns whether the state may stop reflecting a log prefix: no batch is half executed and no multi-key read is
     /// in progress.
     fn may_leave_order(&self) -> bool {
-        !self.execution.is_within_a_batch() && !self.execution.early.is_seen()
+        !self.execution.is_within_a_batch() && !self.execution.out_of_order.is_seen()
     }
 
     /// Handles a peer's offer of a pinned cut.
-    fn pinned(&mut self, from: ReplicaId, instance: Instance, time_ms: u64, jump: Option<Box<Jump>>) {
+    fn pinned(&mut self, from: ReplicaId, instance: Instance, time_ms: u64, fast_forward: Option<Box<FastForward>>) {
         let base = self.executed();
         let is_of_use = match &self.handoffs.receiving {
             Receiving::Asking { peer, .. } => {
                 // A key deleted out of order may have left no tombstone, so an earlier cut would resurrect it.
-                let is_late = instance > base && instance >= self.execution.last_early();
+                let is_late = instance > base && instance >= self.execution.last_out_of_order();
                 *peer == Some(from) && is_late && !self.execution.is_within_a_batch()
             }
-            Receiving::Open(open) => open.donor.is_none() && instance >= open.floor,
+            Receiving::ActiveHandoff(open) => open.donor.is_none() && instance >= open.snapshot_index,
             Receiving::Nothing => false,
         };
         if !is_of_use {
@@ -409,17 +414,19 @@ impl Node {
         }
         let why = match &self.handoffs.receiving {
             Receiving::Asking { why, .. } => *why,
-            Receiving::Open(open) if open.has_gap(self.now) => Why::Gap,
-            _ => Why::Behind,
+            Receiving::ActiveHandoff(open) if open.has_gap(self.now) => Trigger::Gap,
+            _ => Trigger::Behind,
         };
-        if let Some(jump) = jump.filter(|jump| jump.instance == instance && why != Why::Behind) {
-            self.handoffs.jump = Some((from, *jump));
+        if let Some(fast_forward) =
+            fast_forward.filter(|fast_forward| fast_forward.instance == instance && why != Trigger::Behind)
+        {
+            self.handoffs.fast_forward = Some((from, *fast_forward));
             self.handoffs.checked_log_end = self.handoffs.told_log_ends.get(&from).copied().unwrap_or_default();
-            self.is_stirred = true;
+            self.needs_poll = true;
             return;
         }
-        if why == Why::Gap {
-            // Without a jump, the headers up to the cut would never arrive.
+        if why == Trigger::Gap {
+            // Without a fast-forward, the headers up to the cut would never arrive.
             return self.decline(from, instance, "its headers are trimmed, and no quorum of peers is up to date");
         }
         if self.lacks_start() {
@@ -436,7 +443,7 @@ impl Node {
         tracing::info!(donor = %from, %instance, base = %open.base, "hand-off started");
         self.open_handoff(open);
         // Take the time from the cut: reads do not wait for the headers that would supply it.
-        self.execution.early.time_ms = self.execution.early.time_ms.max(time_ms);
+        self.execution.out_of_order.time_ms = self.execution.out_of_order.time_ms.max(time_ms);
         // The effects of those payloads arrive as versions.
         self.protocol.skip_payloads(instance);
         self.meet_held();
@@ -444,23 +451,23 @@ impl Node {
     }
 
     /// Creates the hand-off for a donor's cut, continuing from an incomplete earlier one if there is one.
-    fn next_open(&mut self, donor: ReplicaId, executed: Instance, instance: Instance) -> Open {
+    fn next_open(&mut self, donor: ReplicaId, executed: Instance, instance: Instance) -> ActiveHandoff {
         let (now, segments) = (self.now, self.engine.segment_count());
         let Some(before) = self.handoffs.open() else {
-            return Open::new(Some(donor), executed, instance, segments, now);
+            return ActiveHandoff::new(Some(donor), executed, instance, segments, now);
         };
-        let mut open = Open::new(Some(donor), before.base, instance, segments, now);
-        open.go_on_from(before);
+        let mut open = ActiveHandoff::new(Some(donor), before.base, instance, segments, now);
+        open.resume_from(before);
         open
     }
 
     /// Activates a hand-off.
-    fn open_handoff(&mut self, open: Open) {
+    fn open_handoff(&mut self, open: ActiveHandoff) {
         if let Some(donor) = open.donor {
             let before = self.handoffs.report.filter(|report| !report.is_done);
             self.handoffs.report = Some(HandoffReport {
                 donor,
-                instance: open.floor,
+                instance: open.snapshot_index,
                 segments: (0, open.segments.len() as u64),
                 keys: 0,
                 pulled_keys: before.map_or(0, |report| report.pulled_keys),
@@ -472,11 +479,11 @@ impl Node {
         }
         self.engine.set_adopting(true);
         self.handoffs.fallback = None;
-        self.handoffs.handed_over = open.floor;
-        self.execution.set_floor(Some(open.floor));
-        self.handoffs.receiving = Receiving::Open(Box::new(open));
-        self.ask_for_help();
-        self.is_stirred = true;
+        self.handoffs.handed_over = open.snapshot_index;
+        self.execution.set_snapshot_index(Some(open.snapshot_index));
+        self.handoffs.receiving = Receiving::ActiveHandoff(Box::new(open));
+        self.request_secondary_donors();
+        self.needs_poll = true;
     }
 
     /// Returns the progress of the current or last hand-off to this replica.

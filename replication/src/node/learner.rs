@@ -21,28 +21,28 @@ impl Node {
     /// Returns whether this replica is so far behind that newly decided batches will not be executed in order for a
     /// while.
     pub(super) fn is_learner(&self) -> bool {
-        let is_far = self.handoffs.is_open() || self.lag() > self.options.early_lag as u64;
-        is_far && !self.lacks_room()
+        let is_far = self.handoffs.is_open() || self.lag() > self.options.out_of_order_lag as u64;
+        is_far && !self.lacks_disk_space()
     }
 
     /// Returns whether a frame holds the missed headers and no client has been answered yet. The headers of a million
     /// commands take longer to write than to fetch.
     pub(super) fn would_delay_first_answer(&self, frame: &OrderingFrame) -> bool {
-        let is_long = frame.suffix.as_ref().is_some_and(|suffix| suffix.entries.len() > self.options.early_lag);
+        let is_long = frame.suffix.as_ref().is_some_and(|suffix| suffix.entries.len() > self.options.out_of_order_lag);
         is_long && self.is_just_started() && !self.engine.is_disk_full()
     }
 
     /// Returns whether the WAL must be written in this cycle.
     pub(super) fn is_write_due(&self) -> bool {
-        self.log.has_work() && !self.may_put_off_write()
+        self.log.has_work() && !self.may_defer_write()
     }
 
     /// Returns whether the write may be deferred: until the next tick, or once after startup for a few ticks. This
     /// bounds the delay for other replicas' clients if a member of their quorum fails.
-    fn may_put_off_write(&self) -> bool {
-        let needs_written_log = self.handoffs.is_about_to_jump() || self.transfers.is_receiving();
+    fn may_defer_write(&self) -> bool {
+        let needs_written_log = self.handoffs.is_about_to_fast_forward() || self.transfers.is_receiving();
         // The first answered request may have needed nothing, while the next one lacks only a payload.
-        let is_answer_near = self.is_just_started() || self.execution.early.expects_payload();
+        let is_answer_near = self.is_just_started() || self.execution.out_of_order.expects_payload();
         let ticks = if self.log.defers() && is_answer_near { FIRST_ANSWER_TICKS } else { 1 };
         self.is_learner()
             && self.log.waited() < ticks

@@ -8,15 +8,15 @@
 //! A replica switches configuration when it has executed the stop sign or installed a checkpoint from after it. From
 //! then on it takes no part in the old configuration, so it need not remember it. A replica that was partitioned
 //! meanwhile learns that its peers are in a later configuration and requests a checkpoint. So does a newly added
-//! replica, which has no earlier state, unless it can jump to a donor's cut.
+//! replica, which has no earlier state, unless it can fast-forward to a donor's cut.
 
 use super::message::PeerMessage;
 use super::{Channel, Node, Output};
 use crate::batch::WriteError;
 use crate::header::BatchId;
 use crate::paxos::{
-    Ballot, ChangeError, CheckpointFacts, Configuration, Event, MembershipChange, Protocol, ReplicaId, Request, Rule,
-    Start, StopSign,
+    Ballot, ChangeError, CheckpointMetadata, Configuration, Event, MembershipChange, Protocol, ReplicaId, Request,
+    Rule, Start, StopSign,
 };
 use rustc_hash::FxHashMap;
 use skink_engine::error::Fault;
@@ -30,7 +30,7 @@ pub type ChangeReply = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 const REPEAT: u64 = 50;
 /// Ticks without execution progress, after hearing of a later configuration, before a checkpoint is requested. Most
 /// replicas get there from the log alone.
-const PATIENCE: u64 = 100;
+const TIMEOUT: u64 = 100;
 /// Ticks between two checkpoint requests.
 const ASK: u64 = 50;
 
@@ -52,7 +52,7 @@ struct Pending {
 pub(super) struct Members {
     pending: Option<Pending>,
     /// The first and the last tick at which this leader postponed a change.
-    put_off: Option<(u64, u64)>,
+    deferred: Option<(u64, u64)>,
     /// Peers that are in a later configuration, with its id.
     ahead: BTreeMap<ReplicaId, u32>,
     /// Peers that have reported a configuration from after this replica's removal.
@@ -69,10 +69,10 @@ pub(super) struct Members {
 
 impl Members {
     /// Returns whether a change that cannot be made now should be postponed until it is resubmitted.
-    fn puts_off(&mut self, now: u64) -> bool {
-        let first = self.put_off.filter(|(_, last)| now <= last + 2 * REPEAT).map_or(now, |(first, _)| first);
-        self.put_off = (now < first + SETTLING).then_some((first, now));
-        self.put_off.is_some()
+    fn defers(&mut self, now: u64) -> bool {
+        let first = self.deferred.filter(|(_, last)| now <= last + 2 * REPEAT).map_or(now, |(first, _)| first);
+        self.deferred = (now < first + SETTLING).then_some((first, now));
+        self.deferred.is_some()
     }
 
     /// Returns whether a peer is in a later configuration. It may have been added since, and be the only one with the
@@ -125,7 +125,7 @@ impl Node {
 
     /// Returns the members to query for the membership, which also informs them of it. A member without a session may
     /// know none of the remaining ones.
-    pub fn whom_to_ask(&self) -> Vec<ReplicaId> {
+    pub fn members_to_query(&self) -> Vec<ReplicaId> {
         let asks_all = self.is_looking();
         let has_news = self.configuration().id() > 1 && !self.is_removed();
         let is_asked = |member: &ReplicaId| asks_all || has_news && !self.sessions.contains_key(member);
@@ -154,7 +154,7 @@ impl Node {
             return reply(Err(objection));
         }
         self.members.pending = Some(Pending { change, reply, since: self.now, proposed_in: None });
-        self.hand_in_change();
+        self.submit_change();
     }
 
     /// Returns why this replica would reject the change now, if it would.
@@ -163,7 +163,7 @@ impl Node {
             return Some(refusal.into());
         }
         if self.members.pending.is_some() {
-            return Some(WriteError::rejected(ChangeError::UnderWay));
+            return Some(WriteError::rejected(ChangeError::InProgress));
         }
         // During a hand-off this replica would not see the change take effect.
         if self.handoffs.is_open() {
@@ -182,7 +182,7 @@ impl Node {
     }
 
     /// Submits the pending change to the leader.
-    pub(super) fn hand_in_change(&mut self) {
+    pub(super) fn submit_change(&mut self) {
         let leader = self.leader();
         let Some(pending) = &mut self.members.pending else { return };
         pending.proposed_in = pending.proposed_in.or(leader.map(|_| self.protocol.promise()));
@@ -223,7 +223,7 @@ impl Node {
         match self.protocol.stop_sign() {
             // A resubmission.
             Some(stop_sign) if stop_sign == next => return Ok(()),
-            Some(_) => return Err(ChangeError::UnderWay),
+            Some(_) => return Err(ChangeError::InProgress),
             None => {}
         }
         let has_vote = |member| member == self.own || self.statuses.has_vote(member);
@@ -234,12 +234,12 @@ impl Node {
             false => self.statuses.serves_now(member) && self.statuses.has_all(member, self.configuration().start()),
         };
         if let Err(error) = change.check_state(&next, is_whole) {
-            return if self.members.puts_off(self.now) { Ok(()) } else { Err(error) };
+            return if self.members.defers(self.now) { Ok(()) } else { Err(error) };
         }
-        self.members.put_off = None;
+        self.members.deferred = None;
         tracing::info!(?change, configuration = next.configuration, "proposing a membership change");
-        self.is_stirred = true;
-        self.protocol.try_reconfigure(&next).map_err(|_| ChangeError::UnderWay)
+        self.needs_poll = true;
+        self.protocol.try_reconfigure(&next).map_err(|_| ChangeError::InProgress)
     }
 
     /// Handles a membership change forwarded by a peer.
@@ -274,7 +274,7 @@ impl Node {
             };
             self.divergence.configuration_ends(&self.protocol, at);
             self.digests.note_end(self.protocol.configuration().clone(), at);
-            self.go_over(next, None);
+            self.switch_configuration(next, None);
         }
         // At startup the WAL may span several configurations. Only the last one can have a checkpoint.
         if self.configuration().start() == at {
@@ -285,7 +285,7 @@ impl Node {
 
     /// Switches to a later configuration. Either everything before it has been executed, or a checkpoint of it has been
     /// installed, or this replica is not a voter.
-    pub(super) fn go_over(&mut self, next: Configuration, checkpoint: Option<CheckpointFacts>) {
+    pub(super) fn switch_configuration(&mut self, next: Configuration, checkpoint: Option<CheckpointMetadata>) {
         let incarnation = self.incarnation;
         let start = if self.protocol.is_silent() { Start::Lost { incarnation } } else { Start::Known { incarnation } };
         let leader = self.leader();
@@ -301,7 +301,7 @@ impl Node {
         self.outputs.push(Output::MembersChanged(self.configuration().clone()));
         let own = self.configuration().id();
         self.members.ahead.retain(|_, configuration| *configuration > own);
-        self.inbox.clear();
+        self.proposal_queue.clear();
         // Ballots of different configurations cannot be compared.
         self.proposed_in = Ballot::NONE;
         for (peer, session) in self.sessions.clone() {
@@ -319,7 +319,7 @@ impl Node {
             }
         }
         self.end_change_in_force();
-        self.is_stirred = true;
+        self.needs_poll = true;
     }
 
     /// Answers the pending change if it is in effect. A removal waits until the remaining members can continue without
@@ -339,12 +339,12 @@ impl Node {
                 }
                 _ => self.end_change(Ok(())),
             },
-            MembershipChange::Remove { .. } if self.has_majority_gone_over() => self.end_change(Ok(())),
+            MembershipChange::Remove { .. } if self.has_majority_switched() => self.end_change(Ok(())),
             MembershipChange::Remove { .. } => {}
         }
     }
 
-    fn has_majority_gone_over(&self) -> bool {
+    fn has_majority_switched(&self) -> bool {
         self.behind().count() + self.configuration().majority() <= self.configuration().members().len()
     }
 
@@ -361,7 +361,7 @@ impl Node {
     /// switch configuration or they may need its checkpoint to do so.
     pub fn awaited(&self) -> Vec<ReplicaId> {
         let may_help = self.members.pending.is_some() || self.executed() >= self.configuration().start();
-        let is_needed = self.is_removed() && may_help && !self.has_majority_gone_over();
+        let is_needed = self.is_removed() && may_help && !self.has_majority_switched();
         if is_needed { self.behind().collect() } else { Vec::new() }
     }
 
@@ -409,7 +409,7 @@ impl Node {
             let is_next = configuration.id() == self.configuration().id() + 1;
             if !is_next || self.members.know_of_removal.len() >= configuration.majority() {
                 tracing::error!(%peer, "this replica was removed from the cluster while it was offline");
-                self.go_over(configuration.clone(), None);
+                self.switch_configuration(configuration.clone(), None);
             }
             return false;
         }
@@ -420,7 +420,7 @@ impl Node {
     /// Switches to a later configuration, if this replica is not a voter yet.
     pub fn join(&mut self, configuration: Configuration) {
         if self.protocol.is_silent() && configuration.id() > self.configuration().id() {
-            self.go_over(configuration, None);
+            self.switch_configuration(configuration, None);
         }
     }
 
@@ -448,7 +448,7 @@ impl Node {
                     false => format!("the change did not take effect here within {ms} ms (see SHOW REPLICAS)"),
                 })));
             } else if waited.is_multiple_of(REPEAT) {
-                self.hand_in_change();
+                self.submit_change();
             }
         }
         self.ask_for_state();
@@ -473,7 +473,7 @@ impl Node {
             if self.members.progress.0 != self.executed() {
                 self.members.progress = (self.executed(), self.now);
             }
-            if self.now.saturating_sub(self.members.progress.1) < PATIENCE {
+            if self.now.saturating_sub(self.members.progress.1) < TIMEOUT {
                 return;
             }
             let ahead = self.members.ahead.keys().filter(|peer| self.sessions.contains_key(*peer));

@@ -97,7 +97,7 @@ pub enum Transfer {
         manifest: Bytes,
     },
     /// Bytes of a segment's file.
-    Part {
+    Chunk {
         /// The last instance of the checkpoint.
         instance: Instance,
         /// The segment.
@@ -132,7 +132,7 @@ mod kind {
     pub const STATUS: u8 = 5;
     pub const DIGEST: u8 = 6;
     pub const TRANSFER_BEGIN: u8 = 7;
-    pub const TRANSFER_PART: u8 = 8;
+    pub const TRANSFER_CHUNK: u8 = 8;
     pub const TRANSFER_END: u8 = 9;
     pub const CHANGE: u8 = 10;
     pub const CHANGE_REFUSED: u8 = 11;
@@ -145,7 +145,7 @@ mod kind {
 }
 
 #[derive(Serialize, Deserialize)]
-struct PartHead {
+struct ChunkHead {
     instance: Instance,
     segment: u16,
     offset: u64,
@@ -172,9 +172,9 @@ impl PeerMessage {
             PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
             PeerMessage::Transfer(Transfer::Begin { manifest }) => (head(kind::TRANSFER_BEGIN), manifest.clone()),
-            PeerMessage::Transfer(Transfer::Part { instance, segment, offset, bytes }) => {
-                let part = PartHead { instance: *instance, segment: *segment, offset: *offset };
-                (extend(head(kind::TRANSFER_PART), &part), bytes.clone())
+            PeerMessage::Transfer(Transfer::Chunk { instance, segment, offset, bytes }) => {
+                let part = ChunkHead { instance: *instance, segment: *segment, offset: *offset };
+                (extend(head(kind::TRANSFER_CHUNK), &part), bytes.clone())
             }
             PeerMessage::Transfer(Transfer::End { instance }) => (extend(head(kind::TRANSFER_END), instance), none),
             PeerMessage::Transfer(Transfer::Declined { instance }) => {
@@ -232,9 +232,9 @@ impl PeerMessage {
             kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),
             kind::TRANSFER_BEGIN => PeerMessage::Transfer(Transfer::Begin { manifest: rest }),
-            kind::TRANSFER_PART => {
-                let (PartHead { instance, segment, offset }, bytes) = split(&rest)?;
-                PeerMessage::Transfer(Transfer::Part { instance, segment, offset, bytes })
+            kind::TRANSFER_CHUNK => {
+                let (ChunkHead { instance, segment, offset }, bytes) = split(&rest)?;
+                PeerMessage::Transfer(Transfer::Chunk { instance, segment, offset, bytes })
             }
             kind::TRANSFER_END => PeerMessage::Transfer(Transfer::End { instance: whole(&rest)? }),
             kind::TRANSFER_DECLINED => PeerMessage::Transfer(Transfer::Declined { instance: whole(&rest)? }),

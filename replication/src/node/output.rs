@@ -3,7 +3,7 @@
 use super::ChangeReply;
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
-use crate::replica::{BatchReply, CheckpointReply};
+use crate::runtime::{BatchReply, CheckpointReply};
 use bytes::Bytes;
 use skink_engine::command::{Command, Footprint};
 use skink_engine::engine::{CheckedIncoming, Cut, Incoming};
@@ -21,9 +21,9 @@ pub enum Channel {
     Payload,
 }
 
-/// The reads of a read batch ([`Question`]) that a notification applies to.
+/// The reads of a read batch ([`ReadBatch`]) that a notification applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Passes {
+pub enum ReadyReads {
     /// All reads not covered by an earlier notification.
     Rest,
     /// The reads with these zero-based indexes. An empty list announces that the reads of this batch will be released
@@ -33,7 +33,7 @@ pub enum Passes {
 
 /// The states from which released reads may be answered. Any later state may include out-of-order execution.
 #[derive(Debug, Clone)]
-pub enum View {
+pub enum ReadView {
     /// The current state or any later one.
     Later,
     /// The current state or a later one, while this guard is held. The guard pauses out-of-order execution, which could
@@ -45,7 +45,7 @@ pub enum View {
 }
 
 /// Read callback: receives which reads may be answered and from which states, or the reason why they are refused.
-pub type TellReads = Arc<dyn Fn(Passes, Result<View, Refusal>) + Send + Sync>;
+pub type ReadCallback = Arc<dyn Fn(ReadyReads, Result<ReadView, Refusal>) + Send + Sync>;
 
 /// A key that is read.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,45 +58,45 @@ pub struct ReadKey {
 
 /// The read set of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Touches {
+pub enum ReadSet {
     /// These keys, without duplicates.
     Keys(SmallVec<[ReadKey; 1]>),
     /// Potentially any key.
     Everything,
 }
 
-impl Touches {
+impl ReadSet {
     /// Returns the keys that a command accesses.
-    pub fn of(command: &Command, hash: impl Fn(&[u8]) -> KeyHash) -> Touches {
+    pub fn of(command: &Command, hash: impl Fn(&[u8]) -> KeyHash) -> ReadSet {
         let mut keys: SmallVec<[&Bytes; 1]> = SmallVec::new();
         match command.footprint(&mut |key, _| keys.push(key)) {
-            Footprint::Keys => Touches::keys(keys.into_iter().cloned(), hash),
-            Footprint::Everything => Touches::Everything,
+            Footprint::Keys => ReadSet::keys(keys.into_iter().cloned(), hash),
+            Footprint::Everything => ReadSet::Everything,
         }
     }
 
     /// Builds a read set from keys, removing duplicates.
-    pub fn keys(keys: impl IntoIterator<Item = Bytes>, hash: impl Fn(&[u8]) -> KeyHash) -> Touches {
+    pub fn keys(keys: impl IntoIterator<Item = Bytes>, hash: impl Fn(&[u8]) -> KeyHash) -> ReadSet {
         let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey { hash: hash(&key), key }).collect();
         keys.sort_unstable();
         keys.dedup();
-        Touches::Keys(keys)
+        ReadSet::Keys(keys)
     }
 
     /// Returns whether the read may access more than one key.
     pub fn is_wide(&self) -> bool {
-        !matches!(self, Touches::Keys(keys) if keys.len() <= 1)
+        !matches!(self, ReadSet::Keys(keys) if keys.len() <= 1)
     }
 }
 
 /// A read batch: reads that are submitted together.
-pub struct Question {
+pub struct ReadBatch {
     /// The read set of each read.
-    pub touches: Vec<Touches>,
+    pub touches: Vec<ReadSet>,
     /// Whether the local, possibly stale, state suffices. The reads then wait only for parallel execution to pause.
     pub is_present: bool,
     /// The callback, which is notified exactly once for each read.
-    pub tell: TellReads,
+    pub tell: ReadCallback,
 }
 
 /// An action for the runtime to perform.
@@ -152,7 +152,7 @@ pub enum Output {
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
     /// Invoke a read callback.
-    Pass(TellReads, Passes, Result<View, Refusal>),
+    Pass(ReadCallback, ReadyReads, Result<ReadView, Refusal>),
     /// Make a cut durable, then call [`Node::checkpoint_done`](super::Node::checkpoint_done).
     Checkpoint {
         /// The cut.

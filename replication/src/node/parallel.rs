@@ -1,22 +1,22 @@
-//! Parallel execution: feeds decided batches, several at a time, to the worker pool (`Crew`), whose scheduler is the
-//! paper's parallelizer (section IV). Also paces execution during on-demand state recovery (section V.B), while
-//! commands still have to install the segments they access.
+//! Parallel execution: feeds decided batches, several at a time, to the worker pool (`ParallelExecutor`), whose
+//! parallelizer is the paper's parallelizer (section IV). Also paces execution during on-demand state recovery (section
+//! V.B), while commands still have to install the segments they access.
 //!
 //! The node itself executes entries that are not command batches, and batches that were partially executed out of
 //! order, when the pool is idle. It also executes everything while a multi-key read is in progress.
 
 use super::Node;
-use super::batches::{Asker, PendingReply};
-use super::burst::{BRIEF_COMMANDS, MAX_BURST_BYTES, MAX_BURST_COMMANDS};
+use super::batches::{PendingReply, Waiter};
+use super::execution_budget::{BRIEF_COMMANDS, MAX_SLICE_BYTES, MAX_SLICE_COMMANDS};
 use crate::batch::LocalCommand;
-use crate::crew::Crew;
+use crate::deduplication::Verdict;
 use crate::header::{Content, Digests, Header};
-use crate::identity::Verdict;
+use crate::parallelizer::executor::ParallelExecutor;
+use crate::parallelizer::pool::{Done, TimeSlices, Work};
 use crate::paxos::{Delivered, DeliveredContent};
-use crate::workers::{Done, Turns, Work};
 use skink_engine::error::Fault;
-use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::BodyReader;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,23 +35,23 @@ struct InFlight {
     instance: Instance,
     header: Arc<Header>,
     commands: usize,
-    asker: Option<Asker>,
+    waiter: Option<Waiter>,
 }
 
 /// The commands of a batch, and the waiter for their replies.
-type Taken = (Vec<LocalCommand>, Option<Asker>);
+type Taken = (Vec<LocalCommand>, Option<Waiter>);
 
 /// The worker pool and its batches in flight.
 #[derive(Default)]
 pub(super) struct Parallel {
-    crew: Option<Box<dyn Crew>>,
+    parallel_executor: Option<Box<dyn ParallelExecutor>>,
     in_flight: VecDeque<InFlight>,
     done: Vec<Done>,
 }
 
 impl Parallel {
-    pub(super) fn has_crew(&self) -> bool {
-        self.crew.is_some()
+    pub(super) fn has_parallel_executor(&self) -> bool {
+        self.parallel_executor.is_some()
     }
 
     /// Returns whether the pool has unfinished batches. Between time slices, that means it is waiting for disk space.
@@ -61,7 +61,7 @@ impl Parallel {
 
     /// Removes and returns the replies of batches that are blocked on a full disk and have waited for `ticks` ticks.
     pub(super) fn take_late(&mut self, now: u64, ticks: u64) -> impl Iterator<Item = PendingReply> {
-        self.in_flight.iter_mut().filter_map(move |it| Asker::take_late(&mut it.asker, now, ticks))
+        self.in_flight.iter_mut().filter_map(move |it| Waiter::take_late(&mut it.waiter, now, ticks))
     }
 
     /// Returns the last instance in flight. Batches in flight may be executed out of order.
@@ -72,23 +72,23 @@ impl Parallel {
 
 impl Node {
     /// Sets the worker pool that executes batches from now on.
-    pub fn set_crew(&mut self, crew: Box<dyn Crew>) {
-        self.execution.parallel.crew = Some(crew);
+    pub fn set_parallel_executor(&mut self, parallel_executor: Box<dyn ParallelExecutor>) {
+        self.execution.parallel.parallel_executor = Some(parallel_executor);
     }
 
     /// Returns the handle that tells when the pool's threads are executing, if the pool has threads.
-    pub fn turns(&self) -> Option<Arc<Turns>> {
-        self.execution.parallel.crew.as_ref().and_then(|crew| crew.turns())
+    pub fn turns(&self) -> Option<Arc<TimeSlices>> {
+        self.execution.parallel.parallel_executor.as_ref().and_then(|parallel_executor| parallel_executor.turns())
     }
 
     /// Returns the number of batches since startup whose commands several workers could execute concurrently.
     pub fn parallel_batches(&self) -> u64 {
-        self.execution.parallel.crew.as_ref().map_or(0, |crew| crew.parallel())
+        self.execution.parallel.parallel_executor.as_ref().map_or(0, |parallel_executor| parallel_executor.parallel())
     }
 
     /// Checks whether segment installation has finished. Until then each batch installs many segments, and takes as
     /// long as a whole time slice does later.
-    pub(super) fn look_at_segments(&mut self) {
+    pub(super) fn poll_installation(&mut self) {
         if self.execution.are_installed {
             return;
         }
@@ -97,15 +97,15 @@ impl Node {
         if count != self.execution.installed.0 && !self.needs_backup() {
             self.execution.installed = (count, self.now);
         }
-        let patience = INSTALL_TICKS + self.execution.reading_ticks.unwrap_or(0);
-        let is_stuck = self.now >= self.execution.installed.1 + patience;
+        let timeout = INSTALL_TICKS + self.execution.reading_ticks.unwrap_or(0);
+        let is_stuck = self.now >= self.execution.installed.1 + timeout;
         self.execution.are_installed = is_stuck || count == self.engine.segment_count();
     }
 
     /// Makes execution wait for background indexing of a received checkpoint of `bytes` bytes. Without index images,
     /// installing a segment reads all of it; one batch needs most segments and would leave this thread unresponsive.
     pub(super) fn await_indexes(&mut self, bytes: u64) {
-        if bytes > self.options.early_bytes as u64 {
+        if bytes > self.options.out_of_order_bytes as u64 {
             self.execution.reading_ticks = Some(bytes / self.engine.segment_count() as u64 / SLOWEST_READING);
             (self.execution.are_installed, self.execution.installed) = (false, (0, self.now));
         }
@@ -117,7 +117,7 @@ impl Node {
         let is_needed = || self.longest_wait() >= NEEDED_TICKS || self.needs_backup();
         let are_slow = || self.is_behind() && self.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
         !self.execution.are_installed
-            && (self.execution.reading_ticks.is_some() || self.execution.early.expects_payload() || are_slow())
+            && (self.execution.reading_ticks.is_some() || self.execution.out_of_order.expects_payload() || are_slow())
     }
 
     /// Returns the maximum number of batches per time slice.
@@ -126,8 +126,8 @@ impl Node {
     }
 
     /// Returns the backlog, in batches, above which the commands that clients wait for are executed out of order.
-    pub(super) fn early_lag(&self) -> usize {
-        if self.execution.are_installed { self.options.early_lag } else { self.options.early_lag / 32 }
+    pub(super) fn out_of_order_lag(&self) -> usize {
+        if self.execution.are_installed { self.options.out_of_order_lag } else { self.options.out_of_order_lag / 32 }
     }
 
     /// Estimates the number of commands in the next `batches` batches from their key counts.
@@ -145,28 +145,32 @@ impl Node {
     /// Submits one time slice of batches to the worker pool and waits for them. Returns the numbers of commands and
     /// payload bytes executed. Does nothing if there is no pool, if the next entry is not for the pool, or during a
     /// multi-key read, which must not see the intermediate states of parallel execution.
-    pub(super) fn execute_by_crew(&mut self, reader: &mut BodyReader<'_>) -> Result<(u64, usize), Fault> {
-        if self.execution.early.is_seen() && !self.execution.parallel.is_busy() {
+    pub(super) fn execute_in_parallel(&mut self, reader: &mut BodyReader<'_>) -> Result<(u64, usize), Fault> {
+        if self.execution.out_of_order.is_seen() && !self.execution.parallel.is_busy() {
             return Ok((0, 0));
         }
-        let Some(mut crew) = self.execution.parallel.crew.take() else { return Ok((0, 0)) };
-        let result = self.turn(crew.as_mut(), reader);
-        self.execution.parallel.crew = Some(crew);
+        let Some(mut parallel_executor) = self.execution.parallel.parallel_executor.take() else { return Ok((0, 0)) };
+        let result = self.turn(parallel_executor.as_mut(), reader);
+        self.execution.parallel.parallel_executor = Some(parallel_executor);
         result
     }
 
-    fn turn(&mut self, crew: &mut dyn Crew, reader: &mut BodyReader<'_>) -> Result<(u64, usize), Fault> {
+    fn turn(
+        &mut self,
+        parallel_executor: &mut dyn ParallelExecutor,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<(u64, usize), Fault> {
         let mut bytes = 0;
-        if crew.in_flight() == 0 {
+        if parallel_executor.in_flight() == 0 {
             let mut ahead = self.execution.progress.clone();
-            let breadth = if self.execution.are_installed { crew.breadth() } else { 1 };
+            let breadth = if self.execution.are_installed { parallel_executor.breadth() } else { 1 };
             let (most, most_bytes) = match self.is_replaying() && self.execution.rest.has_clients(self.now) {
-                true => (BRIEF_COMMANDS, MAX_BURST_BYTES),
-                false => (breadth as u64 * MAX_BURST_COMMANDS, breadth * MAX_BURST_BYTES),
+                true => (BRIEF_COMMANDS, MAX_SLICE_BYTES),
+                false => (breadth as u64 * MAX_SLICE_COMMANDS, breadth * MAX_SLICE_BYTES),
             };
             let (mut commands, burst) = (0, self.burst() * breadth);
             let durable = self.protocol.deliverable();
-            crew.announce(self.expected_commands(burst).min(most as usize));
+            parallel_executor.announce(self.expected_commands(burst).min(most as usize));
             while self.execution.parallel.in_flight.len() < burst && commands < most && bytes < most_bytes {
                 let number = self.execution.parallel.in_flight.len();
                 let Some(next) = self.execution.delivered.get(number) else { break };
@@ -175,31 +179,31 @@ impl Node {
                     break;
                 };
                 let Content::Commands { payload_len, .. } = header.content else { break };
-                let planned = self.execution.plan.get(instance);
-                let is_begun = planned.and_then(|it| it.part.as_ref()).is_some_and(|part| part.is_begun());
+                let log_entry = self.execution.dependency_log.get(instance);
+                let is_begun = log_entry.and_then(|it| it.part.as_ref()).is_some_and(|part| part.is_begun());
                 if is_begun || instance > durable || ahead.ids.verdict(&header.id) == Verdict::Skip {
                     break;
                 }
-                let Some((local, asker)) = self.take_commands(instance, &header, payload, reader)? else { break };
+                let Some((local, waiter)) = self.take_commands(instance, &header, payload, reader)? else { break };
                 let (time_ms, _) = ahead.deliver(instance, &header);
                 commands += local.len() as u64;
                 bytes += payload_len as usize;
-                let is_awaited = asker.is_some();
-                let in_flight = InFlight { instance, header, commands: local.len(), asker };
+                let is_awaited = waiter.is_some();
+                let in_flight = InFlight { instance, header, commands: local.len(), waiter };
                 self.execution.parallel.in_flight.push_back(in_flight);
-                crew.submit(Work { instance, time_ms, commands: local, is_awaited });
+                parallel_executor.submit(Work { instance, time_ms, commands: local, is_awaited });
             }
         }
         if self.execution.parallel.in_flight.is_empty() {
             return Ok((0, 0));
         }
         let mut done = std::mem::take(&mut self.execution.parallel.done);
-        let outcome = crew.join(&mut done);
+        let outcome = parallel_executor.join(&mut done);
         let executed = self.execution.commands;
         for Done { instance, replies } in done.drain(..) {
             let Some(in_flight) = self.execution.parallel.in_flight.pop_front() else { break };
             assert_eq!(in_flight.instance, instance, "E1: batches must complete in log order");
-            let answer = in_flight.asker.map(|asker| (asker.reply, replies));
+            let answer = in_flight.waiter.map(|waiter| (waiter.reply, replies));
             self.execution.count(instance, in_flight.commands);
             self.batch_executed(instance, &in_flight.header, in_flight.commands, answer);
             self.execution.take_up_to(instance);

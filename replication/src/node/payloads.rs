@@ -11,8 +11,8 @@ use crate::payload_reader::{MAX_READ, PayloadReader, Wanted};
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::error::Fault;
-use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::BodyReader;
 use std::collections::VecDeque;
 
 /// Maximum size of the cache in bytes.
@@ -123,7 +123,7 @@ impl Payloads {
 
     /// Marks a payload as awaited, and returns whether to request it now. `is_sent` says whether its proxy has probably
     /// sent it already.
-    pub(super) fn is_question_due(&mut self, id: BatchId, now: u64, is_sent: bool) -> bool {
+    pub(super) fn is_fetch_due(&mut self, id: BatchId, now: u64, is_sent: bool) -> bool {
         self.want(id, now);
         let grace = if self.is_line_busy(now) { BUSY_GRACE } else { GRACE };
         self.wanted.get(&id).is_none_or(|want| !is_sent && want.asked.is_none() || now >= want.since + grace)
@@ -148,7 +148,7 @@ impl Payloads {
 
     /// Returns the number of old payloads being read for peers.
     pub(super) fn reading(&mut self) -> usize {
-        self.reader(Need::Old).map_or(0, |reader| reader.under_way())
+        self.reader(Need::Old).map_or(0, |reader| reader.in_flight())
     }
 }
 
@@ -159,7 +159,7 @@ impl Node {
 
     /// Returns whether a new batch's payload was probably sent here. It is broadcast once, in the sessions open at that
     /// time.
-    pub(super) fn may_be_on_its_way(&self, id: &BatchId) -> bool {
+    pub(super) fn may_be_in_flight(&self, id: &BatchId) -> bool {
         let session = super::replica_of(id.proxy).and_then(|from| self.sessions.get(&from));
         session.is_some_and(|session| self.now >= session.since + NEW_SESSION)
     }
@@ -177,7 +177,7 @@ impl Node {
         if self.payloads.insert(id, bytes) {
             self.store_payload(id)?;
         }
-        self.is_stirred |= self.is_demanded(&id);
+        self.needs_poll |= self.is_demanded(&id);
         Ok(())
     }
 
@@ -219,7 +219,7 @@ impl Node {
     }
 
     fn send_old_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
-        self.courtesy.give_of_log(bytes.len());
+        self.recovery_throttle.charge_log_bytes(bytes.len());
         self.send_payload(peer, id, bytes);
     }
 

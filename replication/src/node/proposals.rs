@@ -6,7 +6,7 @@ use crate::batch::{LocalBatch, LocalCommand};
 use crate::header::{BatchId, Content, Header};
 use crate::paxos::{Delivered, Leadership, ReplicaId, Request};
 use crate::progress::Progress;
-use crate::replica::BatchReply;
+use crate::runtime::BatchReply;
 use bytes::Bytes;
 use skink_engine::command::Command;
 use skink_engine::error::Fault;
@@ -31,7 +31,7 @@ impl Node {
     pub fn sweep(&mut self, keys: Vec<Bytes>) {
         // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = self.batches.unawaited();
-        let has_room = !self.lacks_room() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
+        let has_room = !self.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
         if self.leads() && self.refusal().is_none() && has_room && !self.is_replaying() {
             // One command per key, so that executing one out of order does not depend on the other keys.
@@ -44,19 +44,19 @@ impl Node {
         // Proxy numbers are unique across the cluster.
         let proxy = u32::from(self.own.get()) << 16 | u32::from(proxy);
         let batch = LocalBatch { time_ms: self.checked_time(batch.time_ms), ..batch };
-        self.foresee_batch(&batch.commands);
+        self.prefetch_batch(&batch.commands);
         let id = self.batches.add(proxy, batch, reply, self.now)?;
         if let Some(own) = self.batches.get(&id) {
             let (header, payload) = (Arc::clone(&own.header), own.payload.clone());
-            self.spread_payload(&header, &payload);
+            self.broadcast_payload(&header, &payload);
             self.propose(vec![header]);
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
         Some(id)
     }
 
     /// Broadcasts a local batch's payload, provided that the incarnation in its id is durable (O3).
-    pub(super) fn spread_payload(&mut self, header: &Header, payload: &Bytes) {
+    pub(super) fn broadcast_payload(&mut self, header: &Header, payload: &Bytes) {
         if needs_payload(header) && !self.has_unread_log() {
             let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
             let channel = if payload.len() <= SMALL_NEW_PAYLOAD { Channel::Control } else { Channel::Payload };
@@ -101,9 +101,9 @@ impl Node {
         // Queue proposals during Prepare too: followers may treat this replica as leader before that phase ends.
         if matches!(self.protocol.leadership(), Leadership::Leads | Leadership::Prepares) {
             for header in headers {
-                self.inbox.push(header);
+                self.proposal_queue.push(header);
             }
-            self.is_stirred = true;
+            self.needs_poll = true;
         }
     }
 
@@ -113,7 +113,7 @@ impl Node {
             return Ok(());
         }
         let ballot = self.protocol.promise();
-        if !self.inbox.has_begun(ballot) {
+        if !self.proposal_queue.has_begun(ballot) {
             let Progress { instance, ids, .. } = &self.execution.progress;
             let mut placed = ids.clone();
             // At startup the WAL may span several configurations, but the protocol holds only the entries of the last
@@ -122,18 +122,18 @@ impl Node {
             for id in delivered.chain(self.protocol.ids_after(*instance)) {
                 placed.deliver(&id);
             }
-            self.inbox.begin(ballot, placed);
+            self.proposal_queue.begin(ballot, placed);
             self.flow.clear();
         }
-        let mut in_turn = self.inbox.proxies();
+        let mut in_turn = self.proposal_queue.proxies();
         while let Some(proxy) = in_turn.pop_front() {
-            let Some(header) = self.inbox.next(proxy).cloned() else { continue };
+            let Some(header) = self.proposal_queue.next(proxy).cloned() else { continue };
             if self.must_hold_proposal() {
                 break;
             }
             if needs_payload(&header) && !self.store_payload(header.id)? {
                 let from = super::replica_of(proxy).filter(|from| *from != self.own);
-                if self.payloads.is_question_due(header.id, self.now, true)
+                if self.payloads.is_fetch_due(header.id, self.now, true)
                     && let Some(from) = from
                 {
                     self.payloads.asks(from, header.id, self.now);
@@ -147,7 +147,7 @@ impl Node {
                 break;
             }
             self.note_ordered(&header);
-            self.inbox.proposed(proxy);
+            self.proposal_queue.proposed(proxy);
             in_turn.push_back(proxy);
         }
         Ok(())

@@ -10,7 +10,7 @@
 //! (R1), regardless of arrival order. A later read still never sees an older state: its index covers everything decided
 //! when it arrived, which includes whatever an earlier read saw.
 
-use super::output::{Passes, Question, TellReads, Touches};
+use super::output::{ReadBatch, ReadCallback, ReadSet, ReadyReads};
 use crate::paxos::ReadId;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,16 +34,16 @@ const MAX_TRIES: usize = 64;
 struct Group {
     read: ReadId,
     index: Option<Instance>,
-    questions: Vec<Question>,
+    questions: Vec<ReadBatch>,
     arrived: u64,
 }
 
 /// A read that waits for an instance.
 struct Parked {
-    tell: TellReads,
+    tell: ReadCallback,
     /// Its position in its read batch.
     number: usize,
-    touches: Touches,
+    touches: ReadSet,
     /// Its read index.
     index: Instance,
     arrived: u64,
@@ -51,8 +51,8 @@ struct Parked {
 
 /// Reads that are ready to be released.
 pub(super) struct Passing {
-    pub(super) tell: TellReads,
-    pub(super) passes: Passes,
+    pub(super) tell: ReadCallback,
+    pub(super) passes: ReadyReads,
     /// Whether any of them reads several keys.
     pub(super) is_wide: bool,
 }
@@ -61,21 +61,21 @@ pub(super) struct Passing {
 #[derive(Default)]
 pub(super) struct LateReads {
     /// No leader with a quorum has supplied a read index.
-    pub(super) without_index: Vec<TellReads>,
+    pub(super) without_index: Vec<ReadCallback>,
     /// The read index is known, but the headers up to it have not arrived.
-    pub(super) without_headers: Vec<TellReads>,
+    pub(super) without_headers: Vec<ReadCallback>,
 }
 
 impl Parked {
     fn alone(self) -> Passing {
-        Passing { tell: self.tell, passes: Passes::Some(vec![self.number]), is_wide: self.touches.is_wide() }
+        Passing { tell: self.tell, passes: ReadyReads::Some(vec![self.number]), is_wide: self.touches.is_wide() }
     }
 }
 
 /// The pending reads.
 #[derive(Default)]
 pub(super) struct WaitingReads {
-    gathering: Vec<Question>,
+    gathering: Vec<ReadBatch>,
     groups: VecDeque<Group>,
     /// Keyed by the awaited instance, then by parking order.
     parked: BTreeMap<(Instance, u64), Parked>,
@@ -86,7 +86,7 @@ pub(super) struct WaitingReads {
 }
 
 impl WaitingReads {
-    pub(super) fn add(&mut self, question: Question) {
+    pub(super) fn add(&mut self, question: ReadBatch) {
         self.gathering.push(question);
     }
 
@@ -141,7 +141,7 @@ impl WaitingReads {
         &mut self,
         executed: Instance,
         delivered: Instance,
-        ready: &mut dyn FnMut(&Touches, Instance) -> Ready,
+        ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready,
     ) -> Vec<Passing> {
         let mut passing = Vec::new();
         while self.parked.first_key_value().is_some_and(|((instance, _), _)| *instance <= executed) {
@@ -170,7 +170,7 @@ impl WaitingReads {
     }
 
     /// Rechecks some parked reads, continuing where the previous cycle stopped.
-    fn try_parked(&mut self, passing: &mut Vec<Passing>, ready: &mut dyn FnMut(&Touches, Instance) -> Ready) {
+    fn try_parked(&mut self, passing: &mut Vec<Passing>, ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready) {
         let from = self.tried.take().map_or(Bound::Unbounded, Bound::Excluded);
         let keys: Vec<_> = self.parked.range((from, Bound::Unbounded)).map(|(key, _)| *key).take(MAX_TRIES).collect();
         for key in &keys {
@@ -190,12 +190,12 @@ impl WaitingReads {
     /// Releases the ready reads of a read batch, and parks the others.
     fn split(
         &mut self,
-        question: Question,
+        question: ReadBatch,
         index: Instance,
         arrived: u64,
-        ready: &mut dyn FnMut(&Touches, Instance) -> Ready,
+        ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready,
     ) -> Passing {
-        let Question { touches, tell, .. } = question;
+        let ReadBatch { touches, tell, .. } = question;
         let count = touches.len();
         let mut passing = Vec::new();
         let mut is_any_wide = false;
@@ -210,7 +210,7 @@ impl WaitingReads {
                 }
             }
         }
-        let passes = if passing.len() == count { Passes::Rest } else { Passes::Some(passing) };
+        let passes = if passing.len() == count { ReadyReads::Rest } else { ReadyReads::Some(passing) };
         Passing { tell, passes, is_wide: is_any_wide }
     }
 
@@ -248,7 +248,7 @@ impl WaitingReads {
     }
 
     /// Removes all reads that are not parked, so that they can be rejected.
-    pub(super) fn drain(&mut self) -> Vec<TellReads> {
+    pub(super) fn drain(&mut self) -> Vec<ReadCallback> {
         let groups = std::mem::take(&mut self.groups);
         let gathering = std::mem::take(&mut self.gathering);
         groups.into_iter().flat_map(|group| group.questions).chain(gathering).map(|question| question.tell).collect()
@@ -262,9 +262,9 @@ impl WaitingReads {
 
 #[cfg(test)]
 mod tests {
-    use super::{Instance, Passes, Passing, Question, Ready, WaitingReads};
-    use crate::node::plan::tests::{Planning, at, key, read};
-    use crate::node::{Touches, View};
+    use super::{Instance, Passing, ReadBatch, Ready, ReadyReads, WaitingReads};
+    use crate::node::dependency_log::tests::{Planning, at, key, read};
+    use crate::node::{ReadSet, ReadView};
     use parking_lot::Mutex;
     use std::sync::Arc;
 
@@ -273,7 +273,7 @@ mod tests {
     struct Asked {
         reads: WaitingReads,
         planning: Planning,
-        told: Arc<Mutex<Vec<(u32, Passes)>>>,
+        told: Arc<Mutex<Vec<(u32, ReadyReads)>>>,
     }
 
     impl Asked {
@@ -281,19 +281,20 @@ mod tests {
             let told = Arc::clone(&self.told);
             let touches = digests.iter().map(|digest| read(*digest)).collect();
             let tell = Arc::new(move |which, _| told.lock().push((question, which)));
-            self.reads.add(Question { touches, is_present: false, tell });
+            self.reads.add(ReadBatch { touches, is_present: false, tell });
         }
 
-        fn pass(&mut self, executed: u64, delivered: u64) -> Vec<(u32, Passes)> {
-            self.planning.plan.release(at(executed));
-            let plan = &self.planning.plan;
-            let mut ready = |touches: &Touches, index: Instance| match plan.ready_at(touches, index, |_| Instance::ZERO)
+        fn pass(&mut self, executed: u64, delivered: u64) -> Vec<(u32, ReadyReads)> {
+            self.planning.dependency_log.release(at(executed));
+            let dependency_log = &self.planning.dependency_log;
+            let mut ready = |touches: &ReadSet, index: Instance| match dependency_log
+                .ready_at(touches, index, |_| Instance::ZERO)
             {
                 Some(instance) if index > at(executed) => Ready::At(instance),
                 _ => Ready::Now,
             };
             for Passing { tell, passes, .. } in self.reads.pass(at(executed), at(delivered), &mut ready) {
-                tell(passes, Ok(View::Later));
+                tell(passes, Ok(ReadView::Later));
             }
             std::mem::take(&mut *self.told.lock())
         }
@@ -310,7 +311,7 @@ mod tests {
         let second = asked.reads.close_group(7).unwrap();
         assert!(asked.pass(9, 9).is_empty(), "no read is released without an index");
         asked.reads.set_index(second, at(4));
-        assert_eq!(asked.pass(4, 4), [(3, Passes::Rest)], "the later group is ready");
+        assert_eq!(asked.pass(4, 4), [(3, ReadyReads::Rest)], "the later group is ready");
         asked.reads.set_index(first, at(5));
         assert!(asked.pass(4, 4).is_empty(), "its index has not been delivered");
         let again = asked.reads.forget_indexes();
@@ -318,7 +319,7 @@ mod tests {
         asked.reads.set_index(first, at(1));
         assert!(asked.pass(9, 9).is_empty(), "an answer to the old request is ignored");
         asked.reads.set_index(again[0], at(5));
-        assert_eq!(asked.pass(5, 5), [(1, Passes::Rest), (2, Passes::Rest)]);
+        assert_eq!(asked.pass(5, 5), [(1, ReadyReads::Rest), (2, ReadyReads::Rest)]);
         assert!(asked.reads.drain().is_empty());
     }
 
@@ -334,8 +335,8 @@ mod tests {
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(8));
         assert!(asked.pass(2, 7).is_empty(), "R2: not until all headers are delivered");
-        let some = |numbers: &[usize]| Passes::Some(numbers.to_vec());
-        assert_eq!(asked.pass(2, 8), [(1, some(&[1])), (2, Passes::Rest), (3, some(&[]))]);
+        let some = |numbers: &[usize]| ReadyReads::Some(numbers.to_vec());
+        assert_eq!(asked.pass(2, 8), [(1, some(&[1])), (2, ReadyReads::Rest), (3, some(&[]))]);
         assert!(asked.reads.forget_indexes().is_empty(), "a leader change does not affect parked reads");
         assert!(asked.pass(3, 8).is_empty());
         assert_eq!((asked.pass(4, 8), asked.reads.parked()), (vec![(1, some(&[0]))], 2));
@@ -352,11 +353,11 @@ mod tests {
         asked.ask(1, &[1]);
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(4));
-        assert_eq!(asked.pass(1, 4), [(1, Passes::Some(Vec::new()))]);
+        assert_eq!(asked.pass(1, 4), [(1, ReadyReads::Some(Vec::new()))]);
         asked.planning.settle(3, 1);
         assert!(asked.pass(1, 4).is_empty());
         asked.planning.settle(4, 1);
-        assert_eq!(asked.pass(1, 4), [(1, Passes::Some(vec![0]))]);
+        assert_eq!(asked.pass(1, 4), [(1, ReadyReads::Some(vec![0]))]);
     }
 
     #[test]
@@ -368,7 +369,7 @@ mod tests {
         asked.ask(1, &[1]);
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(4));
-        assert_eq!(asked.pass(2, 4), [(1, Passes::Some(Vec::new()))]);
+        assert_eq!(asked.pass(2, 4), [(1, ReadyReads::Some(Vec::new()))]);
         asked.ask(2, &[1]);
         assert!(asked.reads.close_group(7).is_some());
         asked.ask(3, &[1]);

@@ -2,29 +2,29 @@
 
 use super::checkpoints::Checkpoints;
 use super::clocks::Clocks;
-use super::courtesy::Courtesy;
+use super::deferred_scan::DeferredScan;
 use super::digests::StateDigests;
 use super::divergence::{DivergenceDetector, LogHistory, check_not_diverged};
 use super::execution::Execution;
-use super::handoff::{Handoffs, Jump};
-use super::inbox::Inbox;
+use super::fetch_requests::OldPayloadRequests;
+use super::handoff::{FastForward, Handoffs};
+use super::health::Health;
 use super::latency::OrderLatency;
-use super::log::NodeLog;
 use super::members::Members;
 use super::payloads::Payloads;
 use super::peer_alarms::PeerAlarms;
-use super::questions::OldQuestions;
+use super::proposal_queue::ProposalQueue;
 use super::reads::WaitingReads;
+use super::recovery_throttle::RecoveryThrottle;
 use super::status::PeerStatuses;
 use super::takeover::Takeover;
 use super::transfer::Transfers;
-use super::unfit::Unfit;
-use super::unread::Unread;
-use super::{Node, NodeOptions, OwnBatches, older_copy};
+use super::wal::NodeLog;
+use super::{Node, NodeOptions, OwnBatches, rollback_detection};
 use crate::batch::BatchEncoder;
 use crate::encoding::extend;
 use crate::paxos::{
-    Ballot, CheckpointFacts, Configuration, CycleNumber, DurableState, Event, OrderingFrame, Protocol, Recovery,
+    Ballot, CheckpointMetadata, Configuration, CycleNumber, DurableState, Event, OrderingFrame, Protocol, Recovery,
     ReplicaId, Start,
 };
 use crate::progress::Progress;
@@ -32,9 +32,9 @@ use serde::{Deserialize, Serialize};
 use skink_engine::catalog::Catalog;
 use skink_engine::engine::{Engine, Opened};
 use skink_engine::error::Fault;
-use skink_engine::log::{self, FrameKind, LogFiles, LogScan};
 use skink_engine::manifest::Manifest;
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::{self, FrameKind, LogFiles, LogScan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub struct Membership {
 
 /// The consensus state stored in a checkpoint's manifest. Encoded as a version byte (3) followed by postcard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderingFacts {
+pub struct OrderingMetadata {
     /// The members at the cut.
     pub configuration: Configuration,
     /// The durable promise of the replica that took the cut (rule 3).
@@ -75,7 +75,7 @@ fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, String> {
     }
 }
 
-impl OrderingFacts {
+impl OrderingMetadata {
     /// Encodes the consensus state.
     pub fn encode(&self) -> Vec<u8> {
         extend(vec![VERSION], self)
@@ -85,7 +85,7 @@ impl OrderingFacts {
     ///
     /// # Errors
     /// Returns a description if the input is malformed or has an unsupported version.
-    pub fn decode(bytes: &[u8]) -> Result<Option<OrderingFacts>, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Option<OrderingMetadata>, String> {
         match bytes.split_first() {
             None => Ok(None),
             Some((&VERSION, body)) => decode(body).map(Some),
@@ -96,8 +96,8 @@ impl OrderingFacts {
         }
     }
 
-    pub(super) fn at(&self, instance: Instance) -> CheckpointFacts {
-        CheckpointFacts { instance, promise: self.promise }
+    pub(super) fn at(&self, instance: Instance) -> CheckpointMetadata {
+        CheckpointMetadata { instance, promise: self.promise }
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) struct Origin {
     own: ReplicaId,
     start: Start,
     configuration: Configuration,
-    checkpoint: CheckpointFacts,
+    checkpoint: CheckpointMetadata,
     incarnations: Vec<(ReplicaId, u64)>,
     /// The WAL position from which recovery continues after the checkpoint.
     log_position: LogPosition,
@@ -119,7 +119,7 @@ impl Origin {
         scan.extend_back(files, self.log_position)?;
         let (recovery, last) = self.replay(files, scan)?;
         let state = recovery.finish(Some(self.checkpoint), files.start()?);
-        Ok((state.map_err(|error| log::damaged(files, self.log_position, error.to_string()))?, last))
+        Ok((state.map_err(|error| wal::damaged(files, self.log_position, error.to_string()))?, last))
     }
 
     /// Like `recover`, from the tail alone, as if a checkpoint preceded it. Returns `None` if the tail is the whole WAL
@@ -127,12 +127,12 @@ impl Origin {
     fn recover_tail(&self, files: &LogFiles, tail: &LogScan) -> Option<(DurableState, CycleNumber)> {
         let has_others = self.configuration.members().len() > 1 && self.configuration.has_member(self.own);
         let has_start = self.checkpoint.instance >= self.configuration.start();
-        if tail.start == self.log_position || !has_others || !has_start || !self.options.recovery.hands_over() {
+        if tail.start == self.log_position || !has_others || !has_start || !self.options.recovery.uses_handoff() {
             return None;
         }
         let (recovery, last) = self.replay(files, tail).ok()?;
         let instance = recovery.decided_start().filter(|start| *start > self.checkpoint.instance)?;
-        Some((recovery.finish(Some(CheckpointFacts { instance, ..self.checkpoint }), tail.start).ok()?, last))
+        Some((recovery.finish(Some(CheckpointMetadata { instance, ..self.checkpoint }), tail.start).ok()?, last))
     }
 
     fn replay(&self, files: &LogFiles, scan: &LogScan) -> Result<(Recovery, CycleNumber), Fault> {
@@ -140,7 +140,7 @@ impl Origin {
             Recovery::new(self.configuration.clone(), self.checkpoint.instance, self.options.order.rules);
         let mut last = CycleNumber::default();
         for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
-            let damaged = |what: String| log::damaged(files, frame.position, what);
+            let damaged = |what: String| wal::damaged(files, frame.position, what);
             let ordering = OrderingFrame::decode(&frame.body).map_err(|error| damaged(error.to_string()))?;
             last = recovery.replay(ordering).map_err(|error| damaged(error.to_string()))?;
         }
@@ -177,12 +177,12 @@ impl Node {
         }
         let refused = |what: String| Fault::corrupt(&Manifest::path(&manifest_folder(&engine, &manifest)), 0, what);
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
-        older_copy::check(&catalog, membership.own)?;
+        rollback_detection::check(&catalog, membership.own)?;
         check_not_diverged(&catalog)?;
-        let jump = Jump::load(&catalog, manifest.instance).map_err(refused)?;
-        let ordering = jump.as_ref().map_or(&manifest.ordering, |jump| &jump.ordering);
-        let facts = OrderingFacts::decode(ordering).map_err(Fault::Refused)?;
-        let progress = jump.as_ref().map_or_else(|| Progress::at(&manifest), Jump::progress);
+        let fast_forward = FastForward::load(&catalog, manifest.instance).map_err(refused)?;
+        let ordering = fast_forward.as_ref().map_or(&manifest.ordering, |fast_forward| &fast_forward.ordering);
+        let facts = OrderingMetadata::decode(ordering).map_err(Fault::Refused)?;
+        let progress = fast_forward.as_ref().map_or_else(|| Progress::at(&manifest), FastForward::progress);
         let (own, incarnation) = (membership.own, membership.incarnation);
         let known = facts.iter().flat_map(|facts| &facts.incarnations).find(|(replica, _)| *replica == own);
         let is_gone = known.is_some_and(|(_, known)| *known > incarnation);
@@ -200,7 +200,7 @@ impl Node {
             own,
             start: if is_known { Start::Known { incarnation } } else { Start::Lost { incarnation } },
             configuration,
-            checkpoint: CheckpointFacts {
+            checkpoint: CheckpointMetadata {
                 instance: progress.instance,
                 promise: current.map_or(Ballot::NONE, |it| it.promise),
             },
@@ -211,32 +211,33 @@ impl Node {
         // A state restored from a backup needs a cut first. Without a stored incarnation, the WAL must supply the used
         // ones.
         let is_of_backup = facts.is_none() && progress.instance > Instance::ZERO;
-        let may_jump = is_known && jump.is_none() && !is_of_backup && catalog.last_incarnation()?.is_some();
+        let may_fast_forward =
+            is_known && fast_forward.is_none() && !is_of_backup && catalog.last_incarnation()?.is_some();
         // With no space to store the incarnation, take the normal path, which fails with a helpful error.
-        let may_jump = may_jump && !engine.is_disk_full();
-        let of_tail = may_jump.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
+        let may_fast_forward = may_fast_forward && !engine.is_disk_full();
+        let of_tail = may_fast_forward.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
         let is_unread = of_tail.is_some();
         let (state, last) = of_tail.map_or_else(|| origin.recover(engine.log_files(), &mut scan), Ok)?;
-        engine.give_up_unreadable()?;
+        engine.retire_unreadable()?;
         // The checkpoint's deduplication window lacks the batches that are only in the WAL.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
         // Neither has the batches that a lost disk had in flight. The new disk's incarnation exceeds all of those.
         let used = if membership.is_founder { used } else { used.max(incarnation) };
         let protocol = origin.protocol(state);
         // A restored state can be sent to peers only after a new cut has added the consensus state.
-        let is_restored = is_of_backup && !protocol.is_alone();
+        let is_restored = is_of_backup && !protocol.is_standalone();
         // A replica that lost its disk knows which batch ids are used only once it has the state up to its barrier.
         // From then on, each start increments its incarnation.
         let was_counted = catalog.last_incarnation()?.is_some_and(|last| last > incarnation) && !protocol.is_silent();
         let incarnation_of_batches = match is_known || was_counted {
             // In standalone mode no batch is known outside the WAL, so skip the write, which is slow on a busy disk.
-            true if protocol.is_alone() => Some(catalog.incarnation_after(used)?),
-            // The incarnation is stored later, in one write with the jump.
+            true if protocol.is_standalone() => Some(catalog.incarnation_after(used)?),
+            // The incarnation is stored later, in one write with the fast-forward.
             true if is_unread => Some(catalog.incarnation_after(used)?),
             true => Some(catalog.next_incarnation(used)?),
             false => {
                 // Storing an incarnation would sync the folder. Sync it anyway: the last run may have ended before a
-                // jump's directory entry was durable.
+                // fast-forward's directory entry was durable.
                 let folder = engine.directory().catalog();
                 engine.environment().disk.sync_folder(&folder).map_err(Fault::sync(&folder))?;
                 None
@@ -251,7 +252,7 @@ impl Node {
             incarnation,
             members: Members::default(),
             log: NodeLog::new(writer, manifest.log_position, &scan, last),
-            unread: is_unread.then(|| Unread::new(origin, scan)),
+            deferred_scan: is_unread.then(|| DeferredScan::new(origin, scan)),
             checkpoints: Checkpoints::new(manifest.instance, manifest.log_position),
             digests: StateDigests::at(&manifest),
             divergence,
@@ -260,17 +261,17 @@ impl Node {
             engine,
             protocol,
             payloads: Payloads::default(),
-            old_questions: OldQuestions::default(),
+            old_payload_requests: OldPayloadRequests::default(),
             batches,
-            is_count_put_off: false,
-            inbox: Inbox::default(),
+            is_increment_deferred: false,
+            proposal_queue: ProposalQueue::default(),
             reads: WaitingReads::default(),
             transfers: Transfers::default(),
             handoffs: Handoffs::default(),
             statuses: PeerStatuses::default(),
             peer_alarms: PeerAlarms::default(),
             clocks: Clocks::default(),
-            courtesy: Courtesy::default(),
+            recovery_throttle: RecoveryThrottle::default(),
             order_latency: OrderLatency::default(),
             installation,
             encoder: BatchEncoder::default(),
@@ -280,25 +281,25 @@ impl Node {
             now: 0,
             proposed_in: Ballot::NONE,
             down: None,
-            unfit: Unfit::default(),
+            health: Health::default(),
             takeover: Takeover::default(),
             outputs: Vec::new(),
-            is_stirred: true,
+            needs_poll: true,
         };
-        if let Some(jump) = jump {
-            node.resume_handoff(manifest.instance, jump.instance);
+        if let Some(fast_forward) = fast_forward {
+            node.resume_handoff(manifest.instance, fast_forward.instance);
         }
         // If the membership has changed since, this cut would wrongly mark the earlier log as finished. The stop sign
         // triggers a cut instead.
         if is_restored && node.executed() >= node.configuration().start() {
-            node.cut_alone();
+            node.cut_standalone();
         }
         Ok(node)
     }
 
     /// Returns the consensus state to store with a checkpoint that is cut now.
-    pub(super) fn ordering_facts(&self) -> OrderingFacts {
-        OrderingFacts {
+    pub(super) fn ordering_metadata(&self) -> OrderingMetadata {
+        OrderingMetadata {
             configuration: self.protocol.configuration().clone(),
             promise: self.protocol.manifest_promise(),
             incarnations: self.known_incarnations(),
@@ -322,7 +323,7 @@ fn manifest_folder(engine: &Engine, manifest: &Manifest) -> std::path::PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ballot, Configuration, Instance, LogHistory, OrderingFacts, ReplicaId};
+    use super::{Ballot, Configuration, Instance, LogHistory, OrderingMetadata, ReplicaId};
     use crate::node::Fingerprints;
 
     #[test]
@@ -333,15 +334,15 @@ mod tests {
         let configuration = configuration.with_addresses(vec![(replica(4), "c:1".into())]).unwrap();
         let decided = Fingerprints { last: Instance::new(301).unwrap(), newest_first: vec![5] };
         let history = LogHistory { decided, configuration: 3, ballots: vec![(promise, configuration.start())] };
-        let new = OrderingFacts { configuration, promise, incarnations: vec![(replica(4), 300)], history };
+        let new = OrderingMetadata { configuration, promise, incarnations: vec![(replica(4), 300)], history };
         let bytes =
             [3, 3, 2, 1, 4, 172, 2, 1, 4, 3, b'c', b':', b'1', 7, 4, 1, 4, 172, 2, 173, 2, 1, 5, 3, 1, 7, 4, 172, 2];
-        assert!(OrderingFacts::decode(&[2, 3]).unwrap_err().contains("format version 2"));
+        assert!(OrderingMetadata::decode(&[2, 3]).unwrap_err().contains("format version 2"));
         assert_eq!(new.encode(), bytes);
-        assert_eq!(OrderingFacts::decode(&bytes), Ok(Some(new)));
+        assert_eq!(OrderingMetadata::decode(&bytes), Ok(Some(new)));
         for len in 1..bytes.len() {
-            assert!(OrderingFacts::decode(&bytes[..len]).is_err(), "cut to {len}");
+            assert!(OrderingMetadata::decode(&bytes[..len]).is_err(), "cut to {len}");
         }
-        assert_eq!(OrderingFacts::decode(&[]), Ok(None));
+        assert_eq!(OrderingMetadata::decode(&[]), Ok(None));
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct PeerStatuses {
     /// The clock's time at the last tick.
     time: Duration,
     /// The last decode error of each peer.
-    garbled: BTreeMap<ReplicaId, PeerMessageError>,
+    decode_error: BTreeMap<ReplicaId, PeerMessageError>,
     /// The tick since which too few peers are reachable for a quorum.
     alone_since: Option<u64>,
     /// The tick since which a quorum is reachable but no leader is, although a peer has reported that it serves.
@@ -59,17 +59,17 @@ impl PeerStatuses {
     }
 
     /// Logs a decode error, unless it equals the peer's previous one: the next session may repeat it.
-    pub(super) fn garbled(&mut self, peer: ReplicaId, error: &PeerMessageError) {
-        if self.garbled.get(&peer) != Some(error) {
+    pub(super) fn decode_error(&mut self, peer: ReplicaId, error: &PeerMessageError) {
+        if self.decode_error.get(&peer) != Some(error) {
             tracing::error!(%peer, %error, "invalid message from peer; restarting the session");
-            self.garbled.insert(peer, error.clone());
+            self.decode_error.insert(peer, error.clone());
         }
     }
 
     /// Records whether a quorum is reachable, and whether a leader has reported the decided index.
-    fn note_company(&mut self, now: u64, is_alone: bool, has_leader: bool) {
-        self.alone_since = is_alone.then(|| self.alone_since.unwrap_or(now));
-        self.has_met_leader = (has_leader || self.has_met_leader) && !self.is_alone(now);
+    fn note_quorum(&mut self, now: u64, is_standalone: bool, has_leader: bool) {
+        self.alone_since = is_standalone.then(|| self.alone_since.unwrap_or(now));
+        self.has_met_leader = (has_leader || self.has_met_leader) && !self.is_standalone(now);
     }
 
     /// Records whether all members are reachable but too few can vote, which does not resolve by itself. Logs that
@@ -91,13 +91,13 @@ impl PeerStatuses {
         self.voteless_since.is_some_and(|since| now.saturating_sub(since) >= VOTELESS)
     }
 
-    fn is_alone(&self, now: u64) -> bool {
+    fn is_standalone(&self, now: u64) -> bool {
         self.alone_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
     }
 
     /// Returns whether a quorum or a leader has been unreachable for a while. Either way, this replica cannot commit.
     pub(super) fn is_cut_off(&self, now: u64) -> bool {
-        self.is_alone(now) || self.leaderless_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
+        self.is_standalone(now) || self.leaderless_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
     }
 
     /// Returns whether a peer has reported its status in the current session.
@@ -172,7 +172,7 @@ impl PeerStatuses {
 
 /// Counters of out-of-order execution during recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EarlyCounts {
+pub struct OutOfOrderCounts {
     /// Reads that are currently waiting for old commands on their keys.
     pub parked_reads: u64,
     /// Local batches that are currently waiting for old commands.
@@ -199,10 +199,10 @@ impl Node {
         self.compare_clocks();
         self.note_waits();
         let configuration = self.configuration();
-        let (is_alone, has_leader) = (!self.reaches_majority(), self.known_decided().is_some());
+        let (is_standalone, has_leader) = (!self.reaches_majority(), self.known_decided().is_some());
         // If no peer is serving either, this replica is as good as any, and a recovering peer should let it lead.
         let do_others_go_on = self.statuses.leaderless_since.is_some() || self.does_another_serve();
-        let is_leaderless = !is_alone && !self.reaches_leader() && do_others_go_on;
+        let is_leaderless = !is_standalone && !self.reaches_leader() && do_others_go_on;
         let has_vote = |member: &&ReplicaId| match **member == self.own {
             true => !self.protocol.is_silent(),
             false => self.statuses.has_vote(**member),
@@ -211,18 +211,18 @@ impl Node {
         let are_there = |member: &ReplicaId| *member == self.own || self.statuses.is_there(*member);
         let is_voteless = voters < configuration.majority() && members.iter().all(are_there);
         // Report at once on regaining a quorum, so that a recovering peer lets this replica lead.
-        let has_company_again = self.statuses.is_alone(self.now) && !is_alone;
-        self.statuses.note_company(self.now, is_alone, has_leader);
+        let has_quorum_again = self.statuses.is_standalone(self.now) && !is_standalone;
+        self.statuses.note_quorum(self.now, is_standalone, has_leader);
         self.statuses.leaderless_since = is_leaderless.then(|| self.statuses.leaderless_since.unwrap_or(self.now));
         self.statuses.note_votes(self.now, is_voteless);
-        if self.now.is_multiple_of(SAY) || has_company_again {
+        if self.now.is_multiple_of(SAY) || has_quorum_again {
             let peers: Vec<ReplicaId> = self.sessions.keys().copied().collect();
-            self.say_status(&peers);
+            self.send_status(&peers);
         }
     }
 
     /// Sends this replica's status to the given peers.
-    pub(super) fn say_status(&mut self, peers: &[ReplicaId]) {
+    pub(super) fn send_status(&mut self, peers: &[ReplicaId]) {
         let status = PeerMessage::Status(self.own_status(), self.machine_ms());
         for peer in peers {
             self.send(*peer, Channel::Control, &status);
@@ -258,9 +258,9 @@ impl Node {
         self.execution.blocked_by()
     }
 
-    pub(super) fn status_heard(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
+    pub(super) fn on_peer_status(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
         self.statuses.heard(peer, status, self.engine.environment().clock.elapsed());
-        self.clock_heard(peer, time_ms);
+        self.on_peer_clock(peer, time_ms);
         self.note_decided_elsewhere(status.decided);
     }
 
@@ -269,7 +269,7 @@ impl Node {
         let (executed, checkpoint) = (self.settled(), self.engine.last_checkpoint());
         let role = match self.protocol.leadership() {
             _ if self.protocol.is_silent() => Role::Silent,
-            Leadership::Leads if self.protocol.is_alone() => Role::Single,
+            Leadership::Leads if self.protocol.is_standalone() => Role::Single,
             Leadership::Leads => Role::Leader,
             Leadership::Prepares => Role::Candidate,
             Leadership::Follows(_) => Role::Follower,
@@ -278,9 +278,9 @@ impl Node {
         let known = decided.max(self.statuses.decided());
         let condition = if self.is_removed() {
             Condition::Removed
-        } else if self.lacks_room()
-            || self.protocol.is_alone() && self.engine.is_disk_full()
-            || self.lacks_room_for_checkpoint()
+        } else if self.lacks_disk_space()
+            || self.protocol.is_standalone() && self.engine.is_disk_full()
+            || self.lacks_disk_space_for_checkpoint()
         {
             Condition::DiskFull
         } else if self.statuses.is_voteless(self.now) {
@@ -320,11 +320,11 @@ impl Node {
 
     /// Returns whether the backlog has so many bytes that it is slow to execute, however few batches it has.
     pub(crate) fn lacks_many_bytes(&self) -> bool {
-        self.execution.is_heavy() && !self.is_over_the_old()
+        self.execution.is_heavy() && !self.is_standalone_replay_complete()
     }
 
     /// Returns whether this replica knows the decided index and has nearly reached it.
-    pub(super) fn misses_little(&self) -> bool {
+    pub(super) fn is_nearly_caught_up(&self) -> bool {
         self.is_led() && self.lag() <= SMALL_BACKLOG
     }
 
@@ -391,7 +391,7 @@ impl Node {
     /// Like [`Node::time_ms`], but also covers commands that may have been executed out of order or by a donor. Reads
     /// must not use an earlier time, or they would find keys that had expired for such a command.
     pub fn read_time_ms(&self) -> u64 {
-        self.time_ms().max(self.execution.early.time_ms)
+        self.time_ms().max(self.execution.out_of_order.time_ms)
     }
 
     /// Returns the numbers of executed commands, executed batches and WAL writes since startup.
@@ -407,15 +407,15 @@ impl Node {
     }
 
     /// Returns the counters of out-of-order execution.
-    pub fn early_counts(&self) -> EarlyCounts {
-        let early = &self.execution.early;
-        EarlyCounts {
+    pub fn out_of_order_counts(&self) -> OutOfOrderCounts {
+        let out_of_order = &self.execution.out_of_order;
+        OutOfOrderCounts {
             parked_reads: self.reads.parked(),
-            parked_batches: if self.is_behind() { early.waiting() as u64 } else { 0 },
-            reads: early.reads,
-            commands: early.commands,
-            backward_batches: early.backward_batches,
-            longest_wait: early.longest_wait,
+            parked_batches: if self.is_behind() { out_of_order.waiting() as u64 } else { 0 },
+            reads: out_of_order.reads,
+            commands: out_of_order.commands,
+            backward_batches: out_of_order.backward_batches,
+            longest_wait: out_of_order.longest_wait,
         }
     }
 
@@ -435,7 +435,7 @@ impl Node {
     }
 
     /// Returns whether any submitted work is waiting for disk space.
-    pub fn lacks_room(&self) -> bool {
+    pub fn lacks_disk_space(&self) -> bool {
         self.is_full() || self.log.has_refused_payload()
     }
 

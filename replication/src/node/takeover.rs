@@ -15,7 +15,7 @@ use crate::status::{Condition, Role};
 
 /// Ticks for which a member must report being cut off from the leader. This is longer than a restarted member needs to
 /// find the quorum.
-const PATIENCE: u64 = 100;
+const TIMEOUT: u64 = 100;
 /// Additional ticks per member with a lower id, so that its ballot arrives first.
 const TURN: u64 = 50;
 /// Maximum number of takeovers that do not help. The wait doubles after each.
@@ -37,7 +37,7 @@ pub(super) struct Takeover {
 impl Node {
     pub(super) fn tick_takeover(&mut self) {
         let (now, ballot, apart) = (self.now, self.protocol.promise(), self.apart_from_leader());
-        let wait = (PATIENCE + self.members_before() * TURN) << self.takeover.tries;
+        let wait = (TIMEOUT + self.members_before() * TURN) << self.takeover.tries;
         if apart.is_some() {
             self.takeover.last = now;
         } else if now >= self.takeover.last + CALM {

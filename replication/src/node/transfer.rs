@@ -13,7 +13,7 @@ mod donor;
 
 use super::batches::STATE_REPLACED;
 use super::message::{PeerMessage, Transfer};
-use super::start::OrderingFacts;
+use super::start::OrderingMetadata;
 use super::{Channel, Node, Output};
 use crate::paxos::{Delivered, Event, ReplicaId};
 use crate::progress::Progress;
@@ -28,9 +28,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Ticks without progress after which a transfer is abandoned.
-const PATIENCE: u64 = 500;
+const TIMEOUT: u64 = 500;
 /// The same timeout while a large message from the donor is in flight: client payloads share the connection.
-const LONG_PATIENCE: u64 = 6000;
+const LONG_TIMEOUT: u64 = 6000;
 
 /// The progress of the last checkpoint transfer to this replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ struct Receiving {
     from: ReplicaId,
     incoming: Box<Incoming>,
     manifest: Manifest,
-    facts: OrderingFacts,
+    facts: OrderingMetadata,
     /// The tick at which the last chunk arrived.
     heard: u64,
     /// The last tick at which a large message from the donor was in flight.
@@ -60,7 +60,7 @@ struct Receiving {
 /// A checkpoint that has arrived.
 struct Arrived {
     manifest: Manifest,
-    facts: OrderingFacts,
+    facts: OrderingMetadata,
     /// The verified checkpoint; `None` during verification.
     checked: Option<Box<CheckedIncoming>>,
     /// The checkpoint is incomplete for a reason that was already logged, or is no longer needed.
@@ -123,7 +123,7 @@ impl Node {
     /// Returns whether some segments are still only in the backup being restored. Until then no state is sent or
     /// received.
     pub(super) fn needs_backup(&self) -> bool {
-        self.engine.lent_count() > 0
+        self.engine.backup_backed_count() > 0
     }
 
     /// Ends the transfers with a disconnected peer.
@@ -137,13 +137,13 @@ impl Node {
     pub(super) fn transfer_arrived(&mut self, from: ReplicaId, transfer: Transfer) -> Result<(), Fault> {
         match transfer {
             Transfer::Begin { manifest } => self.begin_receiving(from, &manifest),
-            Transfer::Part { instance, segment, offset, bytes } => {
+            Transfer::Chunk { instance, segment, offset, bytes } => {
                 let now = self.now;
                 let Some(receiving) = self.receiving_of(from, instance) else { return Ok(()) };
                 receiving.heard = now;
                 match receiving.incoming.write(SegmentId(segment), offset, &bytes) {
                     Ok(()) => {
-                        self.note_part(bytes.len());
+                        self.note_chunk(bytes.len());
                         Ok(())
                     }
                     Err(fault) => {
@@ -180,7 +180,7 @@ impl Node {
         }
     }
 
-    fn note_part(&mut self, len: usize) {
+    fn note_chunk(&mut self, len: usize) {
         if let Some((report, began)) = &mut self.transfers.report {
             report.bytes.0 += len as u64;
             report.download = self.engine.environment().clock.elapsed().saturating_sub(*began);
@@ -195,7 +195,7 @@ impl Node {
 
     /// Returns whether this replica needs a checkpoint but lacks the disk space. The donor offers it again after a
     /// pause.
-    pub(super) fn lacks_room_for_checkpoint(&self) -> bool {
+    pub(super) fn lacks_disk_space_for_checkpoint(&self) -> bool {
         self.transfers
             .too_large
             .is_some_and(|(instance, at)| self.executed() < instance && self.now < at + 2 * MAX_PAUSE)
@@ -206,7 +206,7 @@ impl Node {
     }
 
     /// Returns whether an offered checkpoint is useful now.
-    fn wants_checkpoint(&self, manifest: &Manifest, facts: &OrderingFacts) -> bool {
+    fn wants_checkpoint(&self, manifest: &Manifest, facts: &OrderingMetadata) -> bool {
         // O4: a silent replica has requested nothing, except with its old disk, and a restart would mistake the
         // checkpoint's promise for its own vote. A replica that still holds its sessions has not asked either, and
         // would never release them.
@@ -217,7 +217,7 @@ impl Node {
 
     fn begin_receiving(&mut self, from: ReplicaId, manifest: &[u8]) -> Result<(), Fault> {
         let decoded = Manifest::decode(manifest).and_then(|manifest| {
-            let facts = OrderingFacts::decode(&manifest.ordering)?;
+            let facts = OrderingMetadata::decode(&manifest.ordering)?;
             Ok((manifest, facts.ok_or("the consensus state is missing")?))
         });
         let (manifest, facts) = match decoded {
@@ -256,7 +256,7 @@ impl Node {
     /// # Errors
     /// Returns disk faults.
     pub fn incoming_checked(&mut self, checked: Result<Box<CheckedIncoming>, Fault>) -> Result<(), Fault> {
-        self.is_stirred = true;
+        self.needs_poll = true;
         match (checked, &mut self.transfers.arrived) {
             (Ok(checked), Some(arrived)) => {
                 arrived.checked = Some(checked);
@@ -276,7 +276,7 @@ impl Node {
         if instance <= self.executed() {
             tracing::info!(%instance, "checkpoint transfer cancelled: no longer needed");
         } else if self.now
-            >= (receiving.heard.max(receiving.line_was_busy) + PATIENCE).min(receiving.heard + LONG_PATIENCE)
+            >= (receiving.heard.max(receiving.line_was_busy) + TIMEOUT).min(receiving.heard + LONG_TIMEOUT)
         {
             tracing::warn!("checkpoint transfer timed out; requesting it again");
         } else {
@@ -290,7 +290,7 @@ impl Node {
     /// restart continues from a durable position in it.
     pub(super) fn install_arrived(&mut self) -> Result<(), Fault> {
         let is_checked = self.transfers.arrived.as_ref().is_some_and(|arrived| arrived.checked.is_some());
-        if !is_checked || self.log.has_work() || self.execution.is_within_a_batch() || self.checkpoints.is_under_way() {
+        if !is_checked || self.log.has_work() || self.execution.is_within_a_batch() || self.checkpoints.is_in_flight() {
             return Ok(());
         }
         let Some(Arrived { manifest, facts, checked: Some(checked), .. }) = self.transfers.arrived.take() else {
@@ -320,17 +320,17 @@ impl Node {
         self.abandon_handoff();
         self.checkpoints.installed(instance, self.log.end());
         if facts.configuration.id() > self.configuration().id() {
-            self.go_over(facts.configuration.clone(), Some(facts.at(instance)));
+            self.switch_configuration(facts.configuration.clone(), Some(facts.at(instance)));
         }
         self.protocol.learn_incarnations(&facts.incarnations);
         self.protocol.handle(Event::CheckpointInstalled { checkpoint: facts.at(instance) });
         self.log_dropped();
-        self.state_came(&facts)
+        self.on_state_received(&facts)
     }
 
     /// Updates local bookkeeping after a state has come from another replica. Requests that it covers, and proposals
     /// from earlier runs, are either in that state or will never be executed.
-    pub(super) fn state_came(&mut self, facts: &OrderingFacts) -> Result<(), Fault> {
+    pub(super) fn on_state_received(&mut self, facts: &OrderingMetadata) -> Result<(), Fault> {
         self.check_ids()?;
         self.divergence.adopt(facts.history.clone());
         let ids = &self.execution.progress.ids;
@@ -340,29 +340,29 @@ impl Node {
         let is_known = facts.incarnations.iter().any(|(replica, incarnation)| {
             *replica == self.own && Some(*incarnation) == self.protocol.incarnation(self.own)
         });
-        if is_known { self.count_start() } else { Ok(()) }
+        if is_known { self.increment_incarnation() } else { Ok(()) }
     }
 
     /// Assigns this replica a fresh incarnation for its batch ids. Call once everything that it proposed in earlier
     /// runs is either in the state or will never be.
-    pub(super) fn count_start(&mut self) -> Result<(), Fault> {
-        if !self.is_count_put_off
-            && let Some(full) = self.try_to_count_start()?
+    pub(super) fn increment_incarnation(&mut self) -> Result<(), Fault> {
+        if !self.is_increment_deferred
+            && let Some(full) = self.try_increment_incarnation()?
         {
             tracing::warn!(%full, "this replica cannot accept requests until disk space is freed");
-            self.is_count_put_off = true;
+            self.is_increment_deferred = true;
         }
         Ok(())
     }
 
     /// Retries persisting the incarnation, in case disk space has been freed. Called every tick.
-    pub(super) fn count_start_again(&mut self) -> Result<(), Fault> {
-        self.is_count_put_off = self.is_count_put_off && self.try_to_count_start()?.is_some();
+    pub(super) fn retry_increment_incarnation(&mut self) -> Result<(), Fault> {
+        self.is_increment_deferred = self.is_increment_deferred && self.try_increment_incarnation()?.is_some();
         Ok(())
     }
 
     /// Tries to persist a fresh incarnation. Returns the disk-full fault if that prevented it.
-    fn try_to_count_start(&mut self) -> Result<Option<Fault>, Fault> {
+    fn try_increment_incarnation(&mut self) -> Result<Option<Fault>, Fault> {
         if self.batches.incarnation().is_some() || self.protocol.is_silent() {
             return Ok(None);
         }

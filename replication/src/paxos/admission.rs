@@ -20,7 +20,7 @@ pub(super) struct Role {
 }
 
 /// The replica state against which a message is checked.
-pub(super) struct View<'s> {
+pub(super) struct AdmissionState<'s> {
     pub(super) role: Role,
     pub(super) state: &'s LogState,
     pub(super) configuration: &'s Configuration,
@@ -52,7 +52,7 @@ pub(super) enum Fit {
     Over,
 }
 
-impl View<'_> {
+impl AdmissionState<'_> {
     fn decided(&self) -> Instance {
         self.configuration.instance(self.state.decided())
     }

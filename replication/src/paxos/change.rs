@@ -42,7 +42,7 @@ pub enum ChangeError {
     Address(ReplicaId),
     /// Another change has been proposed but has not taken effect.
     #[error("another membership change is in progress: try again when it has completed")]
-    UnderWay,
+    InProgress,
     /// A quorum of the new configuration is not reachable.
     #[error(
         "only {reached} of the remaining replicas can be reached, and a quorum needs {needed}: start the \

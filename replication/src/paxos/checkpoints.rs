@@ -6,7 +6,7 @@ use super::event::Effect;
 use super::message::Request;
 use super::object::Object;
 use super::protocol::Protocol;
-use super::recovery::CheckpointFacts;
+use super::recovery::CheckpointMetadata;
 use super::rules::Rule;
 use crate::header::BatchId;
 use skink_engine::position::{Instance, LogPosition};
@@ -116,9 +116,9 @@ impl Protocol {
 
     /// Applies an installed checkpoint (rule 3). Its manifest is already durable. This cycle's frame records the same
     /// facts, and no message is sent until that frame is durable.
-    pub(super) fn checkpoint_installed(&mut self, checkpoint: CheckpointFacts) {
+    pub(super) fn checkpoint_installed(&mut self, checkpoint: CheckpointMetadata) {
         assert!(!self.is_silent(), "O4: after disk loss, the first promise comes from a leader after a barrier");
-        let CheckpointFacts { instance, promise } = checkpoint;
+        let CheckpointMetadata { instance, promise } = checkpoint;
         // This also applies to a checkpoint at the previous stop sign, which covers none of this configuration's log.
         self.incomplete.retain(|missing, _| *missing > instance);
         let Some(len) = self.configuration.len_at(instance).filter(|len| *len > self.checkpoint) else { return };

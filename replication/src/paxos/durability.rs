@@ -23,7 +23,7 @@ impl CycleNumber {
 
 /// The state at the end of a cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct CycleState {
     pub(super) cycle: CycleNumber,
     pub(super) promise: Ballot,
     pub(super) accepted_round: Ballot,
@@ -36,18 +36,18 @@ pub(super) struct Facts {
 /// The closed cycles that are not yet durable, and the last durable one.
 #[derive(Debug)]
 pub(super) struct Durability {
-    closed: VecDeque<Facts>,
-    durable: Facts,
+    closed: VecDeque<CycleState>,
+    durable: CycleState,
 }
 
 impl Durability {
     /// Starts from a fully durable state.
-    pub(super) fn new(facts: Facts) -> Durability {
+    pub(super) fn new(facts: CycleState) -> Durability {
         Durability { closed: VecDeque::new(), durable: facts }
     }
 
     /// Returns the durable state.
-    pub(super) fn durable(&self) -> &Facts {
+    pub(super) fn durable(&self) -> &CycleState {
         &self.durable
     }
 
@@ -57,7 +57,7 @@ impl Durability {
     }
 
     /// Closes the next cycle.
-    pub(super) fn close(&mut self, facts: Facts) {
+    pub(super) fn close(&mut self, facts: CycleState) {
         assert_eq!(facts.cycle, self.last_closed().next(), "cycles have no gaps");
         self.closed.push_back(facts);
     }
@@ -80,7 +80,7 @@ impl Durability {
         self.all(|facts| facts.len = facts.len.max(len));
     }
 
-    fn all(&mut self, change: impl Fn(&mut Facts)) {
+    fn all(&mut self, change: impl Fn(&mut CycleState)) {
         change(&mut self.durable);
         self.closed.iter_mut().for_each(change);
     }
@@ -88,11 +88,11 @@ impl Durability {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ballot, CycleNumber, Durability, Facts};
+    use super::{Ballot, CycleNumber, CycleState, Durability};
 
-    fn facts(cycle: u64, len: usize) -> Facts {
+    fn facts(cycle: u64, len: usize) -> CycleState {
         let cycle = CycleNumber(cycle);
-        Facts { cycle, promise: Ballot::NONE, accepted_round: Ballot::NONE, written: len, len }
+        CycleState { cycle, promise: Ballot::NONE, accepted_round: Ballot::NONE, written: len, len }
     }
 
     #[test]

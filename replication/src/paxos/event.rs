@@ -6,7 +6,7 @@ use super::entry::{Barrier, Entry};
 use super::frame::{OrderingFrame, StopSign};
 use super::message::{Envelope, Heartbeat, Request};
 use super::read_index::ReadId;
-use super::recovery::CheckpointFacts;
+use super::recovery::CheckpointMetadata;
 use super::sessions::SessionNumber;
 use crate::header::{BatchId, Content, Header};
 use skink_engine::position::{Instance, LogPosition};
@@ -99,7 +99,7 @@ pub enum Event {
     /// A donor's checkpoint is durable here and replaces the executed state. Never sent to a silent replica (rule 14).
     CheckpointInstalled {
         /// Its manifest.
-        checkpoint: CheckpointFacts,
+        checkpoint: CheckpointMetadata,
     },
     /// Old WAL files were removed.
     LogDropped {

@@ -6,11 +6,11 @@ use super::configuration::{Ballot, ReplicaId};
 use super::durability::{CycleNumber, Durability};
 
 /// Length of a heartbeat round, in ticks, while there is known to be no leader.
-const HURRIED_ROUND: u64 = 3;
+const FAST_ROUND: u64 = 3;
 /// Ticks for which short rounds are used. Normal rounds then resume, in case replies take longer than a short round.
 const HURRY: u64 = 24;
 /// Election timeouts between two attempts to pre-empt an unreachable rival.
-const OUTBID_PAUSE: u64 = 5;
+const PREEMPT_PAUSE: u64 = 5;
 /// Number of probes from a leader with a lower ballot for which a follower keeps waiting for the candidate it promised
 /// to.
 const PROBES_FROM_BELOW: u64 = 5;
@@ -65,7 +65,7 @@ pub(super) struct Due {
     /// Send this leader's log position on idle sessions.
     pub(super) probe: bool,
     /// Pre-empt this ballot, whose pre-emption was deferred.
-    pub(super) outbid: Option<Ballot>,
+    pub(super) preempt: Option<Ballot>,
 }
 
 impl Liveness {
@@ -85,12 +85,12 @@ impl Liveness {
     }
 
     /// Returns whether an unreachable rival may be pre-empted now. If not, a later tick reports when it is due.
-    pub(super) fn may_outbid(&mut self, ballot: Ballot, ticks: &Ticks) -> bool {
+    pub(super) fn may_preempt(&mut self, ballot: Ballot, ticks: &Ticks) -> bool {
         if self.outbid_pause > 0 {
             self.rival = self.rival.max(Some(ballot));
             return false;
         }
-        self.outbid_pause = OUTBID_PAUSE * ticks.election;
+        self.outbid_pause = PREEMPT_PAUSE * ticks.election;
         true
     }
 
@@ -115,7 +115,7 @@ impl Liveness {
         } else if is_majority {
             self.leaderless += 1;
             if self.leaderless <= HURRY {
-                return ticks.election.div_ceil(HURRIED_ROUND);
+                return ticks.election.div_ceil(FAST_ROUND);
             }
         }
         1
@@ -137,8 +137,8 @@ impl Liveness {
             self.since_probe = 0;
         }
         self.outbid_pause = self.outbid_pause.saturating_sub(1);
-        let outbid = self.rival.take_if(|_| self.outbid_pause == 0).filter(|_| role.leads);
-        Due { ask_again, probe, outbid }
+        let preempt = self.rival.take_if(|_| self.outbid_pause == 0).filter(|_| role.leads);
+        Due { ask_again, probe, preempt }
     }
 
     /// Returns whether WAL writes are so slow that another replica should lead (rule 13).

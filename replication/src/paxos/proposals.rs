@@ -55,7 +55,7 @@ impl Protocol {
         }
         match &mut self.object {
             Some(object) => object.append(Slot::Entry(entry)).map_err(|_| Refusal::Ending),
-            None => self.append_alone(entry),
+            None => self.append_standalone(entry),
         }
     }
 
@@ -82,8 +82,8 @@ impl Protocol {
         if !self.configuration.can_end_with(next) {
             return Err(Refusal::Ending);
         }
-        if self.is_alone() {
-            return self.end_alone(next);
+        if self.is_standalone() {
+            return self.end_standalone(next);
         }
         let next = stop_sign_to_object(next);
         let mut taken = false;

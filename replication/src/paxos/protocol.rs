@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Tick, Received, Durable, Proposed, ... -> Protocol -> Append, Send, Deliver, Ask, ...
-//!                                             |  receive gate -> OmniPaxos -> departure gate
+//!                                             |  receive gate -> OmniPaxos -> send gate
 //!                                             |                   |
 //!                                             |              ordering state -> frame of the cycle
 //! ```
@@ -12,21 +12,21 @@
 
 use super::admission::Role;
 use super::configuration::{Ballot, Configuration, ReplicaId};
-use super::departure::Gate;
 use super::entry::Entry;
 use super::event::{Delivered, DeliveredContent, Effect, Event, Leadership};
 use super::fetch::Fetch;
+use super::high_water::HighWaterMarks;
 use super::liveness::{Liveness, Ticks};
 use super::message::Message;
 use super::object::{self, Object};
 use super::read_index::Reads;
 use super::rules::{Rule, Rules};
 use super::seeding::Seeding;
+use super::send_gate::Gate;
 use super::sessions::Sessions;
 use super::state::{DurableState, LogState};
 use super::storage::LogHandle;
-use super::succession::Candidacy;
-use super::vouched::Vouched;
+use super::transition::Candidacy;
 use crate::header::BatchId;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
@@ -111,7 +111,7 @@ pub struct Protocol {
     pub(super) fetch: Fetch,
     pub(super) liveness: Liveness,
     pub(super) seeding: Seeding,
-    pub(super) vouched: Vouched,
+    pub(super) high_water: HighWaterMarks,
     /// The last round in which each peer's heartbeat was counted, so that duplicates are ignored.
     pub(super) heard: BTreeMap<ReplicaId, u32>,
     /// The current heartbeat round.
@@ -168,7 +168,7 @@ impl Protocol {
             fetch: Fetch::default(),
             liveness: Liveness::default(),
             seeding: Seeding::new(is_silent.then_some(incarnation)),
-            vouched: Vouched::default(),
+            high_water: HighWaterMarks::default(),
             heard: BTreeMap::new(),
             round: 0,
             checkpoint,
@@ -220,8 +220,8 @@ impl Protocol {
             }
             Event::Durable { cycle } => {
                 self.log.lock().advance_durable(cycle);
-                if self.is_alone() {
-                    self.decide_alone();
+                if self.is_standalone() {
+                    self.decide_standalone();
                 }
             }
             Event::ReadArrived { read } => self.read_arrived(read),
@@ -318,8 +318,8 @@ impl Protocol {
         if !self.is_member() {
             return;
         }
-        if self.is_alone() {
-            return self.lead_alone();
+        if self.is_standalone() {
+            return self.lead_standalone();
         }
         let Ticks { election, resend, .. } = self.options.ticks;
         self.object = Some(object::build(self.own, &self.configuration, election, resend, self.log.clone()));
@@ -369,8 +369,8 @@ impl Protocol {
                 self.with_object(|object| object.reconnected(peer.pid()));
             }
         }
-        if let Some(rival) = due.outbid.filter(|_| self.candidacy == Candidacy::Stands) {
-            self.outbid(rival);
+        if let Some(rival) = due.preempt.filter(|_| self.candidacy == Candidacy::Stands) {
+            self.preempt(rival);
         }
         if due.probe && rules.hold(Rule::Probe) {
             self.probe();
@@ -426,9 +426,9 @@ impl Protocol {
         }
     }
 
-    /// Queues a message behind the departure gate.
+    /// Queues a message behind the send gate.
     pub(super) fn say(&mut self, peer: ReplicaId, message: Message) {
         let needs = self.log.lock().present_cycle();
-        self.say_after(peer, message, needs);
+        self.send_after(peer, message, needs);
     }
 }

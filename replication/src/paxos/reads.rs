@@ -18,7 +18,7 @@ impl Protocol {
     /// Requests a read index from the leader. If no leader is known, the request is retried later.
     fn ask_for_index(&mut self, read: ReadId) {
         match self.leader() {
-            Some(leader) => self.say_aside(leader, Message::ReadRequest { read }),
+            Some(leader) => self.send_ungated(leader, Message::ReadRequest { read }),
             None => self.read_requested(None, read),
         }
     }
@@ -33,7 +33,7 @@ impl Protocol {
 
     fn begin_round(&mut self, (ballot, round): (Ballot, u64)) {
         for peer in self.sessions.peers() {
-            self.say_aside(peer, Message::ConfirmRequest { ballot, round });
+            self.send_ungated(peer, Message::ConfirmRequest { ballot, round });
         }
     }
 
@@ -60,7 +60,7 @@ impl Protocol {
             Message::Seed { incarnation, ballot } => self.seeded(incarnation, ballot),
             Message::ReadRequest { read } => self.read_requested(Some(peer), read),
             Message::ConfirmRequest { ballot, round } if ballot == self.role.promise => {
-                self.say_aside(peer, Message::Confirm { ballot, round });
+                self.send_ungated(peer, Message::Confirm { ballot, round });
             }
             Message::Confirm { ballot, round } => self.reads.confirmed(peer, ballot, round),
             Message::ReadAnswer { read, index } if self.reads.answered(read) => {
@@ -75,7 +75,7 @@ impl Protocol {
         for waiting in ready {
             match waiting.from {
                 Some(peer) => {
-                    self.say_aside(peer, Message::ReadAnswer { read: waiting.read, index: waiting.index });
+                    self.send_ungated(peer, Message::ReadAnswer { read: waiting.read, index: waiting.index });
                 }
                 None if self.reads.answered(waiting.read) => {
                     self.effects.push(Effect::ReadIndex { read: waiting.read, index: waiting.index });

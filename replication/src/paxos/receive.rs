@@ -1,13 +1,13 @@
 //! The inbound path from sessions to OmniPaxos: queues, the receive gate, and handling added on top of OmniPaxos.
 
-use super::admission::{Fit, Role, Verdict, View};
+use super::admission::{AdmissionState, Fit, Role, Verdict};
 use super::configuration::{Ballot, ReplicaId};
 use super::message::{Envelope, Heartbeat, Message, Request, Sign};
 use super::object::{self, Object};
 use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
-use super::succession::Candidacy;
+use super::transition::Candidacy;
 use crate::header::BatchId;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl Protocol {
             return;
         }
         self.hear(peer);
-        if self.sessions.get(peer).is_some_and(|session| !self.vouched.holds(peer, session, &message)) {
+        if self.sessions.get(peer).is_some_and(|session| !self.high_water.holds(peer, session, &message)) {
             self.effects.push(super::Effect::Forgot { peer });
         }
         // Drop rather than queue: a checkpoint transfer may take hours, and a queue overflow would abort it by ending
@@ -108,7 +108,7 @@ impl Protocol {
     fn next_inbound(&mut self, peer: ReplicaId) -> Option<Message> {
         let rules = self.options.rules;
         let state = self.log.lock();
-        let view = View { role: self.role, state: &state, configuration: &self.configuration, rules };
+        let view = AdmissionState { role: self.role, state: &state, configuration: &self.configuration, rules };
         let session = self.sessions.get_mut(peer)?;
         let is_free = |message: &Message| view.judge(message) == Verdict::HandOver;
         if !rules.hold(Rule::WaitInOrder)
@@ -133,8 +133,12 @@ impl Protocol {
             return false;
         };
         let state = self.log.lock();
-        let view =
-            View { role: self.role, state: &state, configuration: &self.configuration, rules: self.options.rules };
+        let view = AdmissionState {
+            role: self.role,
+            state: &state,
+            configuration: &self.configuration,
+            rules: self.options.rules,
+        };
         matches!(view.judge(front), Verdict::NeedsCheckpoint(_))
     }
 
@@ -150,7 +154,7 @@ impl Protocol {
         }
         let fit = {
             let state = self.log.lock();
-            View { role: self.role, state: &state, configuration: &self.configuration, rules }.fit(message)
+            AdmissionState { role: self.role, state: &state, configuration: &self.configuration, rules }.fit(message)
         };
         let message = match fit {
             Fit::Message(message) => message,
@@ -186,7 +190,7 @@ impl Protocol {
             self.follow(peer, ballot);
         }
         if let Some(above) = above.filter(|_| has_led) {
-            self.outbid(above);
+            self.preempt(above);
         }
         // Until its messages are collected, OmniPaxos appends new entries to the last AcceptDecide, even if a sync
         // without them is queued after it. The follower's log would then silently lack those entries.
@@ -198,14 +202,14 @@ impl Protocol {
     /// Raises this replica's ballot to pre-empt `above` (rule 11). An unreachable rival may be alive and doing the
     /// same, and with writes at both neither would decide anything. Pre-emptions of unreachable rivals are therefore
     /// rate-limited.
-    pub(super) fn outbid(&mut self, above: Ballot) {
+    pub(super) fn preempt(&mut self, above: Ballot) {
         if self.role.promise >= above {
             return;
         }
         let is_unheard = above.replica().is_some_and(|rival| self.sessions.get(rival).is_none());
         if is_unheard
             && self.options.rules.hold(Rule::OutbidSeldom)
-            && !self.liveness.may_outbid(above, &self.options.ticks)
+            && !self.liveness.may_preempt(above, &self.options.ticks)
         {
             return;
         }
@@ -278,7 +282,7 @@ impl Protocol {
         {
             let rules = self.options.rules;
             let state = self.log.lock();
-            let view = View { role: self.role, state: &state, configuration: &self.configuration, rules };
+            let view = AdmissionState { role: self.role, state: &state, configuration: &self.configuration, rules };
             for peer in self.sessions.peers() {
                 let Some(front) = self.sessions.get(peer).and_then(|session| session.inbound.front()) else { continue };
                 match view.judge(front) {

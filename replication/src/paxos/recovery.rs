@@ -17,7 +17,7 @@ use super::event::{Delivered, DeliveredContent};
 use super::frame::OrderingFrame;
 use super::rules::{Rule, Rules};
 use super::state::DurableState;
-use super::succession::incarnations_after;
+use super::transition::incarnations_after;
 use crate::header::Header;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use thiserror::Error;
 
 /// The consensus metadata in a checkpoint's manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CheckpointFacts {
+pub struct CheckpointMetadata {
     /// The last instance that the checkpoint covers.
     pub instance: Instance,
     /// The promise of the replica that took it, at its cut.
@@ -198,7 +198,7 @@ impl Recovery {
     /// The log does not cover everything after the checkpoint (R2).
     pub fn finish(
         self,
-        checkpoint: Option<CheckpointFacts>,
+        checkpoint: Option<CheckpointMetadata>,
         log_start: LogPosition,
     ) -> Result<DurableState, RecoveryError> {
         let Recovery { ended, state, start, rules, .. } = self;
@@ -222,21 +222,21 @@ impl Recovered {
 
     fn finish(
         self,
-        checkpoint: Option<CheckpointFacts>,
+        checkpoint: Option<CheckpointMetadata>,
         log_start: LogPosition,
         rules: Rules,
     ) -> Result<DurableState, RecoveryError> {
         let first = self.state.configuration.start();
         // A newly added replica has an empty checkpoint that predates its configuration until it receives another.
         let checkpoint = checkpoint.filter(|checkpoint| checkpoint.instance >= first);
-        let checkpoint = checkpoint.unwrap_or(CheckpointFacts { instance: first, promise: Ballot::NONE });
+        let checkpoint = checkpoint.unwrap_or(CheckpointMetadata { instance: first, promise: Ballot::NONE });
         let below = self.len_at(checkpoint.instance)?;
         let Recovered { mut state, start } = self;
         let start = start.unwrap_or(below);
         // A standalone replica truncates only decided entries, so those still in the WAL can substitute for a corrupt
         // checkpoint.
-        let is_alone = state.configuration.members().len() == 1;
-        let lowest = if is_alone { start } else { start.max(state.base) };
+        let is_standalone = state.configuration.members().len() == 1;
+        let lowest = if is_standalone { start } else { start.max(state.base) };
         if lowest > below {
             let start = state.configuration.instance(lowest);
             return Err(RecoveryError::Uncovered { start, checkpoint: checkpoint.instance });
@@ -244,7 +244,7 @@ impl Recovered {
         let end = start + state.entries.len();
         // Entries below the checkpoint are kept for lagging replicas only if the log itself marks them decided. If a
         // donor's checkpoint is ahead of the decided index, they may come from a deposed leader.
-        let base = if state.decided >= below && !is_alone { lowest } else { below };
+        let base = if state.decided >= below && !is_standalone { lowest } else { below };
         if end < base {
             // The checkpoint was installed, but the frame that records it never became durable.
             state.entries.clear();

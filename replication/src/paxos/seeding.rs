@@ -24,7 +24,7 @@ use super::object::{self, Object};
 use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
-use crate::formation::FOUNDERS_INCARNATION;
+use crate::bootstrap::FOUNDERS_INCARNATION;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A requested barrier that is not yet decided.
@@ -122,7 +122,7 @@ impl Protocol {
 
     pub(super) fn session_opened(&mut self, peer: ReplicaId) {
         if let Some(incarnation) = self.seeding.awaits {
-            self.say_aside(peer, Message::SeedRequest { incarnation });
+            self.send_ungated(peer, Message::SeedRequest { incarnation });
         }
     }
 
@@ -131,7 +131,7 @@ impl Protocol {
         self.seeding.age += 1;
         if self.seeding.age.is_multiple_of(self.options.ticks.retry) {
             for peer in self.sessions.peers() {
-                self.say_aside(peer, Message::SeedRequest { incarnation });
+                self.send_ungated(peer, Message::SeedRequest { incarnation });
             }
         }
     }
@@ -177,7 +177,7 @@ impl Protocol {
 
     /// Returns whether this candidate is connected to a peer with a barrier that supersedes its incarnation. Other
     /// replicas must not wait for it to lead.
-    pub(super) fn stands_in_vain(&self) -> bool {
+    pub(super) fn cannot_win_election(&self) -> bool {
         let Promises { ballot, against_own, .. } = &self.seeding.promises;
         let is_replaced = || against_own.iter().any(|peer| self.sessions.get(*peer).is_some());
         *ballot == self.role.promise && self.role.leads && !self.role.accepts && is_replaced()
@@ -193,7 +193,7 @@ impl Protocol {
         let known = self.log.lock().incarnation(peer);
         if known == Some(incarnation) {
             // The barrier is decided. Every ballot since then was taken without the replica.
-            return self.say_aside(peer, Message::Seed { incarnation, ballot: self.role.promise });
+            return self.send_ungated(peer, Message::Seed { incarnation, ballot: self.role.promise });
         }
         if known > Some(incarnation) {
             return;

@@ -1,14 +1,14 @@
-//! The outbound path from OmniPaxos to sessions: the departure gate and the end of a cycle.
+//! The outbound path from OmniPaxos to sessions: the send gate and the end of a cycle.
 
 use super::configuration::ReplicaId;
-use super::departure::{Departing, Durable};
 use super::durability::CycleNumber;
 use super::event::Effect;
 use super::message::{Envelope, Heartbeat, Message, Sign};
 use super::object::{Outgoing, from_object};
 use super::protocol::Protocol;
 use super::rules::Rule;
-use super::succession::Candidacy;
+use super::send_gate::{Departing, Durable};
+use super::transition::Candidacy;
 
 impl Protocol {
     /// Collects OmniPaxos's outgoing messages. They depend on the current state, so they wait for the current cycle.
@@ -24,7 +24,7 @@ impl Protocol {
         // Rule 13: a replica that cannot write cannot lead, and must not appear able to.
         let is_stalled =
             self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled);
-        let is_in_vain = self.stands_in_vain();
+        let is_in_vain = self.cannot_win_election();
         let is_silent = is_stalled || self.candidacy == Candidacy::Silent || is_in_vain;
         for message in outgoing {
             let outgoing = from_object(message, &self.configuration);
@@ -37,7 +37,7 @@ impl Protocol {
                 // Skip a peer whose promise is already queued here: it would only resend the promise and its sync.
                 Some((peer, Outgoing::Ordered(Message::Prepare { ballot, .. })))
                     if self.sessions.get(peer).is_some_and(|session| session.has_waiting_promise(ballot)) => {}
-                Some((peer, Outgoing::Ordered(message))) => self.say_after(peer, message, needs),
+                Some((peer, Outgoing::Ordered(message))) => self.send_after(peer, message, needs),
                 Some((peer, Outgoing::Sign(sign))) if !is_silent => {
                     let heartbeat = Heartbeat { configuration: self.configuration.id(), sign };
                     self.effects.push(Effect::SendHeartbeat { peer, heartbeat });
@@ -47,7 +47,7 @@ impl Protocol {
         }
     }
 
-    pub(super) fn say_after(&mut self, peer: ReplicaId, message: Message, needs: CycleNumber) {
+    pub(super) fn send_after(&mut self, peer: ReplicaId, message: Message, needs: CycleNumber) {
         let (rules, max_held) = (self.options.rules, self.options.max_held);
         // Without a session the message is dropped; OmniPaxos resynchronizes on the next one.
         let Some(session) = self.sessions.get_mut(peer) else { return };
@@ -61,7 +61,7 @@ impl Protocol {
     }
 
     /// Sends a message immediately, bypassing the gates.
-    pub(super) fn say_aside(&mut self, peer: ReplicaId, message: Message) {
+    pub(super) fn send_ungated(&mut self, peer: ReplicaId, message: Message) {
         let configuration = self.configuration.id();
         if let Some(session) = self.sessions.get(peer) {
             let envelope = Envelope { configuration, session: session.number, message };
@@ -84,7 +84,7 @@ impl Protocol {
         }
     }
 
-    /// Sends the messages that the departure gate allows.
+    /// Sends the messages that the send gate allows.
     pub(super) fn release(&mut self) {
         let (rules, gate, configuration) = (self.options.rules, self.options.gate, self.configuration.id());
         let facts = *self.log.lock().durability().durable();

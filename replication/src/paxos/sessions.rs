@@ -4,8 +4,8 @@
 //! its connection does, and OmniPaxos is notified of every new session.
 
 use super::configuration::{Ballot, ReplicaId};
-use super::departure::Departing;
 use super::message::Message;
+use super::send_gate::Departing;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -13,7 +13,7 @@ mod durable;
 pub use durable::DurableState;
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
-use super::durability::{CycleNumber, Durability, Facts};
+use super::durability::{CycleNumber, CycleState, Durability};
 use super::entry::Entry;
 use super::frame::{OrderingFrame, StopSign, Suffix};
 use super::rules::{Rule, Rules};
@@ -77,7 +77,7 @@ pub(super) struct LogState {
 impl LogState {
     pub(super) fn new(durable: DurableState, rules: Rules) -> LogState {
         let len = durable.base + durable.entries.len() + usize::from(durable.stop_sign.is_some());
-        let facts = Facts {
+        let facts = CycleState {
             cycle: durable.last_cycle,
             promise: durable.promise,
             accepted_round: durable.accepted_round,
@@ -461,7 +461,7 @@ impl LogState {
         };
         let len = self.len();
         assert!(self.decided <= len, "the log contains all decided entries");
-        let facts = Facts { cycle, promise: self.promise, accepted_round: self.accepted_round, written: len, len };
+        let facts = CycleState { cycle, promise: self.promise, accepted_round: self.accepted_round, written: len, len };
         self.durability.close(facts);
         let frame = OrderingFrame { suffix, payloads, ..small.clone() };
         let before = std::mem::replace(&mut self.last_frame, small);

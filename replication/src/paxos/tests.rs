@@ -1,6 +1,5 @@
 //! Tests of the rules, each on a small cluster whose messages and WAL writes are driven by hand.
 
-mod alone;
 mod checkpoints;
 mod cluster;
 mod encoding;
@@ -8,3 +7,4 @@ mod gates;
 mod liveness;
 mod membership;
 mod sessions;
+mod standalone;

@@ -10,12 +10,12 @@
 
 use super::{Error, Scope};
 use crate::batch::{self, LocalCommand};
-use crate::crew::OnEngine;
+use crate::bootstrap::Label;
+use crate::deduplication::Verdict;
 use crate::executor::{Work, execute_in_order};
-use crate::formation::Label;
 use crate::header::{BatchId, Content, Header};
-use crate::identity::Verdict;
-use crate::node::{Jump, OrderingFacts};
+use crate::node::{FastForward, OrderingMetadata};
+use crate::parallelizer::executor::OnEngine;
 use crate::paxos::{Configuration, OrderingFrame, Recovery, ReplicaId, Rules};
 use crate::progress::Progress;
 use skink_engine::catalog::Catalog;
@@ -24,9 +24,9 @@ use skink_engine::engine::{Engine, Interrupt, RestoreSource};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::label;
-use skink_engine::log::{self, BodyReader, Frame, FrameKind, LogFiles, LogOptions};
 use skink_engine::manifest::Manifest;
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::{self, BodyReader, Frame, FrameKind, LogFiles, LogOptions};
 use std::collections::HashMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -123,7 +123,7 @@ impl Survivor {
         let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
         let files =
             LogFiles::new(environment, &directory.log(), options, format.directory).with_outline(&directory.outline());
-        let (scan, scanned) = log::salvage(&files, manifest.log_position, &files.outline_from(manifest.log_position));
+        let (scan, scanned) = wal::salvage(&files, manifest.log_position, &files.outline_from(manifest.log_position));
         let (configuration, is_newcomer) = membership(environment, directory, manifest)?;
         let mut log = AcceptedLog::new(configuration, manifest.instance);
         scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).for_each(|frame| log.add(&files, frame));
@@ -134,15 +134,15 @@ impl Survivor {
         let gap = survivor.plan(recovery.into_accepted(), &payloads, decided, interrupt)?;
         let last_kept = survivor.progress.instance;
 
-        let (jump, catalog_damage) = match jump_target(environment, directory, manifest.instance) {
-            Ok(jump) => (jump, None),
+        let (fast_forward, catalog_damage) = match fast_forward_target(environment, directory, manifest.instance) {
+            Ok(fast_forward) => (fast_forward, None),
             Err(fault) => (None, Some(as_damage(fault)?)),
         };
-        let known_decided = skipped.iter().map(|(instance, _)| *instance).chain(jump).fold(decided, Ord::max);
+        let known_decided = skipped.iter().map(|(instance, _)| *instance).chain(fast_forward).fold(decided, Ord::max);
         let is_behind = known_decided > last_kept || is_newcomer && last_kept == Instance::ZERO;
         let cause = gap.or(end).or(scanned.err().map(as_damage).transpose()?).or(catalog_damage);
         let cause = match cause.or(is_behind.then_some(LossCause::Gap)) {
-            Some(LossCause::Gap) if jump.is_some() => Some(LossCause::UnfinishedHandoff),
+            Some(LossCause::Gap) if fast_forward.is_some() => Some(LossCause::UnfinishedHandoff),
             cause => cause,
         };
         survivor.report.last_kept = last_kept;
@@ -258,7 +258,7 @@ impl AcceptedLog {
     fn add(&mut self, files: &LogFiles, frame: &Frame) {
         let added = OrderingFrame::decode(&frame.body).map_err(|error| error.to_string()).and_then(|it| self.apply(it));
         if let Err(what) = added {
-            self.end.get_or_insert(LossCause::Damage(log::damaged(files, frame.position, what)));
+            self.end.get_or_insert(LossCause::Damage(wal::damaged(files, frame.position, what)));
         }
     }
 
@@ -289,7 +289,7 @@ fn read_commands(
     header: &Header,
     payload: LogPosition,
 ) -> Result<Vec<LocalCommand>, Fault> {
-    batch::commands(header, &reader.read(payload)?.into()).map_err(|what| log::damaged(files, payload, what))
+    batch::commands(header, &reader.read(payload)?.into()).map_err(|what| wal::damaged(files, payload, what))
 }
 
 /// Distinguishes lost data from data that this process merely cannot access: `--accept-data-loss` must not drop writes
@@ -336,7 +336,7 @@ fn membership(
     directory: &Directory,
     manifest: &Manifest,
 ) -> Result<(Configuration, bool), Fault> {
-    let facts = OrderingFacts::decode(&manifest.ordering).map_err(Fault::Refused)?;
+    let facts = OrderingMetadata::decode(&manifest.ordering).map_err(Fault::Refused)?;
     let label = match label::read(environment, directory.root()) {
         Err(Fault::Corrupt { .. }) if facts.is_some() => None,
         result => result?,
@@ -353,14 +353,14 @@ fn membership(
 }
 
 /// The instance that an unfinished hand-off was to bring the state to.
-fn jump_target(
+fn fast_forward_target(
     environment: &Environment,
     directory: &Directory,
     checkpoint: Instance,
 ) -> Result<Option<Instance>, Fault> {
     let folder = directory.catalog();
-    let jump = Jump::load(&Catalog::read_only(environment, &folder)?, checkpoint);
-    Ok(jump.map_err(|what| Fault::corrupt(&folder, 0, what))?.map(|jump| jump.instance))
+    let fast_forward = FastForward::load(&Catalog::read_only(environment, &folder)?, checkpoint);
+    Ok(fast_forward.map_err(|what| Fault::corrupt(&folder, 0, what))?.map(|fast_forward| fast_forward.instance))
 }
 
 #[cfg(test)]

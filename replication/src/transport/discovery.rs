@@ -7,7 +7,7 @@ use super::dial::{Dial, DialError};
 use super::event::TransportEvent;
 use super::handshake::Purpose;
 use super::host::Host;
-use super::resolve::Turn;
+use super::resolve::RoundRobin;
 use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
 use std::time::Instant;
@@ -75,7 +75,7 @@ impl Discovery {
         &mut self,
         peer: ReplicaId,
         address: &str,
-        turn: &mut Turn,
+        turn: &mut RoundRobin,
         host: &mut Host,
         now: Instant,
     ) -> Result<bool, String> {

@@ -63,7 +63,7 @@ pub enum TransportEvent {
     },
     /// A warning for the operator. Each peer and text is reported once, until a session has been stable or ten minutes
     /// have passed.
-    Trouble {
+    Warning {
         /// The peer concerned, if known.
         peer: Option<ReplicaId>,
         /// What is wrong, and what to do.

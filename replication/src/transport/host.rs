@@ -8,7 +8,7 @@ use super::options::TransportOptions;
 use super::resolve::Resolver;
 use super::secret::{Nonce, Secret};
 use super::stream::Stream;
-use super::trouble::{About, Troubles};
+use super::warnings::{About, Warnings};
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub(super) struct Host {
     pub(super) bodies: Vec<Bytes>,
     registry: Registry,
     next_token: usize,
-    troubles: Troubles,
+    warnings: Warnings,
 }
 
 impl Host {
@@ -57,7 +57,7 @@ impl Host {
             bodies: Vec::new(),
             registry,
             next_token: first_token,
-            troubles: Troubles::default(),
+            warnings: Warnings::default(),
         }
     }
 
@@ -122,17 +122,17 @@ impl Host {
     }
 
     /// Reports a warning, unless it is a duplicate.
-    pub(super) fn trouble(&mut self, peer: Option<ReplicaId>, text: String, now: Instant) {
-        if self.troubles.is_news(peer.map_or(About::Own, About::Peer), &text, now) {
-            self.events.push(TransportEvent::Trouble { peer, text });
+    pub(super) fn warning(&mut self, peer: Option<ReplicaId>, text: String, now: Instant) {
+        if self.warnings.is_news(peer.map_or(About::Own, About::Peer), &text, now) {
+            self.events.push(TransportEvent::Warning { peer, text });
         }
     }
 
-    /// Like `trouble`, for an unauthenticated connection.
-    pub(super) fn stranger_trouble(&mut self, address: IpAddr, what: &str, now: Instant) {
-        if self.troubles.is_news(About::Stranger(address), what, now) {
+    /// Like `warning`, for an unauthenticated connection.
+    pub(super) fn warn_unauthenticated(&mut self, address: IpAddr, what: &str, now: Instant) {
+        if self.warnings.is_news(About::PendingHandshake(address), what, now) {
             let text = format!("a connection from {address}: {what}");
-            self.events.push(TransportEvent::Trouble { peer: None, text });
+            self.events.push(TransportEvent::Warning { peer: None, text });
         }
     }
 
@@ -150,6 +150,6 @@ impl Host {
     /// Resets warning deduplication for a peer after a stable session. A session that is refused right after opening
     /// does not count.
     pub(super) fn was_well(&mut self, peer: ReplicaId) {
-        self.troubles.forget(peer);
+        self.warnings.forget(peer);
     }
 }

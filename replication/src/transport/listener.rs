@@ -1,8 +1,8 @@
 //! The listening socket.
 
 use super::host::Host;
-use super::lobby::Lobby;
 use super::options::TransportError;
+use super::pending_handshakes::PendingHandshakes;
 use super::stream::Stream;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
@@ -54,7 +54,7 @@ impl Listener {
     }
 
     /// Accepts connections.
-    pub(super) fn accept(&mut self, lobby: &mut Lobby, host: &mut Host, now: Instant) {
+    pub(super) fn accept(&mut self, pending_handshakes: &mut PendingHandshakes, host: &mut Host, now: Instant) {
         if self.paused_until.is_some_and(|until| now >= until) {
             self.paused_until = None;
         }
@@ -71,7 +71,7 @@ impl Listener {
                 // The connection was closed before it was accepted, or the call was interrupted.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => continue,
                 Err(error) => {
-                    host.trouble(None, format!("connections can't be accepted: {error}"), now);
+                    host.warning(None, format!("connections can't be accepted: {error}"), now);
                     self.paused_until = Some(now + PAUSE);
                     return;
                 }
@@ -83,8 +83,8 @@ impl Listener {
                 Ok(stream)
             });
             match entered {
-                Ok(stream) => lobby.enter(stream, host, now),
-                Err(error) => host.stranger_trouble(address.ip(), &error.to_string(), now),
+                Ok(stream) => pending_handshakes.enter(stream, host, now),
+                Err(error) => host.warn_unauthenticated(address.ip(), &error.to_string(), now),
             }
         }
     }

@@ -14,7 +14,7 @@ use super::forming::Forming;
 use super::handshake::{Answer, Purpose, Terms};
 use super::host::Host;
 use super::negotiation::{Applicant, Failure};
-use super::resolve::Turn;
+use super::resolve::RoundRobin;
 use super::session::Session;
 use super::stream::{Stream, StreamError};
 use crate::paxos::{ReplicaId, SessionNumber};
@@ -49,9 +49,9 @@ pub(super) struct Peer {
     /// The peer's host name is being resolved; the resolver wakes the poll when it is done.
     is_looked_up: bool,
     /// Rotates through the host name's addresses for session dials.
-    dials: Turn,
+    dials: RoundRobin,
     /// Rotates through the host name's addresses for discovery.
-    pub(super) discoveries: Turn,
+    pub(super) discoveries: RoundRobin,
     /// An active refusal: its end, the incarnation that it applies to, and the reason.
     refused: Option<(Instant, u64, String)>,
 }
@@ -66,8 +66,8 @@ impl Peer {
             last: SessionNumber::default(),
             backoff: Backoff::new(now),
             is_looked_up: false,
-            dials: Turn::default(),
-            discoveries: Turn::default(),
+            dials: RoundRobin::default(),
+            discoveries: RoundRobin::default(),
             refused: None,
         }
     }
@@ -119,7 +119,7 @@ impl Peer {
     fn fail(&mut self, what: &str, error: &dyn std::fmt::Display, host: &mut Host, now: Instant) {
         let text = format!("{what} replica {} at {}: {error}", self.id, self.address);
         self.end(host, now);
-        host.trouble(Some(self.id), text, now);
+        host.warning(Some(self.id), text, now);
     }
 
     /// Ends the session and refuses new ones for `refusal_wait`.
@@ -248,8 +248,8 @@ impl Peer {
             Ok(number) => number,
             Err(text) => {
                 let address = stream.address().ip();
-                turn_away(stream, &text);
-                host.trouble(Some(self.id), format!("replica {} at {address} was refused: {text}", self.id), now);
+                reject_connection(stream, &text);
+                host.warning(Some(self.id), format!("replica {} at {address} was refused: {text}", self.id), now);
                 return;
             }
         };
@@ -359,7 +359,7 @@ fn established(mut stream: Stream, channel: Channel, host: &Host) -> Result<Stre
 }
 
 /// Sends a refusal with the reason and closes the connection.
-pub(super) fn turn_away(mut stream: Stream, text: &str) {
+pub(super) fn reject_connection(mut stream: Stream, text: &str) {
     stream.push(&[&Answer::Refusal(text.to_owned()).encode()]);
     // Best effort: the connection is closed either way.
     let _ = stream.flush(usize::MAX);

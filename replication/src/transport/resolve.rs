@@ -23,9 +23,9 @@ enum Lookup {
 
 /// Round-robin over a name's addresses, because the peer may listen on only one of them.
 #[derive(Debug, Default)]
-pub(super) struct Turn(usize);
+pub(super) struct RoundRobin(usize);
 
-impl Turn {
+impl RoundRobin {
     pub(super) fn next_of(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, &'static str> {
         let address = addresses.get(self.0 % addresses.len().max(1)).ok_or("its name has no address")?;
         self.0 += 1;

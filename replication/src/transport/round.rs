@@ -9,7 +9,7 @@ use super::event::{Channel, TransportEvent};
 use super::handshake::Purpose;
 use super::listener::Listener;
 use super::negotiation::Applicant;
-use super::peer::{Peer, turn_away};
+use super::peer::{Peer, reject_connection};
 use super::stream::Stream;
 use super::{LISTENER, Transport, TransportError, WAKER, agreement};
 use std::io::ErrorKind;
@@ -46,7 +46,8 @@ impl Transport {
             return Duration::ZERO;
         }
         let deadlines = self.peers.values().filter_map(|peer| peer.deadline(&self.host));
-        let deadlines = deadlines.chain(self.lobby.deadline()).chain(listener.and_then(Listener::deadline));
+        let deadlines =
+            deadlines.chain(self.pending_handshakes.deadline()).chain(listener.and_then(Listener::deadline));
         let deadlines = deadlines.chain(self.discoveries.values().filter_map(Discovery::deadline));
         let deadlines = deadlines.chain(self.exchanges.iter().map(Exchange::deadline));
         deadlines.map(|deadline| deadline.saturating_duration_since(now)).fold(timeout, Duration::min)
@@ -57,7 +58,7 @@ impl Transport {
         let mut streams: Vec<&mut Stream> = Vec::new();
         if self.ready.iter().any(|event| ![WAKER, LISTENER].contains(&event.token())) {
             streams.extend(self.peers.values_mut().flat_map(Peer::streams_mut));
-            streams.extend(self.lobby.streams_mut());
+            streams.extend(self.pending_handshakes.streams_mut());
             streams.extend(self.discoveries.values_mut().filter_map(Discovery::stream_mut));
             streams.extend(self.exchanges.iter_mut().map(Exchange::stream_mut));
         }
@@ -72,9 +73,9 @@ impl Transport {
 
     fn round(&mut self, now: Instant) {
         if let Some(listener) = &mut self.listener {
-            listener.accept(&mut self.lobby, &mut self.host, now);
+            listener.accept(&mut self.pending_handshakes, &mut self.host, now);
         }
-        for (stream, applicant) in self.lobby.progress(&mut self.host, now) {
+        for (stream, applicant) in self.pending_handshakes.progress(&mut self.host, now) {
             self.decide(stream, applicant, now);
         }
         self.serve_discoveries(now);
@@ -106,8 +107,8 @@ impl Transport {
         match (decided, self.peers.get_mut(&from)) {
             (Err(text), _) => {
                 let address = stream.address().ip();
-                turn_away(stream, &text);
-                self.host.trouble(Some(from), format!("replica {from} at {address} was refused: {text}"), now);
+                reject_connection(stream, &text);
+                self.host.warning(Some(from), format!("replica {from} at {address} was refused: {text}"), now);
             }
             (Ok(()), peer) if is_discovery => {
                 if let Some(peer) = peer {
@@ -133,7 +134,7 @@ impl Transport {
             match discovery.progress(*id, &peer.address, &mut peer.discoveries, host, now) {
                 Ok(is_over) => !is_over,
                 Err(error) => {
-                    host.trouble(Some(*id), format!("can't query replica {id} at {}: {error}", peer.address), now);
+                    host.warning(Some(*id), format!("can't query replica {id} at {}: {error}", peer.address), now);
                     false
                 }
             }
@@ -142,7 +143,7 @@ impl Transport {
             Ok(is_over) => !is_over,
             Err(error) => {
                 let peer = exchange.peer();
-                host.trouble(Some(peer), format!("discovery started by replica {peer} failed: {error}"), now);
+                host.warning(Some(peer), format!("discovery started by replica {peer} failed: {error}"), now);
                 false
             }
         });

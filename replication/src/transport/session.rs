@@ -23,7 +23,7 @@ pub(super) enum SessionError {
 }
 
 /// Returns a channel's idle timeout. Bulk channels get longer, because packet loss delays them more often.
-fn patience(channel: Channel, silence: Duration) -> Duration {
+fn timeout(channel: Channel, silence: Duration) -> Duration {
     if channel == Channel::Heartbeat { silence } else { 2 * silence }
 }
 
@@ -115,9 +115,9 @@ impl Session {
     /// because a middlebox can drop the traffic of just one, or close one that looks unused.
     pub(super) fn check_time(&mut self, silence: Duration, now: Instant) -> Result<(), SessionError> {
         for channel in Channel::ALL {
-            let (at, patience) = (channel as usize, patience(channel, silence));
-            if now.saturating_duration_since(self.heard[at]) >= patience {
-                return Err(SessionError::Silent(patience));
+            let (at, timeout) = (channel as usize, timeout(channel, silence));
+            if now.saturating_duration_since(self.heard[at]) >= timeout {
+                return Err(SessionError::Silent(timeout));
             }
             if now.saturating_duration_since(self.said[at]) >= silence / 3 {
                 self.said[at] = now;
@@ -132,7 +132,7 @@ impl Session {
 
     /// Returns the next keepalive or timeout deadline.
     pub(super) fn deadline(&self, silence: Duration) -> Instant {
-        let heard = Channel::ALL.map(|channel| self.heard[channel as usize] + patience(channel, silence));
+        let heard = Channel::ALL.map(|channel| self.heard[channel as usize] + timeout(channel, silence));
         heard.into_iter().chain(self.said.map(|said| said + silence / 3)).fold(heard[0], Instant::min)
     }
 

@@ -4,6 +4,6 @@ mod breaks;
 mod cluster;
 mod refusals;
 mod sessions;
-mod strangers;
 mod tap;
 mod turns;
+mod unauthenticated;

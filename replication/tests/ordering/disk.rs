@@ -5,7 +5,7 @@ use crate::random::Random;
 use skink_engine::position::{Instance, LogPosition};
 use skink_replication::header::BatchId;
 use skink_replication::paxos::{
-    Ballot, CheckpointFacts, Configuration, DurableState, OrderingFrame, Recovery, ReplicaId, Rules,
+    Ballot, CheckpointMetadata, Configuration, DurableState, OrderingFrame, Recovery, ReplicaId, Rules,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -107,7 +107,7 @@ impl Disk {
                 cycles.insert(cycle.get(), self.start + index as u64);
             }
         }
-        let facts = self.checkpoint.map(|it| CheckpointFacts { instance: it.instance, promise: it.promise });
+        let facts = self.checkpoint.map(|it| CheckpointMetadata { instance: it.instance, promise: it.promise });
         let state =
             recovery.finish(facts, LogPosition::new(self.start)).map_err(|error| format!("RECOVERY {error}"))?;
         Ok((state, cycles))

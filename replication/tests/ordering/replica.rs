@@ -220,7 +220,7 @@ impl Replica {
         running.digest = checkpoint.digest;
         running.delivered.retain(|delivered| delivered.instance > checkpoint.instance);
         let Checkpoint { instance, promise, .. } = checkpoint;
-        let facts = skink_replication::paxos::CheckpointFacts { instance, promise };
+        let facts = skink_replication::paxos::CheckpointMetadata { instance, promise };
         self.event(Event::CheckpointInstalled { checkpoint: facts }, false)
     }
 }

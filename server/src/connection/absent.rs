@@ -11,7 +11,7 @@ use crate::io_thread::ThreadContext;
 use crate::proxy::{Mailbox, read_at_present};
 use crate::redis::{Request, Shape};
 use skink_engine::command::{Command, Footprint, Precondition, Reply, Transaction};
-use skink_replication::node::Touches;
+use skink_replication::node::ReadSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -60,11 +60,10 @@ async fn read(
     let replica = &context.server.replica;
     let mut reply = None;
     // Reads that may return values use the log, which accounts for their reply memory, unless the disk is full.
-    if are_all || replica.lacks_room() {
-        let touches = Touches::of(&guarded, |key| replica.engine().hash(key));
+    if are_all || replica.lacks_disk_space() {
+        let touches = ReadSet::of(&guarded, |key| replica.engine().hash(key));
         let (there, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), of.settled_ms());
-        let look =
-            move || read_at_present(&there, false, settled_ms, |time| there.engine().read_beside(&guarded, time));
+        let look = move || read_at_present(&there, false, settled_ms, |time| there.engine().read_local(&guarded, time));
         reply = match when_current(Arc::clone(replica), touches, replica.is_current(), look).await {
             Ok(Ok(Ok(reply))) => reply,
             Ok(Ok(Err(fault))) => return OperationResult::Reply(Err(fault), shape),

@@ -5,12 +5,12 @@
 use super::operation::{Operation, OperationResult};
 use crate::backup_dir;
 use crate::io_thread::ServerContext;
-use crate::proxy::standstill::{LOOK, Standstill};
+use crate::proxy::stall::{LOOK, StallErrors};
 use crate::resp::Frame;
 use crate::statement::Literal;
 use skink_engine::engine::MAX_HOLD;
 use skink_engine::error::Fault;
-use skink_replication::replica::Replica;
+use skink_replication::runtime::Replica;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -112,7 +112,7 @@ fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
             Err(RecvTimeoutError::Timeout) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
-            return Err(Fault::Refused(Standstill::of(duration).untouched.to_string()));
+            return Err(Fault::Refused(StallErrors::of(duration).untouched.to_string()));
         }
     }
 }

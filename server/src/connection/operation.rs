@@ -1,8 +1,8 @@
 //! Operations: long-running requests that block their own connection but no other.
 
 use crate::io_thread::ThreadContext;
-use crate::proxy::standstill::{LOOK, Standstill};
-use crate::proxy::{Mailbox, goes_by_clock, read_at_present};
+use crate::proxy::stall::{LOOK, StallErrors};
+use crate::proxy::{Mailbox, read_at_present, uses_local_clock};
 use crate::redis::Shape;
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -12,9 +12,9 @@ use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::evaluate::ReadTime;
 use skink_replication::batch::Refusal;
-use skink_replication::node::{Passes, Question, Touches, View};
+use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::paxos::MembershipChange;
-use skink_replication::replica::Replica;
+use skink_replication::runtime::Replica;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -50,15 +50,15 @@ pub(super) enum OperationResult {
 /// the thread that drives the replica. With `is_present`, any state between two batches is accepted.
 pub(super) fn when_current<T: Send + 'static>(
     replica: Arc<Replica>,
-    touches: Touches,
+    touches: ReadSet,
     is_present: bool,
     look: impl Fn() -> T + Send + Sync + 'static,
 ) -> impl Future<Output = Result<Result<T, Refusal>, RecvError>> {
     let (sender, current) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
-    let tell = move |passes: Passes, result: Result<View, Refusal>| {
+    let tell = move |passes: ReadyReads, result: Result<ReadView, Refusal>| {
         // Reply once. An empty list only acknowledges the request and does not release the read.
-        if passes != Passes::Some(Vec::new())
+        if passes != ReadyReads::Some(Vec::new())
             && let Some(sender) = sender.lock().take()
         {
             let _ = sender.send(result.map(|_| look()));
@@ -66,17 +66,17 @@ pub(super) fn when_current<T: Send + 'static>(
     };
     match replica.keeps_clients_waiting() {
         // A stalled replica does not drain its request queue.
-        Some(duration) => tell(Passes::Rest, Err(Standstill::of(duration).untouched)),
-        None => replica.when_current(Question { touches: vec![touches], is_present, tell: Arc::new(tell) }),
+        Some(duration) => tell(ReadyReads::Rest, Err(StallErrors::of(duration).untouched)),
+        None => replica.when_current(ReadBatch { touches: vec![touches], is_present, tell: Arc::new(tell) }),
     }
-    unless_it_stands_still(replica, current, |it| it.untouched)
+    unless_stalled(replica, current, |it| it.untouched)
 }
 
 /// Awaits the replica's answer, and fails if the replica stalls, since it cannot report that itself.
-async fn unless_it_stands_still<T, E>(
+async fn unless_stalled<T, E>(
     replica: Arc<Replica>,
     mut told: oneshot::Receiver<Result<T, E>>,
-    error: impl FnOnce(Standstill) -> E,
+    error: impl FnOnce(StallErrors) -> E,
 ) -> Result<Result<T, E>, RecvError> {
     loop {
         tokio::select! {
@@ -84,7 +84,7 @@ async fn unless_it_stands_still<T, E>(
             () = tokio::time::sleep(LOOK) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
-            return Ok(Err(error(Standstill::of(duration))));
+            return Ok(Err(error(StallErrors::of(duration))));
         }
     }
 }
@@ -94,7 +94,7 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
     let replica = Arc::clone(replica);
     Box::pin(async move {
         // A read of no keys waits for the headers of old batches, but not for their execution.
-        let no_keys = Touches::keys(std::iter::empty(), |key| replica.engine().hash(key));
+        let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().hash(key));
         match when_current(Arc::clone(&replica), no_keys, false, || ()).await {
             Ok(Ok(())) => {
                 replica.confirm_ordered_time();
@@ -114,7 +114,7 @@ pub(super) fn watch(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation 
         loop {
             let (there, looked_at, settled_ms) = (Arc::clone(replica), keys.clone(), known.settled_ms());
             // The keys need not come from one snapshot, because EXEC checks them again.
-            let touches = Touches::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
+            let touches = ReadSet::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
             let look = move || preconditions(&there, &looked_at, settled_ms).transpose();
             let refusal = match when_current(Arc::clone(replica), touches, false, look).await {
                 Ok(Ok(Some(found))) => return OperationResult::Watch(Ok(found)),
@@ -172,10 +172,12 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
             };
             // A retry uses the cut's time; by the clock, more keys could expire on every attempt.
             let now_ms = if is_settled { cut.time_ms() } else { replica.read_time().now_ms.max(cut.time_ms()) };
-            let time =
-                ReadTime { now_ms, settled_ms: if goes_by_clock(replica, is_stale) { now_ms } else { cut.time_ms() } };
+            let time = ReadTime {
+                now_ms,
+                settled_ms: if uses_local_clock(replica, is_stale) { now_ms } else { cut.time_ms() },
+            };
             let command = Arc::clone(&command);
-            match tokio::task::spawn_blocking(move || (cut.read_beside(&command, time).transpose(), place)).await {
+            match tokio::task::spawn_blocking(move || (cut.read_local(&command, time).transpose(), place)).await {
                 Ok((Some(result), _)) => return OperationResult::Reply(result, shape),
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
@@ -194,14 +196,14 @@ async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, 
     if is_stale || replica.is_current() {
         let (sender, pinned) = oneshot::channel();
         match replica.keeps_clients_waiting() {
-            Some(duration) => drop(sender.send(Err(Standstill::of(duration).untouched))),
+            Some(duration) => drop(sender.send(Err(StallErrors::of(duration).untouched))),
             None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
         }
-        unless_it_stands_still(replica, pinned, |it| it.untouched).await
+        unless_stalled(replica, pinned, |it| it.untouched).await
     } else {
         // Pin inside the barrier's callback, because commands may execute out of order afterwards.
         let pins = Arc::clone(&replica);
-        when_current(replica, Touches::Everything, false, move || pins.pin_here()).await
+        when_current(replica, ReadSet::Everything, false, move || pins.pin_here()).await
     }
 }
 
@@ -219,7 +221,7 @@ pub(super) fn read_in_order(
 /// Waits for the whole state before submitting a transaction that reads all of it. Waiting in the replicated log would
 /// block all later commands.
 pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
-    let whole = when_current(Arc::clone(replica), Touches::Everything, false, || ());
+    let whole = when_current(Arc::clone(replica), ReadSet::Everything, false, || ());
     Box::pin(async move {
         match whole.await {
             Ok(Ok(())) => OperationResult::Submit(command, shape),
@@ -233,7 +235,7 @@ pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape:
 pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Operation {
     let there = Arc::clone(replica);
     let count = move || Reply::Integer(i64::try_from(there.engine().key_count()).unwrap_or(i64::MAX));
-    let counted = when_current(Arc::clone(replica), Touches::Everything, is_stale || replica.is_current(), count);
+    let counted = when_current(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {
         match counted.await {
             Ok(Ok(count)) => OperationResult::Reply(Ok(count), shape),
@@ -247,7 +249,7 @@ pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Ope
 pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
-    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.untouched.to_string());
+    let done = unless_stalled(Arc::clone(replica), done, |it| it.untouched.to_string());
     Box::pin(async move {
         match done.await {
             Ok(Ok(_)) => OperationResult::Frame(Frame::OK),
@@ -261,7 +263,7 @@ pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
 pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
-    let done = unless_it_stands_still(Arc::clone(replica), done, |it| it.unknown);
+    let done = unless_stalled(Arc::clone(replica), done, |it| it.unknown);
     Box::pin(async move {
         match done.await {
             Ok(Ok(())) => OperationResult::Frame(Frame::OK),

@@ -110,13 +110,13 @@ impl Connection {
                     Some(stored.map(|stored| stored.revision.instance()))
                 })
             }
-            _ => Ok(engine.read_beside(command, time)?.map(|reply| {
+            _ => Ok(engine.read_local(command, time)?.map(|reply| {
                 encode_reply(&reply, shape, self.version, &mut self.output);
                 None
             })),
         });
         let answered = result.as_ref().map_or(Answered::Yes(None), |it| it.map_or(Answered::InDoubt, Answered::Yes));
-        self.tell_fault(result.map(drop));
+        self.write_fault(result.map(drop));
         self.bound_reply(before, NOT_READ);
         answered
     }
@@ -129,7 +129,7 @@ impl Connection {
     }
 
     /// Writes the error reply if the read failed.
-    pub(super) fn tell_fault(&mut self, result: Result<(), Fault>) {
+    pub(super) fn write_fault(&mut self, result: Result<(), Fault>) {
         if let Err(fault) = result {
             let text = self.fault_text(&fault);
             ReplyWriter::new(&mut self.output, self.version).error(text);

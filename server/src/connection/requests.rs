@@ -13,7 +13,7 @@ use skink_engine::command::{
 use skink_engine::error::Fault;
 use skink_engine::evaluate::oversized_value;
 use skink_replication::alarm::Alarm;
-use skink_replication::workers::Turns;
+use skink_replication::parallelizer::pool::TimeSlices;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -372,7 +372,7 @@ impl Connection {
             return self.fail_watch("ERR too many keys are watched".into());
         }
         let replica = &self.context.server.replica;
-        let glance = replica.turns().map(Turns::look);
+        let glance = replica.turns().map(TimeSlices::look);
         let found = replica.is_current().then(|| operation::preconditions(replica, &keys, 0).transpose()).flatten();
         // Discard partial results of running workers: a later read might see an older state.
         match found {

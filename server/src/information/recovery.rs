@@ -5,7 +5,7 @@ use skink_engine::command::{Command, Footprint};
 use skink_engine::engine::Engine;
 use skink_replication::node::{HandoffReport, TransferReport};
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
-use skink_replication::replica::Statistics;
+use skink_replication::runtime::Statistics;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub(super) fn rows(report: &RecoveryReport, statistics: &Statistics) -> Fields {
         ("time_left_ms", ms(report.time_left)),
         ("parked_reads", count(&statistics.parked_reads)),
         ("parked_batches", count(&statistics.parked_batches)),
-        ("early_reads", count(&statistics.early_reads)),
-        ("early_commands", count(&statistics.early_commands)),
+        ("early_reads", count(&statistics.out_of_order_reads)),
+        ("early_commands", count(&statistics.out_of_order_commands)),
         ("new_commands", count(&statistics.new_commands)),
         ("longest_wait_ms", count(&statistics.longest_wait_ms)),
     ];
@@ -132,7 +132,7 @@ mod tests {
     use skink_engine::position::Instance;
     use skink_replication::paxos::ReplicaId;
     use skink_replication::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
-    use skink_replication::replica::Statistics;
+    use skink_replication::runtime::Statistics;
     use std::time::Duration;
 
     fn report() -> RecoveryReport {

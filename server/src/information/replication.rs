@@ -4,7 +4,7 @@
 
 use super::Fields;
 use crate::resp::Frame;
-use skink_replication::replica::ClusterOptions;
+use skink_replication::runtime::ClusterOptions;
 use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus};
 
 /// Columns of `SHOW REPLICAS`; `skink status` reads them by these names.
@@ -111,7 +111,7 @@ mod tests {
     use super::{info, is_catching_up, members, rows, settings};
     use skink_engine::position::Instance;
     use skink_replication::paxos::ReplicaId;
-    use skink_replication::replica::ClusterOptions;
+    use skink_replication::runtime::ClusterOptions;
     use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus, Role};
     use skink_replication::wire::WireVersions;
     use std::time::Duration;

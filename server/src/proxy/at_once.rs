@@ -12,7 +12,7 @@
 use super::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES};
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::error::Fault;
-use skink_replication::node::Passes;
+use skink_replication::node::ReadyReads;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -90,13 +90,13 @@ pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Held)>)
 /// thread.
 pub(super) fn execute(
     units: &[AtOnce],
-    passes: &Passes,
+    passes: &ReadyReads,
     thread: &Arc<AtomicUsize>,
     mut execute: impl FnMut(&Command, u64) -> Result<Option<Reply>, Fault>,
 ) -> Vec<UnitReplies> {
     let passing: &mut dyn Iterator<Item = usize> = match passes {
-        Passes::Rest => &mut (0..units.len()),
-        Passes::Some(numbers) => &mut numbers.iter().copied(),
+        ReadyReads::Rest => &mut (0..units.len()),
+        ReadyReads::Some(numbers) => &mut numbers.iter().copied(),
     };
     let (mut outcomes, mut made) = (Vec::new(), 0);
     for number in passing {
@@ -129,7 +129,7 @@ mod tests {
         AtOnce, Delivery, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES, MAX_TURN_BYTES, Taker, UnitReplies,
     };
     use skink_engine::command::{Command, Reply};
-    use skink_replication::node::Passes;
+    use skink_replication::node::ReadyReads;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -142,7 +142,7 @@ mod tests {
 
     /// Executes the reads with replies of 1 MiB each.
     fn execute(units: &[AtOnce], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
-        super::execute(units, &Passes::Rest, thread, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
+        super::execute(units, &ReadyReads::Rest, thread, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Reads of connections with no write in flight: batched behind one read barrier and executed when it releases them.
 //!
 //! ```text
-//! submit_read --> connection's queue --one unit at a time--> read batch (`Question`) --> passes --> mailbox
+//! submit_read --> connection's queue --one unit at a time--> read batch (`ReadBatch`) --> passes --> mailbox
 //! ```
 //!
 //! Consecutive reads of a connection form a *unit*, which is treated as one read of all their keys. The replica may
@@ -14,8 +14,8 @@ use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::ReadTime;
 use skink_replication::batch::{Refusal, WriteError};
-use skink_replication::node::{Passes, Question, Touches, View};
-use skink_replication::replica::Replica;
+use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
+use skink_replication::runtime::Replica;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of read batches that the replica has not acknowledged yet.
-const MAX_QUESTIONS: usize = 4;
+const MAX_READ_BATCHES: usize = 4;
 /// Maximum number of reads in a unit. On a recovering replica they wait for each other.
 const MAX_UNIT: usize = 512;
 
 /// Returns whether a read decides expiry by the local clock: if it may be stale, or if a full disk blocks the log.
-pub fn goes_by_clock(replica: &Replica, is_stale: bool) -> bool {
-    is_stale || replica.lacks_room()
+pub fn uses_local_clock(replica: &Replica, is_stale: bool) -> bool {
+    is_stale || replica.lacks_disk_space()
 }
 
 /// Runs `read` at the current time. `None`, from `read` or from this function, means that a key's expiry is in doubt.
@@ -44,7 +44,7 @@ pub fn read_at_present<T>(
     let time = replica.read_time();
     let time = ReadTime { now_ms: time.now_ms.max(settled_ms), settled_ms: time.settled_ms.max(settled_ms) };
     match read(time)? {
-        None if goes_by_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
+        None if uses_local_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
         found => Ok(found),
     }
 }
@@ -52,7 +52,7 @@ pub fn read_at_present<T>(
 /// A read that is not in a read batch yet.
 struct PendingRead {
     command: Command,
-    touches: Touches,
+    touches: ReadSet,
     /// The position of its reply in the mailbox.
     place: u64,
     /// Bytes charged to its connection.
@@ -66,7 +66,7 @@ struct PendingRead {
 pub(super) struct ReadQueue {
     pending: RefCell<VecDeque<PendingRead>>,
     /// Number of issued reads whose replies have not been taken.
-    under_way: Cell<usize>,
+    in_flight_totals: Cell<usize>,
     /// Whether the connection is listed for the next flush.
     is_listed: Cell<bool>,
 }
@@ -74,7 +74,7 @@ pub(super) struct ReadQueue {
 impl ReadQueue {
     /// Records that the reply to a read was taken.
     pub(super) fn taken(&self) {
-        self.under_way.set(self.under_way.get().saturating_sub(1));
+        self.in_flight_totals.set(self.in_flight_totals.get().saturating_sub(1));
     }
 
     /// Returns whether the local state may serve the next unit without consulting other replicas.
@@ -87,11 +87,11 @@ impl ReadQueue {
         let mut pending = self.pending.borrow_mut();
         let Some(first) = pending.front() else { return Vec::new() };
         // A read of the whole state forms its own unit, so that other reads do not wait with it.
-        let is_wide = |read: &PendingRead| read.touches == Touches::Everything;
-        let (is_present, is_alone) = (first.is_present, is_wide(first));
-        let joins = |read: &&PendingRead| !is_alone && !is_wide(read) && read.is_present == is_present;
+        let is_wide = |read: &PendingRead| read.touches == ReadSet::Everything;
+        let (is_present, is_standalone) = (first.is_present, is_wide(first));
+        let joins = |read: &&PendingRead| !is_standalone && !is_wide(read) && read.is_present == is_present;
         let count = 1 + pending.iter().skip(1).take(MAX_UNIT - 1).take_while(joins).count();
-        self.under_way.set(self.under_way.get() + count);
+        self.in_flight_totals.set(self.in_flight_totals.get() + count);
         pending.drain(..count).collect()
     }
 }
@@ -157,7 +157,7 @@ impl Reads {
 #[derive(Default)]
 struct Units {
     waiting: Vec<Option<WaitingUnit>>,
-    touches: Vec<Touches>,
+    touches: Vec<ReadSet>,
     at_once: Vec<AtOnce>,
 }
 
@@ -168,8 +168,8 @@ impl Units {
         let (mut reads, mut commands) = (SmallVec::new(), SmallVec::new());
         for read in unit {
             match read.touches {
-                Touches::Keys(more) => keys.extend(more),
-                Touches::Everything => touches = Some(Touches::Everything),
+                ReadSet::Keys(more) => keys.extend(more),
+                ReadSet::Everything => touches = Some(ReadSet::Everything),
             }
             reads.push((read.place, read.bytes));
             commands.push((read.command, read.place));
@@ -178,7 +178,7 @@ impl Units {
             keys.sort_unstable();
             keys.dedup();
         }
-        self.touches.push(touches.unwrap_or(Touches::Keys(keys)));
+        self.touches.push(touches.unwrap_or(ReadSet::Keys(keys)));
         self.at_once.push(AtOnce { commands, taker: Arc::clone(&owner.taker) });
         self.waiting.push(Some(WaitingUnit { owner, reads }));
     }
@@ -190,7 +190,7 @@ impl Proxy {
     pub fn submit_read(&self, command: &Command, bytes: usize, is_present: bool, mailbox: &Rc<Mailbox>) {
         let pending = self.pending_read(command, bytes, is_present, mailbox.reserve());
         mailbox.reads.pending.borrow_mut().push_back(pending);
-        self.go_on_reading(mailbox);
+        self.continue_reading(mailbox);
     }
 
     /// Executes a read through the replicated log, which advances the ordered time to the present. That time is
@@ -208,9 +208,9 @@ impl Proxy {
     }
 
     /// Lists a connection's next reads for the flush, if its earlier ones are answered.
-    pub fn go_on_reading(&self, mailbox: &Rc<Mailbox>) {
+    pub fn continue_reading(&self, mailbox: &Rc<Mailbox>) {
         let queue = &mailbox.reads;
-        if queue.under_way.get() > 0 || queue.is_listed.get() || queue.pending.borrow().is_empty() {
+        if queue.in_flight_totals.get() > 0 || queue.is_listed.get() || queue.pending.borrow().is_empty() {
             return;
         }
         queue.is_listed.set(true);
@@ -239,7 +239,7 @@ impl Proxy {
     fn pending_read(&self, command: &Command, bytes: usize, is_present: bool, place: u64) -> PendingRead {
         self.state.borrow_mut().bytes += bytes;
         let engine = self.replica.engine();
-        let touches = Touches::of(command, |key| engine.hash(key));
+        let touches = ReadSet::of(command, |key| engine.hash(key));
         PendingRead { command: command.clone(), touches, place, bytes, is_present }
     }
 
@@ -248,7 +248,7 @@ impl Proxy {
         let reads = &mut self.state.borrow_mut().reads;
         let (mut current, mut present) = (Units::default(), Units::default());
         // Reads that need no other replica are exempt from the limit on read batches.
-        let is_open = reads.unknown < MAX_QUESTIONS;
+        let is_open = reads.unknown < MAX_READ_BATCHES;
         let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.is_present);
         for (owner, unit) in reads.again.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
             let units = if are_present(&unit) { &mut present } else { &mut current };
@@ -279,14 +279,14 @@ impl Proxy {
         reads.unknown += usize::from(!is_present);
         let (outcomes, held) = (self.outcomes.clone(), Arc::clone(&self.held));
         let replica = Arc::downgrade(&self.replica);
-        let tell = move |passes: Passes, result| {
+        let tell = move |passes: ReadyReads, result| {
             let replies = match (&result, replica.upgrade()) {
-                (Ok(View::Now), Some(replica)) => {
+                (Ok(ReadView::Now), Some(replica)) => {
                     // In a cluster, only stale reads are served without consulting other replicas.
-                    let is_stale = is_present && replica.is_among_others();
+                    let is_stale = is_present && replica.is_clustered();
                     at_once::execute(&at_once, &passes, &held, |command, settled_ms| {
                         read_at_present(&replica, is_stale, settled_ms, |time| {
-                            replica.engine().read_beside(command, time)
+                            replica.engine().read_local(command, time)
                         })
                     })
                 }
@@ -294,11 +294,17 @@ impl Proxy {
             };
             let _ = outcomes.send(Outcome::Reads(number, passes, result, replies));
         };
-        self.replica.when_current(Question { touches, is_present, tell: Arc::new(tell) });
+        self.replica.when_current(ReadBatch { touches, is_present, tell: Arc::new(tell) });
     }
 
     /// Delivers passes, or results, for the reads that the replica has released.
-    pub(super) fn pass(&self, number: u64, passes: Passes, result: &Result<View, Refusal>, replies: Vec<UnitReplies>) {
+    pub(super) fn pass(
+        &self,
+        number: u64,
+        passes: ReadyReads,
+        result: &Result<ReadView, Refusal>,
+        replies: Vec<UnitReplies>,
+    ) {
         let state = &mut *self.state.borrow_mut();
         let Some(asked) = state.reads.asked.get_mut(&number) else { return };
         if !std::mem::replace(&mut asked.is_known, true) {
@@ -310,8 +316,8 @@ impl Proxy {
             passing.extend(waiting.map(|waiting| (waiting, (unit, replies))));
         }
         let rest: &mut dyn Iterator<Item = WaitingUnit> = match passes {
-            Passes::Rest => &mut asked.units.iter_mut().filter_map(Option::take),
-            Passes::Some(units) => &mut units.into_iter().filter_map(|unit| asked.units.get_mut(unit)?.take()),
+            ReadyReads::Rest => &mut asked.units.iter_mut().filter_map(Option::take),
+            ReadyReads::Some(units) => &mut units.into_iter().filter_map(|unit| asked.units.get_mut(unit)?.take()),
         };
         passing.extend(rest.map(|waiting| (waiting, (0, Vec::new()))));
         asked.waiting -= passing.len();
@@ -325,7 +331,7 @@ impl Proxy {
                 let delivery = match (replies.next(), result) {
                     (Some((reply, held)), _) => Delivery::Read(reply, held),
                     // The callback skipped this read because there was no memory for its reply.
-                    (None, Ok(View::Now)) => Delivery::Again,
+                    (None, Ok(ReadView::Now)) => Delivery::Again,
                     (None, result) => Delivery::Pass(result.clone()),
                 };
                 owner.fill(place, delivery);

@@ -22,7 +22,7 @@ use crate::numbers::thousands;
 use crate::verify::bytes;
 use load::Load;
 use members::{MEMBERS, Members};
-use round::{Victim, patiently, until};
+use round::{Victim, poll_until, until};
 use screen::Screen;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 /// Number of concurrent writers. Each has its own keys, and each replica serves a third of them.
 const CLIENTS: u32 = 24;
 /// Timeout for electing a leader, and for all replicas to execute the decided log.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the cluster demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
@@ -43,7 +43,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     ));
     let started = Instant::now();
     let mut members = Members::start(folder)?;
-    patiently("no leader was elected", PATIENCE, signal, || {
+    poll_until("no leader was elected", TIMEOUT, signal, || {
         let replicas = members.ask()?;
         Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))
     })?;
@@ -118,7 +118,7 @@ fn check_all(members: &Members, ledgers: &mut [Ledger], signal: &AtomicUsize) ->
     let elapsed = ms(started.elapsed());
     step("read back", &format!("{} values from three replicas in {elapsed}: none lost", thousands(keys as u64)));
     let decided = members.ask()?.iter().map(|replica| replica.decided).max().unwrap_or_default();
-    patiently("a replica did not execute the decided log", PATIENCE, signal, || {
+    poll_until("a replica did not execute the decided log", TIMEOUT, signal, || {
         Ok(members.ask()?.iter().all(|replica| replica.executed >= decided))
     })?;
     for address in members.addresses() {

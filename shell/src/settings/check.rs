@@ -4,12 +4,12 @@ use super::address::PeerAddress;
 use super::file::FileError;
 use super::secret::{self, SecretError};
 use super::value::ListenAddress;
-use super::{ClusterSettings, LogLevel, Recovery, Scheduler, Settings};
+use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
 use crate::client::DEFAULT_ADDRESS;
+use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
-use skink_replication::replica::ClusterOptions;
-use skink_replication::scheduler::{DEFAULT_BITMAP_BITS, Kind};
+use skink_replication::runtime::ClusterOptions;
 use skink_replication::wire::WireVersions;
 use skink_server::{Certificate, ServerConfig};
 use std::fmt;
@@ -188,14 +188,14 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     if let Some(threads) = settings.io_threads {
         config.io_threads = threads.get() as usize;
     }
-    if let Some(scheduler) = settings.scheduler {
-        config.replica.scheduler = match scheduler {
-            Scheduler::Table => Kind::Table,
-            Scheduler::Bitmap => {
+    if let Some(parallelizer) = settings.parallelizer {
+        config.replica.parallelizer = match parallelizer {
+            Parallelizer::Table => Kind::Table,
+            Parallelizer::Bitmap => {
                 Kind::Bitmap { bits: settings.bitmap_bits.map_or(DEFAULT_BITMAP_BITS, |bits| bits.get()) }
             }
-            Scheduler::Graph => Kind::Graph,
-            Scheduler::Sequential => Kind::Sequential,
+            Parallelizer::Graph => Kind::Graph,
+            Parallelizer::Sequential => Kind::Sequential,
         };
     }
     config.replica.workers =

@@ -1,8 +1,8 @@
 //! Fuzz target for messages between authenticated peers and for the consensus layer's on-disk formats.
 
 use bytes::Bytes;
-use skink_replication::formation::{Announcement, Label};
-use skink_replication::node::OrderingFacts;
+use skink_replication::bootstrap::{Announcement, Label};
+use skink_replication::node::OrderingMetadata;
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Heartbeat, OrderingFrame};
 use skink_replication::wire::WireVersion;
@@ -27,8 +27,8 @@ pub fn ordering(data: &[u8]) {
         if let Ok(frame) = OrderingFrame::decode(&bytes) {
             assert_eq!(OrderingFrame::decode(&frame.encode()).ok(), Some(frame));
         }
-        if let Ok(Some(facts)) = OrderingFacts::decode(&bytes) {
-            assert_eq!(OrderingFacts::decode(&facts.encode()), Ok(Some(facts)));
+        if let Ok(Some(facts)) = OrderingMetadata::decode(&bytes) {
+            assert_eq!(OrderingMetadata::decode(&facts.encode()), Ok(Some(facts)));
         }
         if let Ok(label) = Label::decode(&bytes) {
             assert_eq!(Label::decode(&label.encode()), Ok(label));

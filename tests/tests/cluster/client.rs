@@ -143,16 +143,16 @@ impl Client {
 
     /// Sends one pipeline and processes its replies. Returns whether the connection is still usable.
     fn burst(&mut self, wire: &mut Wire, counter: &Counter) -> bool {
-        let mut under_way = VecDeque::new();
+        let mut in_flight = VecDeque::new();
         let mut bytes = Vec::new();
         for _ in 0..self.random.random_range(1..=PIPELINE) {
             let sent = self.any_command(counter);
             sent.encode(&mut bytes);
-            under_way.push_back(sent);
+            in_flight.push_back(sent);
         }
         let mut is_broken = wire.try_send(&bytes).is_err();
         let mut is_refused = false;
-        for sent in under_way {
+        for sent in in_flight {
             let reply = (!is_broken).then(|| sent.receive(wire)).and_then(Result::ok);
             is_broken |= reply.is_none();
             let outcome = reply.map_or(Outcome::InDoubt, outcome);

@@ -3,7 +3,7 @@
 use crate::SMALL;
 use skink_engine::env::Environment;
 use skink_engine::label;
-use skink_replication::formation::Label;
+use skink_replication::bootstrap::Label;
 use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog};
 use std::path::Path;

@@ -41,7 +41,7 @@ fn serves(answer: &str) -> bool {
 
 /// Returns whether a read was refused because the WAL has no space for decided entries. `Wire::say` escapes the
 /// apostrophe.
-fn lacks_room(answer: &str) -> bool {
+fn lacks_disk_space(answer: &str) -> bool {
     answer.starts_with("-TRYAGAIN this replica\\'s disk is full: it has not received")
 }
 
@@ -140,7 +140,7 @@ fn all_disks_full_refuses_writes_serves_reads() {
             // A WAL that filled up slightly before the others has no space for their last decided entries.
             let is_right = |answers: &[String; 3]| {
                 let served = answers.iter().filter(|answer| serves(answer)).count();
-                served >= 2 && answers.iter().all(|answer| serves(answer) || lacks_room(answer))
+                served >= 2 && answers.iter().all(|answer| serves(answer) || lacks_disk_space(answer))
             };
             wait_until("reads at full disks", || is_right(&read()), || format!("{:?}", read()));
         }
@@ -164,12 +164,12 @@ fn replica_with_earliest_full_wal_refuses_reads() {
     let mut value = vec![0; 200_000];
     StdRng::seed_from_u64(seed(test)).fill_bytes(&mut value);
     let write = || cluster.wire(others(FULL)[0]).call(&[b"SET", b"more", &value]).escape_ascii().to_string();
-    let is_behind = || write().starts_with("+OK") && lacks_room(&read(FULL));
+    let is_behind = || write().starts_with("+OK") && lacks_disk_space(&read(FULL));
     disks[FULL - 1].put("ballast", usize::MAX);
     wait_until("one log to end", is_behind, || format!("{} {}", write(), read(FULL)));
     others(FULL).iter().for_each(|replica| disks[replica - 1].put("ballast", usize::MAX));
     wait_until("writes to be refused", || write().starts_with("-DISKFULL "), write);
-    let is_right = || lacks_room(&read(FULL)) && others(FULL).into_iter().all(|replica| serves(&read(replica)));
+    let is_right = || lacks_disk_space(&read(FULL)) && others(FULL).into_iter().all(|replica| serves(&read(replica)));
     wait_until("reads at full disks", is_right, || format!("{:?}", REPLICAS.map(read)));
     disks.iter().for_each(|disk| disk.remove("ballast"));
     wait_until("reads at all", || REPLICAS.into_iter().all(|replica| serves(&read(replica))), || read(FULL));

@@ -73,15 +73,20 @@ fn garbage_on_peer_port_is_harmless() {
     load.check(&cluster);
     for replica in REPLICAS {
         let log = cluster.server(replica).log();
-        let strangers: Vec<&str> = log.lines().filter(|line| line.contains("a connection from")).collect();
-        assert!(!strangers.is_empty() && strangers.len() <= 32, "{} lines: {log}", strangers.len());
-        let texts: Vec<&str> = strangers.iter().filter_map(|line| line.split("a connection from").nth(1)).collect();
+        let unauthenticated_peers: Vec<&str> = log.lines().filter(|line| line.contains("a connection from")).collect();
+        assert!(
+            !unauthenticated_peers.is_empty() && unauthenticated_peers.len() <= 32,
+            "{} lines: {log}",
+            unauthenticated_peers.len()
+        );
+        let texts: Vec<&str> =
+            unauthenticated_peers.iter().filter_map(|line| line.split("a connection from").nth(1)).collect();
         // Replica 2 was restarted, so it may log each message twice.
         let most = if replica == 2 { 2 } else { 1 };
         for text in &texts {
             assert!(texts.iter().filter(|other| other == &text).count() <= most, "{text}: {log}");
         }
-        assert!(strangers.iter().any(|line| line.contains("does not answer as a replica does")), "{log}");
+        assert!(unauthenticated_peers.iter().any(|line| line.contains("does not answer as a replica does")), "{log}");
     }
     cluster.finish();
 }

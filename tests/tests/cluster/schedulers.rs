@@ -83,8 +83,8 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
         let mut setting = |name: &str| -> (String, String) {
             redis::cmd("CONFIG").arg("GET").arg(name).query(&mut connection).unwrap()
         };
-        let (scheduler, workers) = expected[replica - 1];
-        assert_eq!(setting("scheduler").1, scheduler, "replica {replica}");
+        let (parallelizer, workers) = expected[replica - 1];
+        assert_eq!(setting("scheduler").1, parallelizer, "replica {replica}");
         assert_eq!(setting("workers").1, workers, "replica {replica}");
     }
     std::thread::scope(|scope| {

@@ -88,7 +88,7 @@ impl World {
         match chance {
             0..20 => engine.log_files().prepare(process.node.next_log_file())?,
             20..25 => engine.refresh_images(0)?,
-            25..28 => while engine.remove_leftover()? {},
+            25..28 => while engine.remove_obsolete_file()? {},
             28..31 => engine.scrub(chance as usize % engine.segment_count())?,
             31 => process.wants_space = true,
             _ => {}

@@ -46,21 +46,21 @@ pub struct Recoveries {
     /// Processes that installed another replica's checkpoint.
     pub transfers: u64,
     /// Reads that were answered before old commands.
-    pub early_reads: u64,
+    pub out_of_order_reads: u64,
     /// Commands that were executed before older ones.
-    pub early_commands: u64,
+    pub out_of_order_commands: u64,
     /// Batches replayed newest first.
     pub backward_batches: u64,
 }
 
 impl Recoveries {
     pub fn add(&mut self, node: &Node) {
-        let counts = node.early_counts();
+        let counts = node.out_of_order_counts();
         *self = self.plus(Recoveries {
             handoffs: node.handoff().is_some_and(|it| it.is_done).into(),
             transfers: node.transfer().is_some_and(|it| it.installation.is_some()).into(),
-            early_reads: counts.reads,
-            early_commands: counts.commands,
+            out_of_order_reads: counts.reads,
+            out_of_order_commands: counts.commands,
             backward_batches: counts.backward_batches,
         });
     }
@@ -69,8 +69,8 @@ impl Recoveries {
         Recoveries {
             handoffs: self.handoffs + other.handoffs,
             transfers: self.transfers + other.transfers,
-            early_reads: self.early_reads + other.early_reads,
-            early_commands: self.early_commands + other.early_commands,
+            out_of_order_reads: self.out_of_order_reads + other.out_of_order_reads,
+            out_of_order_commands: self.out_of_order_commands + other.out_of_order_commands,
             backward_batches: self.backward_batches + other.backward_batches,
         }
     }

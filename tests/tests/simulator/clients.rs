@@ -168,7 +168,7 @@ impl World {
             let numbers: Vec<u64> = operations.iter().map(|(operation, _)| *operation).collect();
             let only_deletes =
                 |operation: &u64| self.clients.operations.get(operation).is_some_and(|it| it.request.only_deletes());
-            let has_room = process.engine.check_room(numbers.iter().all(only_deletes)).is_ok();
+            let has_room = process.engine.check_disk_space(numbers.iter().all(only_deletes)).is_ok();
             let number = self.batches.add(at, life, proxy, operations);
             self.checkers.heard.handed_in.insert(number, self.history.stamp());
             for operation in numbers {
@@ -246,7 +246,7 @@ impl World {
                 checkers::acknowledged::check(self, number)?;
                 self.checkers.heard.answered.insert(number, self.history.stamp());
                 if let (Some(process), Some(known)) = (&self.machines[at].process, self.reference.executed(number)) {
-                    let last = process.executed.max(process.node.last_early());
+                    let last = process.executed.max(process.node.last_out_of_order());
                     checkers::e3::check_executed(known.instance, process.came_with, last)?;
                 }
                 // The first reply belongs to the tag command.

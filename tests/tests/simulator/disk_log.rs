@@ -2,8 +2,8 @@
 
 use crate::checkers::o1;
 use skink_engine::error::Fault;
-use skink_engine::log::{Frame, FrameKind, LogFiles, LogScan, scan};
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::{Frame, FrameKind, LogFiles, LogScan, scan};
 use skink_replication::header::BatchId;
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame, StopSign};
 use std::collections::{BTreeMap, VecDeque};
@@ -59,8 +59,8 @@ pub struct DiskLog {
     pub checkpoint: Instance,
     pub checkpoint_promise: Round,
     /// The snapshot index of a hand-off, up to which the log is ignored, and the promise that came with it.
-    pub jumped: Instance,
-    pub jump_promise: Round,
+    pub fast_forwarded: Instance,
+    pub fast_forward_promise: Round,
 }
 
 impl DiskLog {
@@ -168,7 +168,7 @@ impl DiskLog {
 
     /// Returns the instance up to which no entries are expected in the log.
     pub fn floor(&self) -> Instance {
-        self.checkpoint.max(self.jumped)
+        self.checkpoint.max(self.fast_forwarded)
     }
 
     /// Returns the instance of the last entry.
@@ -182,6 +182,6 @@ impl DiskLog {
 
     /// Returns the highest promise, including those learned from a checkpoint or a hand-off.
     pub fn raised(&self) -> Round {
-        self.promise.max(self.checkpoint_promise).max(self.jump_promise)
+        self.promise.max(self.checkpoint_promise).max(self.fast_forward_promise)
     }
 }

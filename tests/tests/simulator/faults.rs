@@ -6,7 +6,7 @@ use crate::world::{Next, World};
 use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
-use skink_engine::log::{MAX_FRAME_OVERHEAD, damaged};
+use skink_engine::wal::{MAX_FRAME_OVERHEAD, damaged};
 use skink_replication::status::Condition;
 use std::path::PathBuf;
 

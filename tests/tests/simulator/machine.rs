@@ -13,11 +13,11 @@ use skink_engine::env::sim::lies::Remembered;
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
-use skink_engine::log::{self, FrameKind, LogScan};
 use skink_engine::position::Instance;
-use skink_replication::crew::OnEngine;
-use skink_replication::crew::simulated::Simulated;
-use skink_replication::node::{Jump, Membership, Node, OrderingFacts};
+use skink_engine::wal::{self, FrameKind, LogScan};
+use skink_replication::node::{FastForward, Membership, Node, OrderingMetadata};
+use skink_replication::parallelizer::executor::OnEngine;
+use skink_replication::parallelizer::executor::simulated::Simulated;
 use skink_replication::paxos::Configuration;
 use std::cell::Cell;
 use std::path::Path;
@@ -134,11 +134,11 @@ impl Machine {
         let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
         let engine = Arc::new(engine);
         let before = (self.log.promise, self.log.end());
-        let facts = OrderingFacts::decode(&opened.manifest.ordering).ok().flatten();
+        let facts = OrderingMetadata::decode(&opened.manifest.ordering).ok().flatten();
         let checkpoint = (engine.last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
         let start = engine.log_files().start()?;
         // Scan the WAL itself, even if the engine started from its sidecar index.
-        let scan = log::scan(engine.log_files(), opened.manifest.log_position, false)?;
+        let scan = wal::scan(engine.log_files(), opened.manifest.log_position, false)?;
         if !self.has_forgotten {
             check_outline(&scan, &opened.log).map_err(StartError::Wrong)?;
         }
@@ -156,7 +156,7 @@ impl Machine {
             crate::checkers::o2::check_kept(before, &self.log).map_err(StartError::Wrong)?;
         }
         let mut node = Node::start(Arc::clone(&engine), opened, &self.membership(plan), plan.node_options(self.index))?;
-        if let Some((kind, workers)) = plan.crew(self.index) {
+        if let Some((kind, workers)) = plan.parallel_executor(self.index) {
             let hashes = Arc::clone(&engine);
             let executor = OnEngine::new(&engine);
             let seed = plan.seed.wrapping_mul(31).wrapping_add(self.life);
@@ -166,8 +166,8 @@ impl Machine {
                 seen.set(seen.get() + 1);
                 if confuses { KeyHash::from_raw(seen.get()) } else { hashes.hash(key) }
             };
-            let crew = Simulated::new(kind, workers, seed, executor, hash);
-            node.set_crew(Box::new(crew));
+            let parallel_executor = Simulated::new(kind, workers, seed, executor, hash);
+            node.set_parallel_executor(Box::new(parallel_executor));
         }
         self.life += 1;
         self.verified = self.log.floor();
@@ -200,19 +200,20 @@ impl Machine {
     /// Updates the checkers' view after a checkpoint, local or from a donor, has become durable.
     pub fn checkpoint_changed(&mut self, engine: &Engine) -> Result<(), Fault> {
         let newest = engine.newest_checkpoint()?;
-        let facts = OrderingFacts::decode(&newest.manifest().ordering).unwrap_or_default();
+        let facts = OrderingMetadata::decode(&newest.manifest().ordering).unwrap_or_default();
         self.log.checkpoint = newest.manifest().instance;
         self.log.checkpoint_promise = facts.map_or(NO_PROMISE, |facts| (facts.configuration.id(), facts.promise));
         self.log.dropped(engine.log_files().start()?);
-        self.jumped(engine)
+        self.fast_forwarded(engine)
     }
 
     /// Updates the checkers' view after a possible fast-forward to a snapshot index.
-    pub fn jumped(&mut self, engine: &Engine) -> Result<(), Fault> {
+    pub fn fast_forwarded(&mut self, engine: &Engine) -> Result<(), Fault> {
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
-        if let Ok(Some(jump)) = Jump::load(&catalog, self.log.checkpoint) {
-            self.log.jumped = jump.instance;
-            self.log.jump_promise = jump.facts().map_or(NO_PROMISE, |it| (it.configuration.id(), it.promise));
+        if let Ok(Some(fast_forward)) = FastForward::load(&catalog, self.log.checkpoint) {
+            self.log.fast_forwarded = fast_forward.instance;
+            self.log.fast_forward_promise =
+                fast_forward.facts().map_or(NO_PROMISE, |it| (it.configuration.id(), it.promise));
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ const FIXED_SEEDS: u64 = 20;
 
 /// Seeds for rare cases: all replicas use speedy recovery, or classic recovery. The last two have few enough faults for
 /// lost synced writes to be injected.
-const SELDOM: [u64; 7] = [34, 35, 36, 66, 70, 91, 123];
+const RARE: [u64; 7] = [34, 35, 36, 66, 70, 91, 123];
 
 /// Regression seeds, each of which once exposed a bug in the product or the simulator:
 ///
@@ -133,7 +133,7 @@ fn whole_replicas_uphold_invariants() {
         // These runs take longer than all other tests here, so use two threads.
         None => std::thread::scope(|scope| {
             let fixed = (1..=number("SKINK_SIM_COUNT").unwrap_or(FIXED_SEEDS))
-                .chain(SELDOM)
+                .chain(RARE)
                 .chain(FOUND)
                 .chain(FIRST_STORM..FIRST_STORM + 6);
             let half = |skipped| fixed.clone().skip(skipped).step_by(2).map(&run);
@@ -167,10 +167,10 @@ fn whole_replicas_uphold_invariants() {
     if is_fixed {
         assert!(changes > 0 && lies > 0 && stops > 0 && doubts > 0, "every kind of event must occur");
         let [classic, speedy, on_demand, handoff] = by_mode;
-        assert!(classic.transfers > 0 && classic.early_commands == 0 && classic.handoffs == 0);
-        assert!(speedy.early_reads > 0 && speedy.early_commands > 0 && speedy.handoffs == 0);
-        assert!(on_demand.early_reads > 0 && on_demand.backward_batches > 0);
-        assert!(handoff.early_reads > 0 && handoff.handoffs > 0);
+        assert!(classic.transfers > 0 && classic.out_of_order_commands == 0 && classic.handoffs == 0);
+        assert!(speedy.out_of_order_reads > 0 && speedy.out_of_order_commands > 0 && speedy.handoffs == 0);
+        assert!(on_demand.out_of_order_reads > 0 && on_demand.backward_batches > 0);
+        assert!(handoff.out_of_order_reads > 0 && handoff.handoffs > 0);
     }
 }
 

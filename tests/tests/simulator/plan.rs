@@ -4,9 +4,9 @@ use crate::mistakes::Mistake;
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::position::Instance;
 use skink_replication::node::{HandoffOptions, NodeOptions};
+use skink_replication::parallelizer::Kind;
 use skink_replication::paxos::{self, Configuration, Gate, ReplicaId, Rule, Rules, Ticks};
 use skink_replication::recovery::RecoveryMode;
-use skink_replication::scheduler::Kind;
 use std::time::Duration;
 
 /// A millisecond, in the unit of virtual time.
@@ -115,7 +115,7 @@ impl Plan {
 
     /// Returns the scheduler and worker count of a replica's parallel executor, or `None` for sequential execution. A
     /// few seeds cover all schedulers and counts.
-    pub fn crew(&self, index: usize) -> Option<(Kind, usize)> {
+    pub fn parallel_executor(&self, index: usize) -> Option<(Kind, usize)> {
         if self.mistake == Some(Mistake::NothingConflicts) {
             return Some((Kind::Table, 3));
         }
@@ -151,8 +151,8 @@ impl Plan {
             recovery: self.recovery(index),
             // Small values, so that there often is a backlog to execute ahead of.
             burst: [1, 4, 64][(self.seed / 3 % 3) as usize],
-            early_lag: [1, 4, 64][(self.seed / 9 % 3) as usize],
-            early_bytes: [1, 64 << 10][(self.seed / 2 % 2) as usize],
+            out_of_order_lag: [1, 4, 64][(self.seed / 9 % 3) as usize],
+            out_of_order_bytes: [1, 64 << 10][(self.seed / 2 % 2) as usize],
             // Thousands of batches, eight, or one.
             flow_window: [32 << 20, 64 << 10, 1][(self.seed / 41 % 3) as usize],
             long_write: [1, 4 << 10, 128 << 10][(self.seed / 29 % 3) as usize],

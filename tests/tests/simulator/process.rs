@@ -8,7 +8,7 @@ use skink_engine::position::Instance;
 use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::Node;
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
-use skink_replication::replica::CheckpointReply;
+use skink_replication::runtime::CheckpointReply;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

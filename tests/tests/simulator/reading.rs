@@ -8,7 +8,7 @@ use crate::world::{Next, Told, World};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::ReadTime;
 use skink_replication::batch::Refusal;
-use skink_replication::node::{Passes, Question, Touches, View};
+use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use std::sync::Arc;
 
 impl World {
@@ -21,29 +21,34 @@ impl World {
         self.clients.last_question += 1;
         let question = self.clients.last_question;
         let engine = &process.engine;
-        let touches = reads.iter().map(|(_, command)| Touches::of(command, |key| engine.hash(key))).collect();
+        let touches = reads.iter().map(|(_, command)| ReadSet::of(command, |key| engine.hash(key))).collect();
         let teller = self.teller.clone();
         let tell = Arc::new(move |passes, result| drop(teller.send(Told::Reads { question, passes, result })));
-        process.is_current |= process.node.is_current_alone();
+        process.is_current |= process.node.is_current_standalone();
         if process.is_current {
             // A standalone server skips the read barrier.
-            tell(Passes::Rest, Ok(View::Later));
+            tell(ReadyReads::Rest, Ok(ReadView::Later));
         } else {
-            process.node.when_current(Question { touches, is_present: false, tell });
+            process.node.when_current(ReadBatch { touches, is_present: false, tell });
         }
         let operations = reads.into_iter().map(|(operation, _)| Some(operation)).collect();
         self.clients.questions.insert(question, (at, self.machines[at].life, operations));
     }
 
     /// Handles reads that the node has released or refused.
-    pub fn reads_told(&mut self, question: u64, passes: Passes, result: Result<View, Refusal>) -> Result<(), String> {
+    pub fn reads_told(
+        &mut self,
+        question: u64,
+        passes: ReadyReads,
+        result: Result<ReadView, Refusal>,
+    ) -> Result<(), String> {
         self.hash.add((question, result.is_ok()));
         self.note(|| format!("{passes:?} of reads {question} are {result:?}"));
         let Some((at, life, operations)) = self.clients.questions.get_mut(&question) else { return Ok(()) };
         let (at, life) = (*at, *life);
         let told: Vec<u64> = match passes {
-            Passes::Rest => operations.iter_mut().filter_map(Option::take).collect(),
-            Passes::Some(numbers) => {
+            ReadyReads::Rest => operations.iter_mut().filter_map(Option::take).collect(),
+            ReadyReads::Some(numbers) => {
                 let mut told = Vec::new();
                 for number in numbers {
                     let operation = operations.get_mut(number).and_then(Option::take);
@@ -62,7 +67,7 @@ impl World {
         for operation in told {
             match &result {
                 Err(_) => self.refused(operation),
-                Ok(view) if !matches!(view, View::Now) && self.random.percent(30) => {
+                Ok(view) if !matches!(view, ReadView::Now) && self.random.percent(30) => {
                     let delay = self.random.between(0, 3 * MS);
                     self.plan_in(delay, Next::Read { at, life, operation, view: view.clone() });
                 }
@@ -81,9 +86,9 @@ impl World {
         let clock_ms = process.engine.environment().clock.now_ms();
         let settled_ms = process.settled_ms;
         let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
-        let goes_by_clock = self.plan.mistake == Some(Mistake::ReadsGoByTheClock);
-        let time = if goes_by_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
-        match process.engine.read_beside(&command, time) {
+        let uses_local_clock = self.plan.mistake == Some(Mistake::ReadsGoByTheClock);
+        let time = if uses_local_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
+        match process.engine.read_local(&command, time) {
             Ok(Some(reply)) => {
                 let returned = self.history.stamp();
                 self.checkers.heard.reads.push(Read { command, reply: reply.clone(), invoked, returned });
@@ -92,7 +97,7 @@ impl World {
             Ok(None) => self.read_in_order(at, operation),
             // The replica keeps running until the others can do without it.
             Err(fault @ Fault::Corrupt { .. }) if is_damaged => {
-                process.node.met_damage(fault);
+                process.node.on_corruption(fault);
                 self.refused(operation);
             }
             Err(fault) => return self.failed(at, &fault),

@@ -26,7 +26,7 @@ use std::time::Duration;
 const DONATION_BACKLOG: usize = 128 << 10;
 
 /// Time without a cycle after which the node is notified of a stall.
-const STANDSTILL: u64 = 25 * TICK;
+const STALL_THRESHOLD: u64 = 25 * TICK;
 
 impl World {
     pub fn start(&mut self, at: usize) -> Result<(), String> {
@@ -124,8 +124,8 @@ impl World {
         let Machine { process: Some(process), configuration: known, .. } = &mut self.machines[at] else {
             return Ok(());
         };
-        if process.gathered_at.replace(self.now).is_some_and(|before| self.now - before >= STANDSTILL) {
-            process.node.stood_still();
+        if process.gathered_at.replace(self.now).is_some_and(|before| self.now - before >= STALL_THRESHOLD) {
+            process.node.on_thread_stall();
         }
         let inputs = std::mem::take(&mut process.inputs);
         for input in inputs {

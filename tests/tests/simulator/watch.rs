@@ -12,8 +12,8 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::Context;
-use skink_engine::log::BodyReader;
 use skink_engine::position::{Instance, Revision};
+use skink_engine::wal::BodyReader;
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::wire::WireVersion;
@@ -43,7 +43,7 @@ impl World {
     }
 
     /// Updates the checkers' view if a donor's checkpoint or a hand-off has replaced the state.
-    fn state_came(&mut self, at: usize) -> Result<(), Fault> {
+    fn on_state_received(&mut self, at: usize) -> Result<(), Fault> {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let newest = process.engine.last_checkpoint();
@@ -52,7 +52,7 @@ impl World {
             process.came_with = executed;
             machine.verified = machine.verified.max(executed);
             let engine = Arc::clone(&process.engine);
-            return machine.jumped(&engine);
+            return machine.fast_forwarded(&engine);
         }
         if newest <= machine.log.checkpoint {
             return Ok(());
@@ -103,7 +103,7 @@ impl World {
 
     /// Checks newly decided and executed instances after a cycle.
     pub fn look_at_state(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
-        if let Err(fault) = self.state_came(at) {
+        if let Err(fault) = self.on_state_received(at) {
             return Ok(Err(fault));
         }
         if let Err(fault) = self.look_at_order(at, Instance::ZERO)? {
@@ -142,7 +142,7 @@ impl World {
     /// as decided yet. The entry is taken from the most up-to-date log, and must be on a quorum of disks like any
     /// other.
     pub fn look_ahead_for(&mut self, learner: usize) -> Result<(), String> {
-        let Some(learned) = self.machines[learner].process.as_ref().map(|it| it.node.last_early()) else {
+        let Some(learned) = self.machines[learner].process.as_ref().map(|it| it.node.last_out_of_order()) else {
             return Ok(());
         };
         let running = (0..self.machines.len()).filter(|at| self.machines[*at].process.is_some());
@@ -163,7 +163,8 @@ impl World {
         // A learner executes ahead of its disk, which may still hold an earlier leader's proposal, so check those
         // entries once they are written.
         let written = log.entries.keys().next_back().copied().unwrap_or_default();
-        let early = if log.accepted_round >= log.promise { process.node.last_early().min(written) } else { executed };
+        let early =
+            if log.accepted_round >= log.promise { process.node.last_out_of_order().min(written) } else { executed };
         let decided = log.decided.max(executed).max(early).max(learned.min(written));
         let mut reader = BodyReader::new(process.engine.log_files());
         let mut instance = self.machines[at].verified;

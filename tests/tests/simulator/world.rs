@@ -14,7 +14,7 @@ use crate::trace_hash::TraceHash;
 use bytes::Bytes;
 use skink_replication::batch::{BatchOutcome, Refusal};
 use skink_replication::header::BatchId;
-use skink_replication::node::{Passes, View};
+use skink_replication::node::{ReadView, ReadyReads};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Write as _;
@@ -41,7 +41,7 @@ pub enum Next {
     Part { at: usize, life: u64 },
     Change,
     Operate,
-    Read { at: usize, life: u64, operation: u64, view: View },
+    Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
     Fault,
     Lie,
@@ -55,8 +55,8 @@ pub enum Told {
     },
     Reads {
         question: u64,
-        passes: Passes,
-        result: Result<View, Refusal>,
+        passes: ReadyReads,
+        result: Result<ReadView, Refusal>,
     },
     /// A replica's removal was acknowledged.
     Removed(usize),

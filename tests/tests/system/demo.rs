@@ -73,7 +73,7 @@ fn single_server_demo_loses_nothing() {
 }
 
 /// Starts each of the two demos, and yields it with its temporary directory once it is running.
-fn both_under_way() -> impl Iterator<Item = (Child, TempDir)> {
+fn both_running() -> impl Iterator<Item = (Child, TempDir)> {
     [(&["--single"][..], "new data directory"), (&[], "start cluster")].into_iter().map(|(arguments, first)| {
         let folder = tempfile::tempdir().unwrap();
         let mut child = start(folder.path(), &[arguments, &["--seconds", "3600"]].concat());
@@ -86,7 +86,7 @@ fn both_under_way() -> impl Iterator<Item = (Child, TempDir)> {
 #[test]
 fn interrupted_demo_cleans_up() {
     let _watchdog = Watchdog::minutes(5, "interrupted_demo_cleans_up");
-    for ((mut child, folder), signal) in both_under_way().zip([Signal::HUP, Signal::INT]) {
+    for ((mut child, folder), signal) in both_running().zip([Signal::HUP, Signal::INT]) {
         kill_process(Pid::from_child(&child), signal).unwrap();
         let mut errors = String::new();
         child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
@@ -98,7 +98,7 @@ fn interrupted_demo_cleans_up() {
 #[test]
 fn servers_exit_when_demo_is_killed() {
     let _watchdog = Watchdog::minutes(5, "servers_exit_when_demo_is_killed");
-    for (mut child, folder) in both_under_way() {
+    for (mut child, folder) in both_running() {
         child.kill().unwrap();
         child.wait().unwrap();
         assert_servers_end(folder.path());

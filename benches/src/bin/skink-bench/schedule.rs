@@ -9,8 +9,8 @@ use skink_benches::schedule::contender::{self, ALL, Contender, Costs, Supply, TA
 use skink_benches::schedule::execution::{self, How, Spin};
 use skink_benches::schedule::{false_conflicts, simulation};
 use skink_engine::command::Access;
-use skink_replication::scheduler::{BatchNumber, Footprints, Scheduler, TableScheduler, Touch};
-use skink_replication::workers::breadth;
+use skink_replication::parallelizer::pool::breadth;
+use skink_replication::parallelizer::{BatchNumber, Footprints, Parallelizer, TableParallelizer, Touch};
 use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -348,7 +348,7 @@ fn memory(arguments: &Arguments, report: &mut Report) {
     eprintln!("memory");
     let batches = if arguments.quick { 200 } else { 20_000 };
     for with_reads in [false, true] {
-        let mut scheduler = TableScheduler::default();
+        let mut parallelizer = TableParallelizer::default();
         let mut most = 0;
         for batch in 0..batches {
             let mut footprints = Footprints::default();
@@ -358,11 +358,11 @@ fn memory(arguments: &Arguments, report: &mut Report) {
                 let key = if with_reads { number / 2 } else { number };
                 footprints.push_keys([Touch { digest: digest(key), access }]);
             }
-            scheduler.admit(BatchNumber::new(batch + 1), &footprints);
-            most = most.max(scheduler.memory_bytes());
+            parallelizer.admit(BatchNumber::new(batch + 1), &footprints);
+            most = most.max(parallelizer.memory_bytes());
         }
         let what = if with_reads { "half of them reads, two a key" } else { "writes of a key each" };
-        let metric = format!("memory with {} commands outstanding, {what}", scheduler.outstanding());
+        let metric = format!("memory with {} commands outstanding, {what}", parallelizer.outstanding());
         report.add(TABLE, 0, Measurement::lower(&metric, "MiB", most as f64 / f64::from(1 << 20)));
         report.goal(Goal { metric, contender: TABLE, against: None, reach: Reach::AtMost(32.0) });
     }

@@ -83,7 +83,7 @@ fn failed_rename_loses_no_checkpoint() {
             assert_eq!(engine.checkpoint(&cut, false).is_err_and(|fault| !fault.is_transient()), is_final);
             let names = disk.list(&root().join("checkpoints")).unwrap();
             let counting = names.iter().filter(|name| !name.contains('.')).count();
-            assert!(is_final || counting == engine.kept_checkpoints().len(), "{names:?}");
+            assert!(is_final || counting == engine.retained_checkpoints().len(), "{names:?}");
         }
         drop((engine, opened));
         assert!(checkpoint(&environment, instance));

@@ -132,13 +132,13 @@ fn nearly_full_segment_rejects_writes_allows_deletes() {
     let (mut engine, _) = Engine::open(crate::env::Environment::real(), &folder.path().join("data"), options).unwrap();
     engine.place.capacity = 1 << 20;
     let mut numbers = 1..;
-    while engine.check_room(false).is_ok() {
+    while engine.check_disk_space(false).is_ok() {
         let number = numbers.next().unwrap();
         put(&engine, number, &format!("k{number}"), vec![1; 1000]);
     }
-    assert!(engine.check_room(false).unwrap_err().to_string().contains("delete keys"));
-    engine.check_room(true).unwrap();
+    assert!(engine.check_disk_space(false).unwrap_err().to_string().contains("delete keys"));
+    engine.check_disk_space(true).unwrap();
     let delete = crate::command::Command::Delete { key: "k1".into(), condition: None };
     engine.execute(&delete, super::context(numbers.next().unwrap())).unwrap();
-    engine.check_room(false).unwrap();
+    engine.check_disk_space(false).unwrap();
 }

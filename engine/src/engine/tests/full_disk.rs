@@ -134,7 +134,7 @@ fn spare_files_do_not_cause_rejected_writes() {
         put(&engine, number + 1, &format!("k{number}"), vec![1; 100_000]);
     }
     fill(&disk, 6 << 20);
-    assert!(engine.check_room_for_log_file().is_ok() && engine.is_disk_full());
+    assert!(engine.check_disk_space_for_log_file().is_ok() && engine.is_disk_full());
     while engine.maintain(&|_| ()).unwrap() {}
     assert!(!engine.is_disk_full());
 }
@@ -154,7 +154,7 @@ fn deletes_free_space_on_full_disk() {
         engine.checkpoint(&cut, false).unwrap();
     };
     let mut keys = 0;
-    while engine.check_room(false).is_ok() {
+    while engine.check_disk_space(false).is_ok() {
         put(&engine, next(), &format!("k{keys}"), vec![1; LEN]);
         keys += 1;
         if keys % 2000 == 0 {
@@ -162,7 +162,7 @@ fn deletes_free_space_on_full_disk() {
         }
     }
     for key in 0..keys / 2 {
-        assert!(engine.check_room(true).is_ok(), "{key} of {keys} are deleted");
+        assert!(engine.check_disk_space(true).is_ok(), "{key} of {keys} are deleted");
         let delete = Command::DeleteMany { keys: vec![format!("k{key}").into()] };
         engine.execute(&delete, context(next())).unwrap();
     }

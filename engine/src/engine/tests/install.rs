@@ -203,7 +203,7 @@ fn donor_checkpoint_replaces_state() {
     receiver.check("opened again");
     assert_eq!(receiver.opened.manifest.digest(), digest, "S3");
     let of_manifest = receiver.opened.manifest.files().map(|(id, cut)| format!("{id}.{}.seg", cut.generation));
-    while receiver.engine.remove_leftover().unwrap() {}
+    while receiver.engine.remove_obsolete_file().unwrap() {}
     assert_eq!(receiver.names("segments"), of_manifest.collect::<Vec<_>>());
 }
 
@@ -385,7 +385,7 @@ fn install_supersedes_pending_cut() {
     receiver.checkpoint();
     receiver.reopen();
     receiver.check("opened again");
-    while receiver.engine.remove_leftover().unwrap() {}
+    while receiver.engine.remove_obsolete_file().unwrap() {}
     // Unreferenced files have been removed.
     assert_eq!(receiver.names("segments").len(), 3);
 }

@@ -6,13 +6,13 @@ use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
 use crate::evaluate::Context;
-use crate::log::LogWriter;
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Content, Totals, compact, content_digest, record_len};
 use crate::testing::model::{Model, agree};
 use crate::testing::state::scan_all;
 use crate::testing::strategies::{MAX_VALUE_LEN, Step, history};
 use crate::verify::verify;
+use crate::wal::LogWriter;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, prop_oneof};
 use proptest::proptest;
@@ -85,7 +85,7 @@ impl World {
     fn step(&mut self, step: Step) {
         let expected = self.model.execute(&step.command, step.context);
         // Prefetching must have no observable effect.
-        self.engine.foresee([&step.command].into_iter());
+        self.engine.prefetch([&step.command].into_iter());
         let reply = self.engine.execute(&step.command, step.context).unwrap();
         assert!(agree(&expected, &reply), "{:?}\nexpected {expected:?}\nbut got {reply:?}", step.command);
         self.done.push(step);

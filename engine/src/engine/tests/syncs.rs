@@ -7,8 +7,8 @@ use crate::engine::{Engine, RestoreOptions};
 use crate::env::Environment;
 use crate::env::sim::{Faults, environment};
 use crate::error::Fault;
-use crate::log::FrameKind;
 use crate::position::Instance;
+use crate::wal::FrameKind;
 use std::path::Path;
 
 /// Runs every operation that syncs at least once.

@@ -1,9 +1,9 @@
 //! Tests of what write-behind writes, and when.
 
-use super::{BURST_LOOK, Behind, POPULATE_STEP, Unwritten, WriteBehind};
+use super::{BURST_POLL_INTERVAL, Behind, POPULATE_STEP, Unwritten, WriteBehind};
 use crate::engine::backlog::{BURST, CALM};
-use crate::engine::pace::Pace;
 use crate::engine::tests::{get, put};
+use crate::engine::writeback_throttle::WritebackThrottle;
 use crate::engine::{DiskIs, Engine, EngineOptions};
 use crate::env::sim::{Faults, SimClock, SimDisk, environment};
 use crate::error::Fault;
@@ -16,7 +16,7 @@ const KEYS: u64 = 300;
 /// Dirty bytes allowed for the single segment.
 const ALLOWANCE: u64 = 2 * POPULATE_STEP;
 const DONE: Behind = Behind { again_in: None, disk_is: DiskIs::Free };
-const PUT_OFF: Behind = Behind { again_in: Some(BURST_LOOK), disk_is: DiskIs::Busy };
+const DEFERRED: Behind = Behind { again_in: Some(BURST_POLL_INTERVAL), disk_is: DiskIs::Busy };
 const REST: Duration = Duration::from_secs(100);
 
 /// An engine with one segment that is above its allowance but not overdue.
@@ -68,9 +68,9 @@ impl Filled {
     }
 
     /// Asserts that nothing is written before `end` runs, and all but the allowance afterwards.
-    fn is_put_off_until(&mut self, end: impl FnOnce(&Filled)) {
+    fn is_deferred_until(&mut self, end: impl FnOnce(&Filled)) {
         let before = self.kept();
-        assert_eq!((self.go_on(), self.kept()), (PUT_OFF, before));
+        assert_eq!((self.go_on(), self.kept()), (DEFERRED, before));
         end(self);
         assert_eq!(self.go_on().again_in, None);
         assert!(self.kept() < ALLOWANCE);
@@ -107,20 +107,20 @@ fn writeback_pauses_for_wal() {
 fn obsolete_file_removal_is_optional_and_throttled() {
     let mut filled = Filled::new();
     assert_eq!(filled.go_on(), DONE);
-    filled.behind.take_on_leftovers();
+    filled.behind.take_on_obsolete_files();
     filled.rest();
     filled.go_on();
-    assert!(filled.engine.has_leftovers());
+    assert!(filled.engine.has_obsolete_files());
     filled.clock.advance(REST.as_millis() as u64);
-    assert_eq!((filled.go_on(), filled.engine.has_leftovers()), (DONE, false));
+    assert_eq!((filled.go_on(), filled.engine.has_obsolete_files()), (DONE, false));
 }
 
 #[test]
 fn obsolete_files_are_removed_during_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
-    filled.behind.take_on_leftovers();
-    assert_eq!((filled.go_on(), filled.engine.has_leftovers()), (PUT_OFF, false));
+    filled.behind.take_on_obsolete_files();
+    assert_eq!((filled.go_on(), filled.engine.has_obsolete_files()), (DEFERRED, false));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn disk_is_shared_during_group_commit() {
 fn idle_polling_accumulates_no_pause() {
     let mut filled = Filled::new();
     assert_eq!(filled.go_on(), DONE);
-    filled.behind.pace.write(|| filled.clock.advance(10));
+    filled.behind.throttle.write(|| filled.clock.advance(10));
     assert_eq!(filled.go_on(), DONE);
     filled.append();
     assert_eq!(filled.go_on(), DONE);
@@ -172,9 +172,9 @@ fn much_overdue() -> Engine {
 fn obsolete_files_are_removed_while_overdue() {
     let engine = much_overdue();
     let mut behind = WriteBehind::new(&engine);
-    behind.take_on_leftovers();
-    assert!(engine.has_leftovers());
-    assert_eq!((behind.go_on(&engine).unwrap().disk_is, engine.has_leftovers()), (DiskIs::Behind, false));
+    behind.take_on_obsolete_files();
+    assert!(engine.has_obsolete_files());
+    assert_eq!((behind.go_on(&engine).unwrap().disk_is, engine.has_obsolete_files()), (DiskIs::Behind, false));
 }
 
 #[test]
@@ -190,9 +190,9 @@ fn overdue_writeback_yields_and_reports_lag() {
 fn shutdown_skips_overdue_writeback() {
     let mut filled = Filled::new();
     filled.append();
-    let (before, mut pace) = (filled.kept(), Pace::beside_the_log(&filled.engine, false));
+    let (before, mut throttle) = (filled.kept(), WritebackThrottle::sharing_disk_with_wal(&filled.engine, false));
     filled.engine.hurry();
-    assert_eq!((filled.engine.keep_up(&mut pace).unwrap(), filled.kept()), (DiskIs::Behind, before));
+    assert_eq!((filled.engine.keep_up(&mut throttle).unwrap(), filled.kept()), (DiskIs::Behind, before));
 }
 
 #[test]
@@ -213,11 +213,11 @@ fn checkpoint_skips_data_already_on_disk() {
 fn checkpoint_writes_overdue_data_in_pauses() {
     let mut filled = Filled::new();
     filled.append();
-    let mut pace = Pace::beside_the_log(&filled.engine, false);
-    pace.write(|| filled.clock.advance(2));
+    let mut throttle = WritebackThrottle::sharing_disk_with_wal(&filled.engine, false);
+    throttle.write(|| filled.clock.advance(2));
     // Prevents compaction of the segment.
     filled.engine.set_catching_up(true);
-    filled.engine.leave_the_disk(&mut pace).unwrap();
+    filled.engine.leave_the_disk(&mut throttle).unwrap();
     assert!(filled.kept() < ALLOWANCE);
 }
 
@@ -237,14 +237,14 @@ fn checkpoint_writes_overdue_data_during_cleanup() {
 fn writeback_resumes_after_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
-    filled.is_put_off_until(|filled| filled.clock.advance(CALM.as_millis() as u64));
+    filled.is_deferred_until(|filled| filled.clock.advance(CALM.as_millis() as u64));
 }
 
 #[test]
 fn replay_is_not_a_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
-    filled.is_put_off_until(|filled| filled.engine.expect_lasting_load());
+    filled.is_deferred_until(|filled| filled.engine.expect_lasting_load());
 }
 
 #[test]
@@ -252,14 +252,14 @@ fn writeback_is_deferred_during_handoff() {
     let mut filled = Filled::new();
     filled.engine.set_adopting(true);
     (0..5).for_each(|_| filled.append());
-    filled.is_put_off_until(|filled| filled.engine.set_adopting(false));
+    filled.is_deferred_until(|filled| filled.engine.set_adopting(false));
 }
 
 #[test]
 fn lasting_pin_defers_writeback() {
     let mut filled = Filled::new();
     let pin = filled.engine.pin_lasting(Instance::new(KEYS).unwrap(), 0);
-    filled.is_put_off_until(|_| drop(pin));
+    filled.is_deferred_until(|_| drop(pin));
 }
 
 #[test]

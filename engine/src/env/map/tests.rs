@@ -80,23 +80,23 @@ fn full_map_rejects_reserve() {
 fn overlay_replaces_pages_until_restored() {
     let folder = tempfile::tempdir().unwrap();
     let mut appender = appender(folder.path(), 1 << 30);
-    let lent: Vec<u8> = (0..20_000_u32).map(|number| (number * 31) as u8).collect();
-    std::fs::write(folder.path().join("other"), &lent).unwrap();
+    let backup_backed: Vec<u8> = (0..20_000_u32).map(|number| (number * 31) as u8).collect();
+    std::fs::write(folder.path().join("other"), &backup_backed).unwrap();
     let other = RealDisk.open(&folder.path().join("other"), Open::Read).unwrap();
     // Bytes outside the overlay come from the file itself: here, appended zeros.
     append(&mut appender, &[0; 20_000]);
     appender.lay(other.as_ref(), 16_384).unwrap();
     append(&mut appender, &[7; 90_000]);
     let reader = appender.reader();
-    assert_eq!(reader.get(0, 16_384), Some(&lent[..16_384]));
+    assert_eq!(reader.get(0, 16_384), Some(&backup_backed[..16_384]));
     assert_eq!(reader.get(16_384, 3_616), Some(&[0; 3_616][..]));
     assert_eq!(reader.get(20_000, 90_000), Some(&[7; 90_000][..]));
     let own = RealDisk.open(&folder.path().join("file"), Open::ReadWrite).unwrap();
     assert_eq!(std::fs::read(folder.path().join("file")).unwrap()[..16_384], [0; 16_384]);
-    own.write_all_at(&lent[..16_384], 0).unwrap();
+    own.write_all_at(&backup_backed[..16_384], 0).unwrap();
     appender.lay(own.as_ref(), 16_384).unwrap();
     std::fs::write(folder.path().join("other"), vec![1; 20_000]).unwrap();
-    assert_eq!(reader.get(0, 16_384), Some(&lent[..16_384]));
+    assert_eq!(reader.get(0, 16_384), Some(&backup_backed[..16_384]));
     assert_eq!(appender.lay(other.as_ref(), 20_480).unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }
 
@@ -105,20 +105,23 @@ fn readers_and_laid_pages_survive_remapping() {
     let folder = tempfile::tempdir().unwrap();
     // A quarter of the capacity is mapped at first.
     let mut appender = appender(folder.path(), 4 << 20);
-    let (lent, page) = (vec![7; 64 << 10], vec![9; 64 << 10]);
-    append(&mut appender, &vec![0; lent.len()]);
-    std::fs::write(folder.path().join("other"), &lent).unwrap();
+    let (backup_backed, page) = (vec![7; 64 << 10], vec![9; 64 << 10]);
+    append(&mut appender, &vec![0; backup_backed.len()]);
+    std::fs::write(folder.path().join("other"), &backup_backed).unwrap();
     appender.lay(RealDisk.open(&folder.path().join("other"), Open::Read).unwrap().as_ref(), 64 << 10).unwrap();
     let reader = appender.reader();
-    let borrowed = reader.get(0, lent.len()).unwrap();
+    let borrowed = reader.get(0, backup_backed.len()).unwrap();
     let last = (0..40).map(|_| append(&mut appender, &page)).last().unwrap();
     appender.show();
     assert!(appender.shared.backings.lock().len() > 1);
-    assert!(borrowed == lent && reader.get(0, lent.len()).unwrap() == lent);
+    assert!(borrowed == backup_backed && reader.get(0, backup_backed.len()).unwrap() == backup_backed);
     assert!(reader.get(last, page.len()).unwrap() == page);
     drop(reader);
     appender.allocate(1 << 20).unwrap();
     assert_eq!(appender.shared.backings.lock().len(), 1);
     appender.close();
-    assert!(appender.get(0, lent.len()).unwrap() == lent && appender.get(last, page.len()).unwrap() == page);
+    assert!(
+        appender.get(0, backup_backed.len()).unwrap() == backup_backed
+            && appender.get(last, page.len()).unwrap() == page
+    );
 }

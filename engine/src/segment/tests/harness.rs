@@ -44,7 +44,7 @@ pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place
         environment: environment.clone(),
         folder: folder("segments"),
         images: folder("images"),
-        lent: Arc::default(),
+        backup_backed: Arc::default(),
         spares: Arc::default(),
         checkpoint: Arc::default(),
         seed: SEED,

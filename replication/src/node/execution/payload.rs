@@ -5,8 +5,8 @@ use crate::batch::{self, LocalCommand};
 use crate::header::Header;
 use bytes::Bytes;
 use skink_engine::error::Fault;
-use skink_engine::log::{self, BodyReader};
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::{self, BodyReader};
 
 impl Node {
     /// Returns the commands of a batch, or `None` if its payload has not arrived yet or is corrupt in the WAL.
@@ -19,7 +19,7 @@ impl Node {
     ) -> Result<Option<Vec<LocalCommand>>, Fault> {
         let payload = payload.filter(|_| !self.payloads.is_damaged(&header.id));
         match self.commands_at(header, payload, reader) {
-            Err(fault @ Fault::Corrupt { .. }) if !self.protocol.is_alone() => {
+            Err(fault @ Fault::Corrupt { .. }) if !self.protocol.is_standalone() => {
                 self.payload_damaged(header.id, Some(instance), &fault);
                 Ok(None)
             }
@@ -42,7 +42,7 @@ impl Node {
             (None, None) => return Ok(None),
         };
         let damaged = |what: String| match position {
-            Some(position) => log::damaged(self.engine.log_files(), position, what),
+            Some(position) => wal::damaged(self.engine.log_files(), position, what),
             None => Fault::Refused(format!("invalid payload from another replica: {what}")),
         };
         batch::commands(header, &bytes).map(Some).map_err(damaged)

@@ -11,19 +11,19 @@
 //! ```
 //!
 //! A member is *behind* if its progress is before `due`, and *late* if it is behind by more than its tolerated lag
-//! (`excused`). Nothing new is ordered while a member is late.
+//! (`tolerated_lag`). Nothing new is ordered while a member is late.
 
 use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Ticks without progress after which a member is no longer waited for: three periodic status reports.
-const PATIENCE: u64 = 30;
+const TIMEOUT: u64 = 30;
 /// Ticks for which a member may be behind before it is waited for, and consecutive ticks of keeping up that reset the
 /// count.
 const TOLERANCE: u64 = 50;
 const CALM: u64 = 100;
-const _: () = assert!(PATIENCE < TOLERANCE, "a member that kept up until it stalled must never be waited for");
+const _: () = assert!(TIMEOUT < TOLERANCE, "a member that kept up until it stalled must never be waited for");
 /// A member that is behind must catch up by one batch for every this many that it completes.
 const GAIN: u64 = 8;
 /// A member gets one part in this many of the window as slack, which is more than arrives between two of its reports.
@@ -32,7 +32,7 @@ const SLACK: u64 = 4;
 const CREDIT: u64 = 100;
 const EARNED: u64 = 2;
 /// Ticks for which a member that was too slow is not waited for. Doubles each time, up to `MAX_DOUBLINGS` times.
-const LEFT_ALONE: u64 = 3000;
+const EXEMPT_TICKS: u64 = 3000;
 const MAX_DOUBLINGS: u32 = 5;
 
 /// A stage in a member's processing of batches. Each stage is tracked separately.
@@ -64,7 +64,7 @@ struct Member {
     /// The number of ticks in which it was behind since the count was reset, and the last such tick.
     behind: Option<(u64, u64)>,
     /// While it is waited for: its tolerated lag in batches, multiplied by [`GAIN`].
-    excused: Option<u64>,
+    tolerated_lag: Option<u64>,
     /// The part of [`CREDIT`] that it has used.
     spent: u64,
     /// How often it was too slow since it last kept up, and the tick until which it is not waited for.
@@ -79,7 +79,7 @@ impl Member {
     }
 
     fn is_late(&self, due: u64) -> bool {
-        self.excused.is_some_and(|excused| self.behind_by(due) > excused / GAIN)
+        self.tolerated_lag.is_some_and(|tolerated_lag| self.behind_by(due) > tolerated_lag / GAIN)
     }
 }
 
@@ -127,12 +127,13 @@ impl Window {
             member.failures = 0;
         }
         let is_awaited = member.behind.is_some_and(|(ticks, _)| ticks > TOLERANCE)
-            && now < member.moved + PATIENCE
+            && now < member.moved + TIMEOUT
             && now >= member.left_until;
         // The tolerated lag starts at the current lag, and only ever shrinks.
         let all = behind.saturating_add(self.batches.len() as u64 / SLACK).saturating_mul(GAIN);
-        let excused = member.excused.map_or(all, |excused| excused.saturating_sub(progress).min(all));
-        member.excused = is_awaited.then_some(excused);
+        let tolerated_lag =
+            member.tolerated_lag.map_or(all, |tolerated_lag| tolerated_lag.saturating_sub(progress).min(all));
+        member.tolerated_lag = is_awaited.then_some(tolerated_lag);
     }
 
     /// Ends a tick. `is_idle` says whether the leader was mostly waiting for late members. Returns the members found
@@ -143,8 +144,8 @@ impl Window {
             let is_charged = is_idle && member.is_late(self.due);
             member.spent = if is_charged { member.spent + 1 } else { member.spent.saturating_sub(EARNED) };
             if member.spent >= CREDIT {
-                member.left_until = now + (LEFT_ALONE << member.failures);
-                (member.excused, member.failures) = (None, (member.failures + 1).min(MAX_DOUBLINGS));
+                member.left_until = now + (EXEMPT_TICKS << member.failures);
+                (member.tolerated_lag, member.failures) = (None, (member.failures + 1).min(MAX_DOUBLINGS));
                 too_slow.push(*replica);
             }
         }

@@ -9,10 +9,10 @@
 //! If the cut included a local client's batch, this replica would never learn the reply.
 
 use super::super::Node;
-use super::{ASK_AGAIN_TICKS, Why};
+use super::{ASK_AGAIN_TICKS, Trigger};
 use crate::batch::LocalBatch;
 use crate::paxos::ReplicaId;
-use crate::replica::BatchReply;
+use crate::runtime::BatchReply;
 
 /// Maximum ticks for which batches are held. The pause between two holds is at least twice as long.
 const HOLD_TICKS: u64 = 100;
@@ -54,7 +54,7 @@ impl HeldBatches {
 
 impl Node {
     /// Looks for a donor if the backlog is large. Called in ticks without an active hand-off or donor request.
-    pub(super) fn look_for_donor_if_behind(&mut self) {
+    pub(super) fn seek_donor_if_behind(&mut self) {
         let (now, waiting, lag) = (self.now, self.execution.delivered.len(), self.options.handoff.lag);
         if waiting < lag {
             (self.handoffs.worth, self.handoffs.batches.times) = (lag, 0);
@@ -65,7 +65,7 @@ impl Node {
             return;
         }
         if self.is_new() || is_far && self.batches.len() == 0 && self.is_in_order() {
-            self.next_donor().into_iter().for_each(|peer| self.ask_donor(peer, Why::Behind));
+            self.next_donor().into_iter().for_each(|peer| self.ask_donor(peer, Trigger::Behind));
         } else if is_far && now >= self.handoffs.batches.not_before && self.is_worth_holding() {
             let ticks = HOLD_TICKS.min(self.options.ticks(self.options.request_timeout) / 4);
             self.handoffs.batches.until = Some(now + ticks);
@@ -79,7 +79,7 @@ impl Node {
         let keys = self.expected_commands(SAMPLE).saturating_mul(waiting) / waiting.clamp(1, SAMPLE);
         let is_much = keys >= self.options.handoff.busy_keys && keys as u64 >= self.engine.key_count() / 2;
         // Batches behind a barrier would not be answered in time. A leader would have to step down for a hand-off (R3).
-        let can_be_answered = self.execution.plan.barrier(self.execution.delivered()).is_none();
+        let can_be_answered = self.execution.dependency_log.barrier(self.execution.delivered()).is_none();
         is_much && can_be_answered && !self.leads() && self.serving_donor().is_some()
     }
 
@@ -98,7 +98,7 @@ impl Node {
             if self.batches.is_any_awaited() {
                 return;
             }
-            self.serving_donor().into_iter().for_each(|peer| self.ask_donor(peer, Why::Behind));
+            self.serving_donor().into_iter().for_each(|peer| self.ask_donor(peer, Trigger::Behind));
         }
         let times = (self.handoffs.batches.times + 1).min(MAX_DOUBLINGS);
         let next = HeldBatches { times, not_before: self.now + (HOLD_TICKS << times), ..HeldBatches::default() };

@@ -3,8 +3,8 @@
 use super::super::Node;
 use super::super::batches::STATE_REPLACED;
 use super::Receiving;
+use crate::deduplication::Verdict;
 use crate::header::Content;
-use crate::identity::Verdict;
 use crate::paxos::{Delivered, DeliveredContent};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -14,38 +14,38 @@ impl Node {
     pub(in crate::node) fn finish_handoff(&mut self) -> Result<(), Fault> {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
-        let (floor, ticks) = (open.floor, now.saturating_sub(open.opened));
-        if !self.handoffs.open().is_some_and(|open| open.is_whole()) || !self.has_headers_up_to(floor) {
+        let (snapshot_index, ticks) = (open.snapshot_index, now.saturating_sub(open.opened));
+        if !self.handoffs.open().is_some_and(|open| open.is_whole()) || !self.has_headers_up_to(snapshot_index) {
             return Ok(());
         }
-        while let Some(delivered) = self.execution.take_up_to(floor) {
+        while let Some(delivered) = self.execution.take_up_to(snapshot_index) {
             self.pass_over(delivered)?;
         }
-        if let Receiving::Open(open) = std::mem::take(&mut self.handoffs.receiving) {
-            self.release_givers(open.givers());
+        if let Receiving::ActiveHandoff(open) = std::mem::take(&mut self.handoffs.receiving) {
+            self.release_donors(open.all_donors());
         }
-        self.engine.begins_at(floor);
+        self.engine.begins_at(snapshot_index);
         let (mut versions, mut bytes) = (0, 0);
         if let Some(report) = &mut self.handoffs.report {
             report.is_done = true;
             (versions, bytes) = (report.versions, report.bytes);
         }
-        self.execution.set_floor(None);
+        self.execution.set_snapshot_index(None);
         // Start another hand-off only if the backlog keeps growing.
         self.handoffs.worth = self.execution.delivered.len().saturating_mul(4);
         self.engine.set_adopting(false);
         let ids = &self.execution.progress.ids;
         self.checkpoints.want_again(|id| ids.is_over(id));
         let ms = self.options.tick.as_millis() as u64 * ticks;
-        tracing::info!(instance = %floor, ms, versions, bytes, "hand-off complete");
-        self.is_stirred = true;
+        tracing::info!(instance = %snapshot_index, ms, versions, bytes, "hand-off complete");
+        self.needs_poll = true;
         self.handoffs.cut_due = Some(self.now + self.options.handoff.cut_after);
         Ok(())
     }
 
     /// Returns whether the local Paxos log has reached the cut. A hand-off cannot finish before that.
-    pub(super) fn has_headers_up_to(&self, floor: Instance) -> bool {
-        self.execution.covered().min(self.protocol.deliverable()) >= floor
+    pub(super) fn has_headers_up_to(&self, snapshot_index: Instance) -> bool {
+        self.execution.covered().min(self.protocol.deliverable()) >= snapshot_index
     }
 
     /// Skips an entry at or before the cut without executing it.
@@ -80,13 +80,13 @@ impl Node {
             let needed = self.execution.delivered.iter().filter_map(|it| Some((it.instance, it.lacks_payload()?)));
             self.protocol.need_payloads(needed);
         }
-        if let Receiving::Open(open) = std::mem::take(&mut self.handoffs.receiving) {
-            self.release_givers(open.givers());
+        if let Receiving::ActiveHandoff(open) = std::mem::take(&mut self.handoffs.receiving) {
+            self.release_donors(open.all_donors());
         }
         self.handoffs.report.take_if(|report| !report.is_done);
         self.handoffs.saved_all();
         self.handoffs.gaps = 0;
-        self.execution.set_floor(None);
+        self.execution.set_snapshot_index(None);
         self.engine.set_adopting(false);
     }
 }

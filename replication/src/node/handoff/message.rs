@@ -12,7 +12,7 @@
 //!
 //! All integers are little-endian.
 
-use super::jump::Jump;
+use super::fast_forward::FastForward;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use skink_engine::engine::Version;
@@ -39,8 +39,8 @@ pub enum Handoff {
         instance: Instance,
         /// The replicated log's time at the cut, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// The consensus and execution state at the cut, if the receiver may jump to it.
-        jump: Option<Box<Jump>>,
+        /// The consensus and execution state at the cut, if the receiver may fast-forward to it.
+        fast_forward: Option<Box<FastForward>>,
     },
     /// The sender cannot act as donor.
     Refused,
@@ -79,7 +79,7 @@ pub enum Handoff {
         /// The instance of the cut.
         instance: Instance,
         /// The chunk.
-        part: Part,
+        part: Chunk,
     },
     /// The sender no longer needs the cut.
     Done {
@@ -89,12 +89,13 @@ pub enum Handoff {
     /// Asks the recipient to act as a secondary donor.
     AskHelp {
         /// The last instance in the primary donor's cut.
-        floor: Instance,
+        snapshot_index: Instance,
     },
-    /// The sender acts as a secondary donor: it has pinned a cut and serves the versions written up to `floor`.
+    /// The sender acts as a secondary donor: it has pinned a cut and serves the versions written up to
+    /// `snapshot_index`.
     Helps {
         /// The last instance in the primary donor's cut.
-        floor: Instance,
+        snapshot_index: Instance,
         /// The last instance in the sender's cut.
         instance: Instance,
     },
@@ -103,7 +104,7 @@ pub enum Handoff {
         /// The instance of the cut.
         instance: Instance,
         /// The written keys. Its list of unchanged keys is empty.
-        part: Part,
+        part: Chunk,
         /// The deleted keys, and the number of remaining keys.
         removals: Removals,
     },
@@ -132,7 +133,7 @@ impl Handoff {
 
 /// A chunk of a segment: a range of key digests. An empty range means that the sender cannot serve this segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct Chunk {
     /// The segment.
     pub(super) segment: u16,
     /// The first digest of the range.
@@ -231,12 +232,12 @@ pub(in crate::node) fn samples() -> Vec<Handoff> {
     versions.add(&Version { key: b"k", value: b"", revision: Revision::from_raw(7), expires_at_ms: 0 });
     let versions = versions.finish();
     let proxies = vec![ProxyPosition { proxy: 65_537, incarnation: 3, sequence: 300 }];
-    let jump = Jump { instance, time_ms: 1 << 40, proxies, ordering: vec![2, 3] };
+    let fast_forward = FastForward { instance, time_ms: 1 << 40, proxies, ordering: vec![2, 3] };
     let hashes = vec![u64::MAX, 300];
     vec![
         Handoff::Ask { executed: earlier, at_least: instance, log_end: instance },
-        Handoff::Pinned { instance, time_ms: jump.time_ms, jump: Some(Box::new(jump)) },
-        Handoff::Pinned { instance, time_ms: 300, jump: None },
+        Handoff::Pinned { instance, time_ms: fast_forward.time_ms, fast_forward: Some(Box::new(fast_forward)) },
+        Handoff::Pinned { instance, time_ms: 300, fast_forward: None },
         Handoff::Refused,
         Handoff::Little,
         Handoff::PullKeys { instance, hashes: hashes.clone() },
@@ -244,11 +245,11 @@ pub(in crate::node) fn samples() -> Vec<Handoff> {
         Handoff::PullRange { instance, base: earlier, segment: 255, from: 1 << 31 },
         Handoff::Range {
             instance,
-            part: Part { segment: 255, from: 0, to: 1 << 32, kept: hashes, left_out: vec![5], versions },
+            part: Chunk { segment: 255, from: 0, to: 1 << 32, kept: hashes, left_out: vec![5], versions },
         },
         Handoff::Done { instance },
-        Handoff::AskHelp { floor: earlier },
-        Handoff::Helps { floor: earlier, instance },
+        Handoff::AskHelp { snapshot_index: earlier },
+        Handoff::Helps { snapshot_index: earlier, instance },
     ]
 }
 
@@ -258,14 +259,14 @@ pub(in crate::node) fn sample_of_changes() -> Handoff {
     let mut versions = VersionsWriter::default();
     versions.add(&Version { key: b"key", value: b"value", revision: Revision::from_raw(1 << 20), expires_at_ms: 300 });
     let (instance, versions) = (Instance::new(70_000).unwrap_or_default(), versions.finish());
-    let part = Part { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), left_out: vec![5], versions };
+    let part = Chunk { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), left_out: vec![5], versions };
     Handoff::Changes { instance, part, removals: Removals { removed: vec!["gone".into(), Bytes::new()], keys: 300 } }
 }
 
 /// Returns a chunk that covers a whole segment and only deletes the given keys.
 #[cfg(test)]
 pub(in crate::node) fn changes_removing(instance: Instance, segment: u16, removed: Vec<Bytes>) -> Handoff {
-    let part = Part { segment, to: 1 << 32, ..Part::default() };
+    let part = Chunk { segment, to: 1 << 32, ..Chunk::default() };
     Handoff::Changes { instance, part, removals: Removals { removed, keys: 0 } }
 }
 

@@ -1,7 +1,7 @@
 //! The receiving side of a hand-off: requests keys and chunks, validates them and applies them.
 
-use super::message::{Handoff, Part, Removals, Versions};
-use super::open::OnTheWay;
+use super::active::ChunkRequest;
+use super::message::{Chunk, Handoff, Removals, Versions};
 use super::{Channel, END, FORESEEN, Node};
 use crate::paxos::ReplicaId;
 use bytes::Bytes;
@@ -41,41 +41,42 @@ impl Node {
     pub(in crate::node) fn pull(&mut self) {
         let now = self.now;
         let (has_answered, taking) = (self.execution.has_answered, self.options.handoff.taking);
-        let takes_parts = self.takes_parts();
+        let accepts_chunks = self.accepts_chunks();
         let Some(open) = self.handoffs.open() else { return };
         let Some(donor) = open.donor else { return };
-        let instance = open.floor;
+        let instance = open.snapshot_index;
         let mut asks = Vec::new();
         for hashes in open.next_to_ask(now) {
             asks.push((donor, Handoff::PullKeys { instance, hashes }));
         }
         // Background chunks would delay the first client requests, both here and on the donor.
         let may_begin = has_answered || now.saturating_sub(open.opened) >= FIRST_TICKS;
-        let has_time = open.spent < open.time_for_parts(now, taking);
-        let window = if may_begin && takes_parts && has_time { open.window(now) } else { 0 };
-        let mut givers: Vec<_> = open.givers().into_iter().map(|giver| (0, giver)).collect();
-        for (asked, (giver, _)) in &mut givers {
-            *asked = open.on_the_way.values().filter(|way| way.giver == *giver).count();
+        let has_time = open.spent < open.time_for_chunks(now, taking);
+        let window = if may_begin && accepts_chunks && has_time { open.window(now) } else { 0 };
+        let mut all_donors: Vec<_> = open.all_donors().into_iter().map(|source_donor| (0, source_donor)).collect();
+        for (asked, (source_donor, _)) in &mut all_donors {
+            *asked = open.on_the_way.values().filter(|way| way.source_donor == *source_donor).count();
         }
         for (number, next) in open.segments.iter().enumerate() {
             let segment = number as u16;
-            if open.on_the_way.len() >= window * givers.len() {
+            if open.on_the_way.len() >= window * all_donors.len() {
                 break;
             }
             if *next >= END || open.on_the_way.contains_key(&segment) {
                 continue;
             }
             // Pick the least loaded replica, preferring the primary donor.
-            let may_give = |giver: ReplicaId| giver == donor || !open.only_donor.contains(&segment);
-            let free = givers.iter_mut().filter(|(asked, (giver, _))| *asked < window && may_give(*giver));
-            let Some((asked, (giver, instance))) = free.min_by_key(|(asked, _)| *asked) else { continue };
+            let may_donate = |source_donor: ReplicaId| source_donor == donor || !open.only_donor.contains(&segment);
+            let free =
+                all_donors.iter_mut().filter(|(asked, (source_donor, _))| *asked < window && may_donate(*source_donor));
+            let Some((asked, (source_donor, instance))) = free.min_by_key(|(asked, _)| *asked) else { continue };
             *asked += 1;
-            open.on_the_way.insert(segment, OnTheWay { giver: *giver, since: now, heard: now });
+            open.on_the_way.insert(segment, ChunkRequest { source_donor: *source_donor, since: now, heard: now });
             let (instance, from, base) = (*instance, *next as u32, open.bases[number]);
-            asks.push((*giver, Handoff::PullRange { instance, base, segment, from }));
+            asks.push((*source_donor, Handoff::PullRange { instance, base, segment, from }));
         }
-        for (giver, ask) in asks {
-            self.hand(giver, Channel::Control, ask);
+        for (source_donor, ask) in asks {
+            self.hand(source_donor, Channel::Control, ask);
         }
     }
 
@@ -88,18 +89,18 @@ impl Node {
     ) -> Result<Option<FxHashMap<KeyHash, u64>>, Fault> {
         let max_value_len = self.engine.format().shape.max_value_len as usize;
         let mut came: FxHashMap<KeyHash, u64> = FxHashMap::default();
-        let floor = self.handoffs.open().map_or(Instance::ZERO, |open| open.floor);
+        let snapshot_index = self.handoffs.open().map_or(Instance::ZERO, |open| open.snapshot_index);
         let mut ahead = versions.iter().flatten();
         for (number, version) in versions.iter().enumerate() {
             if number % FORESEEN == 0 {
                 let next = ahead.by_ref().take(FORESEEN);
                 let keys: SmallVec<[_; FORESEEN]> =
                     next.map(|version| (self.engine.hash(version.key), Access::Write)).collect();
-                self.engine.foresee_keys(&keys);
+                self.engine.prefetch_keys(&keys);
             }
             let is_sound = |version: &Version<'_>| {
                 let lengths = version.key.len() <= MAX_KEY_LEN && version.value.len() <= max_value_len;
-                lengths && version.revision.instance() <= floor && is_right(self.engine.hash(version.key))
+                lengths && version.revision.instance() <= snapshot_index && is_right(self.engine.hash(version.key))
             };
             let Some(version) = version.filter(is_sound) else {
                 self.distrust(from);
@@ -123,12 +124,12 @@ impl Node {
         Ok(Some(came))
     }
 
-    /// Drops a donor or helper that sent an invalid response.
+    /// Drops a donor or secondary donor that sent an invalid response.
     fn distrust(&mut self, donor: ReplicaId) {
         tracing::error!(%donor, "hand-off donor sent unexpected data; trying another replica");
         match self.handoffs.open() {
             Some(open) if open.donor == Some(donor) => open.donor = None,
-            Some(open) => open.lose_helper(donor),
+            Some(open) => open.lose_secondary(donor),
             None => {}
         }
     }
@@ -171,17 +172,17 @@ impl Node {
         if let Some(report) = &mut self.handoffs.report {
             report.pulled_keys += hashes.len() as u64;
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
         Ok(())
     }
 
-    /// Applies a chunk from the donor or a helper, and charges the time taken. With `removals`, the chunk lists only
-    /// changes.
+    /// Applies a chunk from the donor or a secondary donor, and charges the time taken. With `removals`, the chunk
+    /// lists only changes.
     pub(super) fn range_arrived(
         &mut self,
         from: ReplicaId,
         instance: Instance,
-        part: &Part,
+        part: &Chunk,
         removals: Option<&Removals>,
     ) -> Result<(), Fault> {
         let clock = Arc::clone(&self.engine.environment().clock);
@@ -199,13 +200,13 @@ impl Node {
         &mut self,
         from: ReplicaId,
         instance: Instance,
-        part: &Part,
+        part: &Chunk,
         removals: Option<&Removals>,
     ) -> Result<(), Fault> {
         let now = self.now;
         let Some(open) = self.handoffs.open() else { return Ok(()) };
-        let (floor, is_donor) = (open.floor, open.donor == Some(from));
-        if !open.givers().contains(&(from, instance)) {
+        let (snapshot_index, is_donor) = (open.snapshot_index, open.donor == Some(from));
+        if !open.all_donors().contains(&(from, instance)) {
             return Ok(());
         }
         if is_donor {
@@ -216,7 +217,7 @@ impl Node {
         if is_next && digests.is_empty() && !is_donor {
             open.only_donor.insert(segment.0);
             open.on_the_way.remove(&segment.0);
-            self.is_stirred = true;
+            self.needs_poll = true;
             return Ok(());
         }
         if !is_next || digests.is_empty() || digests.end > END {
@@ -240,12 +241,12 @@ impl Node {
         };
         let settled = match removals {
             Some(removals) => {
-                Some(Settled { gone: self.still_here(removed, floor)?, end: digests.end, keys: removals.keys })
+                Some(Settled { gone: self.still_here(removed, snapshot_index)?, end: digests.end, keys: removals.keys })
             }
             None => self.compare(segment, digests, came, &part.kept, &left_out)?,
         };
         let Some(Settled { gone, end, keys }) = settled else { return Ok(()) };
-        if !self.disown(&gone, floor)? {
+        if !self.disown(&gone, snapshot_index)? {
             return Ok(());
         }
         let Some(open) = self.handoffs.open() else { return Ok(()) };
@@ -258,22 +259,24 @@ impl Node {
             left_out.iter().filter(is_covered).filter(|hash| !open.pulled.contains(hash)).copied().collect();
         open.left_out.extend(&left_out);
         for hash in left_out {
-            let _ = self.is_handed_over(hash);
+            let _ = self.is_covered_by_handoff(hash);
         }
         if let Some(report) = &mut self.handoffs.report {
             report.keys = report.keys.saturating_add(keys);
             report.segments.0 += u64::from(end >= END);
             report.helped_bytes += if is_donor { 0 } else { part.versions.len() as u64 };
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
         Ok(())
     }
 
     /// Returns those of `removed` that exist locally and were not written after the cut.
-    fn still_here(&self, removed: &[Bytes], floor: Instance) -> Result<Vec<Bytes>, Fault> {
+    fn still_here(&self, removed: &[Bytes], snapshot_index: Instance) -> Result<Vec<Bytes>, Fault> {
         let mut here = Vec::new();
         for key in removed {
-            here.extend(self.engine.keys_with(self.engine.hash(key), floor)?.into_iter().filter(|other| other == key));
+            here.extend(
+                self.engine.keys_with(self.engine.hash(key), snapshot_index)?.into_iter().filter(|other| other == key),
+            );
         }
         Ok(here)
     }
@@ -294,8 +297,12 @@ impl Node {
         let Some(open) = self.handoffs.open() else { return Ok(None) };
         let (mut gone, mut older) = (Vec::new(), Vec::new());
         let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
-        let end =
-            self.engine.keys_between(segment, digests, MAX_LOOKED_AT, open.floor, &mut |hash, key| match key {
+        let end = self.engine.keys_between(
+            segment,
+            digests,
+            MAX_LOOKED_AT,
+            open.snapshot_index,
+            &mut |hash, key| match key {
                 // All keys with this hash are fetched from the donor.
                 _ if left_out.contains(&hash) => {}
                 None => drop(newer.insert(hash)),
@@ -307,14 +314,15 @@ impl Node {
                         None => gone.push(Bytes::copy_from_slice(key)),
                     }
                 }
-            })?;
+            },
+        )?;
         // With colliding hashes, it is unknown whether a locally overwritten key is among those that the donor counted.
         doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !open.pulled.contains(hash)));
         // If a hash has more keys here than on the donor, only the full keys can tell which. Request them, then the
         // chunk again.
         if !doubtful.is_empty() {
             for hash in doubtful {
-                let _ = self.is_handed_over(hash);
+                let _ = self.is_covered_by_handoff(hash);
             }
             return Ok(None);
         }

@@ -51,7 +51,7 @@ fn samples() -> Vec<PeerMessage> {
         PeerMessage::ChangeRefused { configuration: 300, why: "why".into() },
         PeerMessage::Digest(StateDigest { instance: at, digest: u64::MAX }),
         PeerMessage::Transfer(Transfer::Begin { manifest: Bytes::from_static(b"manifest") }),
-        PeerMessage::Transfer(Transfer::Part {
+        PeerMessage::Transfer(Transfer::Chunk {
             instance: at,
             segment: 255,
             offset: 1 << 33,

@@ -34,7 +34,7 @@ fn wide_command_is_processed_once() {
     let mut cluster = back_after(|_| ());
     let keys = (0..20_000).map(|number| format!("busy/{number}").into()).collect();
     assert_eq!(replies(&mut cluster, 3, vec![Command::DeleteMany { keys }]), [Reply::Integer(100)]);
-    assert_eq!(cluster.node(3).early_counts().commands, 101);
+    assert_eq!(cluster.node(3).out_of_order_counts().commands, 101);
 }
 
 #[test]
@@ -45,9 +45,9 @@ fn cycle_loads_fewer_batches_when_they_are_large() {
     let mut most = 0;
     cluster.until("it is answered", |cluster| {
         for number in [1, 2, 3].repeat(30) {
-            let before = cluster.node(3).early_counts().commands;
+            let before = cluster.node(3).out_of_order_counts().commands;
             cluster.cycle(id(number));
-            most = most.max((cluster.node(3).early_counts().commands - before) / 1100);
+            most = most.max((cluster.node(3).out_of_order_counts().commands - before) / 1100);
         }
         answer.lock().is_some()
     });
@@ -64,8 +64,8 @@ fn in_order_execution_yields_to_dependency_indexing() {
     (0..50).for_each(|_| drop(replies(&mut cluster, 1, vec![delete.clone()])));
     let node = cluster.node(3);
     node.options.burst = 1;
-    node.execution.plan.clear();
-    node.execution.early.has_clients = true;
+    node.execution.dependency_log.clear();
+    node.execution.out_of_order.has_clients = true;
     let before = node.executed();
     node.enter_delivered();
     node.execute_ready().unwrap();

@@ -36,7 +36,7 @@ fn missed() -> Cluster {
     cluster
 }
 
-fn come_back(cluster: &mut Cluster) {
+fn rejoin(cluster: &mut Cluster) {
     cluster.run(30);
     cluster.heal();
     cluster.until("it is handed over", |cluster| cluster.node(3).handoff().is_some_and(|report| report.is_done));
@@ -49,7 +49,7 @@ fn unchanged_keys_are_not_listed() {
     let mut cluster = missed();
     // The hand-off would never end if it needed a full listing.
     cluster.loses = Some(|message| matches!(message, PeerMessage::Handoff(Handoff::Range { .. })));
-    come_back(&mut cluster);
+    rejoin(&mut cluster);
     let report = report(&mut cluster, 3);
     assert_eq!((report.versions, report.keys, report.pulled_keys), (50, 930, 0));
 }
@@ -65,10 +65,10 @@ fn deletions_apply_after_tombstones_are_collected() {
     for number in [1, 2] {
         let (engine, executed) = (Arc::clone(&cluster.node(number).engine), cluster.node(number).executed());
         while engine.maintain(&|_| ()).unwrap() {}
-        let untraced = engine.pin(executed, 0).untraced(engine.hash(b"key/0").segment(2)).unwrap();
-        assert!(untraced.get() > 1000, "test precondition");
+        let tombstone_horizon = engine.pin(executed, 0).tombstone_horizon(engine.hash(b"key/0").segment(2)).unwrap();
+        assert!(tombstone_horizon.get() > 1000, "test precondition");
     }
-    come_back(&mut cluster);
+    rejoin(&mut cluster);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn deletions_before_donor_restart_apply() {
         cluster.start(number);
         cluster.check_equal(&[1, 2]);
     }
-    come_back(&mut cluster);
+    rejoin(&mut cluster);
 }
 
 #[test]
@@ -98,6 +98,6 @@ fn donor_sending_invalid_deletions_is_dropped() {
         let changes = changes_removing(before.instance, 0, vec![key.into(); times]);
         cluster.node(3).handoff_arrived(before.donor, changes).unwrap();
         assert_eq!(report(&mut cluster, 3).segments.0, 0);
-        come_back(&mut cluster);
+        rejoin(&mut cluster);
     }
 }

@@ -44,7 +44,7 @@ fn reads_use_donor_time_when_clock_lags() {
     node.read_whole_log().unwrap();
     node.connected(id(1), SessionNumber::new(1000), 1, WireVersion::NEWEST);
     assert!(node.machine_ms().max(node.read_time_ms()) < time_ms);
-    node.handoff_arrived(id(1), Handoff::Pinned { instance, time_ms, jump: None }).unwrap();
+    node.handoff_arrived(id(1), Handoff::Pinned { instance, time_ms, fast_forward: None }).unwrap();
     assert_eq!(node.handoff().map(|it| it.instance), Some(instance));
     assert_eq!(node.read_time_ms(), time_ms);
 }

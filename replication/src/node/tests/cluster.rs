@@ -5,7 +5,7 @@ mod clients;
 mod machines;
 
 use crate::node::message::PeerMessage;
-use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, Passes};
+use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, ReadyReads};
 use crate::paxos::{self, Configuration, Leadership, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
@@ -30,11 +30,11 @@ const ENGINE: EngineOptions = EngineOptions {
 /// Ticks for which a session stays open after one of its ends is removed from the cluster.
 const FAREWELL: u64 = 100;
 /// Timeout for [`Cluster::until`], in ticks.
-const PATIENCE: usize = 3000;
+const TIMEOUT: usize = 3000;
 
 pub(super) type Answer<T> = Arc<Mutex<Option<T>>>;
 /// The read callbacks received: which reads were released, and whether they succeeded.
-pub(super) type Told = Arc<Mutex<Vec<(Passes, bool)>>>;
+pub(super) type Told = Arc<Mutex<Vec<(ReadyReads, bool)>>>;
 
 /// A replica's machine, and its node if it is running.
 pub(super) struct Machine {
@@ -90,8 +90,8 @@ fn options() -> NodeOptions {
         request_timeout: Duration::from_secs(10),
         recovery: RecoveryMode::OnDemand,
         burst: 8,
-        early_lag: 20,
-        early_bytes: 1 << 10,
+        out_of_order_lag: 20,
+        out_of_order_bytes: 1 << 10,
         flow_window: crate::node::DEFAULT_FLOW_WINDOW,
         long_write: 4 << 10,
         handoff: HandoffOptions {
@@ -400,7 +400,7 @@ impl Cluster {
     }
 
     fn tick_until(&mut self, what: &str, is_so: &mut dyn FnMut(&mut Cluster) -> bool) {
-        for _ in 0..PATIENCE {
+        for _ in 0..TIMEOUT {
             if is_so(self) {
                 return;
             }

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::write;
-use crate::node::{Passes, Touches};
+use crate::node::{ReadSet, ReadyReads};
 use skink_engine::env::Clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -66,7 +66,7 @@ fn time_slice_is_also_bounded_by_clock() {
     cluster.run(30);
     let node = cluster.node(3);
     node.engine.install_all().unwrap();
-    node.look_at_segments();
+    node.poll_installation();
     let before = node.executed().get();
     node.execute_ready().unwrap();
     let executed = node.executed().get() - before;
@@ -80,7 +80,7 @@ fn replay_slice_is_short_with_clients() {
         cluster.run(30);
         let node = cluster.node(3);
         node.engine.install_all().unwrap();
-        node.look_at_segments();
+        node.poll_installation();
         if has_clients {
             node.execution.rest.asked(node.now);
         }
@@ -100,7 +100,7 @@ fn replay_backs_off_after_slow_slice_with_clients() {
         }
         let node = cluster.node(3);
         node.engine.install_all().unwrap();
-        node.look_at_segments();
+        node.poll_installation();
         let mut turn = || {
             let before = node.executed();
             node.execute_ready().unwrap();
@@ -116,8 +116,8 @@ fn replay_backs_off_after_slow_slice_with_clients() {
 fn whole_state_read_does_not_await_all_installs() {
     let mut cluster = rebooted(200);
     cluster.run(30);
-    let told = cluster.ask(3, vec![Touches::Everything]);
-    let is_answer = |(passes, may): &(Passes, bool)| *may && *passes != Passes::Some(Vec::new());
+    let told = cluster.ask(3, vec![ReadSet::Everything]);
+    let is_answer = |(passes, may): &(ReadyReads, bool)| *may && *passes != ReadyReads::Some(Vec::new());
     cluster.until("it is answered", |_| told.lock().iter().any(is_answer));
     let node = cluster.node(3);
     assert!(node.executed().get() > 200, "{}", node.executed());

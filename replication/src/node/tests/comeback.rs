@@ -99,7 +99,7 @@ fn reports_fallback_reason() {
     cluster.kill(3);
     write(&mut cluster, &busy(900));
     for number in [1, 2] {
-        cluster.node(number).options.early_lag = 0;
+        cluster.node(number).options.out_of_order_lag = 0;
     }
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
@@ -188,7 +188,7 @@ fn reports_serving_while_awaiting_recovering_peer() {
     let node = cluster.node(left);
     let catches_up = ReplicaStatus { condition: Condition::CatchingUp, ..node.own_status() };
     for _ in 0..150 {
-        node.status_heard(id(back), catches_up, node.machine_ms());
+        node.on_peer_status(id(back), catches_up, node.machine_ms());
         node.tick().unwrap();
     }
     assert_eq!((node.is_looking(), node.own_status().condition), (true, Condition::Serving));

@@ -89,7 +89,7 @@ fn state_is_compared_after_handoff_without_writes() {
     spoil(&mut cluster, 3);
     // Startup compares the checkpoint, so take this one at an instance where no other replica has a cut.
     cluster.put(3, "later");
-    cluster.node(3).cut_alone();
+    cluster.node(3).cut_standalone();
     cluster.run(5);
     cluster.kill(3);
     super::handoff::write(&mut cluster, &super::handoff::busy(500));
@@ -108,7 +108,7 @@ fn states_are_compared_after_leader_only_cut() {
     cluster.faults.insert(id(wrong), None);
     spoil(&mut cluster, wrong);
     cluster.put(leader, "later");
-    cluster.node(leader).cut_alone();
+    cluster.node(leader).cut_standalone();
     cluster.node(leader).options.checkpoint_interval = std::time::Duration::from_secs(1);
     assert_stopped(&mut cluster, wrong);
 }
@@ -147,7 +147,7 @@ fn removed_replicas_cannot_outvote_correct_state() {
     cluster.check_equal(&[1, 2, 3, 4, 5]);
     let instance = cluster.node(1).engine.last_checkpoint();
     for wrong in [4, 5] {
-        cluster.node(1).digest_heard(id(wrong), StateDigest { instance, digest: 0 });
+        cluster.node(1).on_peer_digest(id(wrong), StateDigest { instance, digest: 0 });
     }
     for wrong in [4, 5] {
         assert_eq!(cluster.change(1, MembershipChange::Remove { replica: id(wrong) }), Ok(()));
@@ -205,7 +205,7 @@ fn differing_digest_is_answered_once() {
     let manifest = cluster.node(1).engine.newest_checkpoint().unwrap().manifest().clone();
     let own = manifest.segments.iter().fold(0, |sum: u64, segment| sum.wrapping_add(segment.totals.digest));
     let answers = |cluster: &mut Cluster, digest: u64| {
-        cluster.node(1).digest_heard(id(3), StateDigest { instance, digest });
+        cluster.node(1).on_peer_digest(id(3), StateDigest { instance, digest });
         sent(cluster, 1, 3)
     };
     assert!(answers(&mut cluster, own).is_empty());

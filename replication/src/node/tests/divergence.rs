@@ -163,7 +163,7 @@ fn progress_reported_by_a_diverged_peer_is_discarded() {
     let (own, peer) = (roles.absent, id(roles.rolled_back));
     let mut status = cluster.node(roles.rolled_back).own_status();
     status.decided = Instance::new(5000).unwrap();
-    cluster.node(own).status_heard(peer, status, 0);
+    cluster.node(own).on_peer_status(peer, status, 0);
     assert!(cluster.node(own).lag() > 4000);
     cluster.node(own).isolate(peer, status.executed);
     assert_eq!(cluster.node(own).lag(), 0);

@@ -26,7 +26,7 @@ fn cluster(bound: Bound) -> (Cluster, u8) {
     for number in 1..=3 {
         let options = &mut cluster.node(number).options;
         options.flow_window = if bound == Bound::Window { BOUND * (8 << 10) } else { u64::MAX };
-        options.early_lag = if bound == Bound::Backlog { 2 * BOUND as usize } else { 1 << 30 };
+        options.out_of_order_lag = if bound == Bound::Backlog { 2 * BOUND as usize } else { 1 << 30 };
     }
     (cluster, leader)
 }
@@ -101,7 +101,7 @@ fn recovering_replica_with_slow_intake_throttles_leader() {
         replies += overload(&mut cluster, leader, 5, &[leader, well]);
         let ordered = cluster.node(leader).protocol.accepted();
         status.decided = Instance::new(status.decided.get() + 4 * CLIENTS as u64).unwrap().min(ordered);
-        cluster.node(leader).status_heard(id(late), status, 1);
+        cluster.node(leader).on_peer_status(id(late), status, 1);
     }
     assert!(cluster.node(leader).flow_control_ticks() > 0, "{replies} replies");
 }
@@ -143,7 +143,7 @@ fn beside_one_that_says(cluster: &mut Cluster, leader: u8, condition: Condition,
         let node = cluster.node(leader);
         let (told, decided) = (node.statuses.of(id(slow)), node.protocol.decided());
         let executed = Instance::new(told.executed.get() + batches).unwrap().min(decided);
-        node.status_heard(id(slow), ReplicaStatus { condition, decided, executed, ..told }, 1);
+        node.on_peer_status(id(slow), ReplicaStatus { condition, decided, executed, ..told }, 1);
         overload(cluster, leader, 5, &[leader, well]);
     }
     cluster.node(leader).flow_control_ticks() - before

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report, slow};
 use super::logged::Logged;
-use crate::node::Passes;
+use crate::node::ReadyReads;
 use crate::node::handoff::message::{Handoff, VersionsWriter};
 use crate::node::message::PeerMessage;
 use crate::wire::WireVersion;
@@ -43,7 +43,7 @@ fn unsolicited_donor_data_is_rejected() {
         let touches = cluster.touches("busy/7");
         let told = cluster.ask(3, vec![touches]);
         cluster.until("the read is answered", |_| {
-            told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()))
+            told.lock().iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()))
         });
         let before = report(&mut cluster, 3);
         assert!(!before.is_done);

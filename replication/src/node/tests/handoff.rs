@@ -1,7 +1,7 @@
 //! Hand-off: a recovering replica receives the state from a donor.
 
 use super::cluster::{Cluster, id};
-use crate::node::{HandoffReport, Passes, Touches};
+use crate::node::{HandoffReport, ReadSet, ReadyReads};
 use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
 use skink_engine::position::Instance;
@@ -142,11 +142,11 @@ fn requested_keys_are_transferred_first() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
     let touches =
-        vec![cluster.touches("busy/7"), cluster.touches("quiet"), cluster.touches("never"), Touches::Everything];
+        vec![cluster.touches("busy/7"), cluster.touches("quiet"), cluster.touches("never"), ReadSet::Everything];
     let told = cluster.ask(3, touches);
     let written: Vec<_> = ["busy/9", "new"].iter().map(|key| cluster.execute(3, append(key))).collect();
-    let count = |told: &[(Passes, bool)]| {
-        let numbers = |passes: &Passes| if let Passes::Some(reads) = passes { reads.len() } else { 4 };
+    let count = |told: &[(ReadyReads, bool)]| {
+        let numbers = |passes: &ReadyReads| if let ReadyReads::Some(reads) = passes { reads.len() } else { 4 };
         told.iter().map(|(passes, _)| numbers(passes)).sum::<usize>()
     };
     cluster.until("reads of one key are answered", |_| count(&told.lock()) >= 3);
@@ -154,7 +154,7 @@ fn requested_keys_are_transferred_first() {
     let before = report(&mut cluster, 3);
     assert!(before.pulled_keys >= 3 && !before.is_done, "{before:?}");
     assert!(written.iter().all(|answer| answer.lock().take().unwrap().is_ok()));
-    assert!(told.lock().iter().all(|(passes, _)| *passes != Passes::Some(vec![3])), "a range needs all of it");
+    assert!(told.lock().iter().all(|(passes, _)| *passes != ReadyReads::Some(vec![3])), "a range needs all of it");
     cluster.until("all reads are answered", |_| count(&told.lock()) >= 4);
     assert!(report(&mut cluster, 3).is_done);
     cluster.check_equal(&[1, 2, 3]);
@@ -164,7 +164,7 @@ fn requested_keys_are_transferred_first() {
 fn only_requested_keys_transfer_before_first_answer() {
     let mut cluster = missed(&busy(900));
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
-    assert!(cluster.node(3).execution.plan.entered().is_none(), "entries up to the cut need no indexing");
+    assert!(cluster.node(3).execution.dependency_log.entered().is_none(), "entries up to the cut need no indexing");
     cluster.run(3);
     assert_eq!(report(&mut cluster, 3).versions, 0);
     // Without any request, the transfer still starts eventually.
@@ -200,13 +200,13 @@ fn independent_new_commands_execute_during_handoff() {
     let mut answers: Vec<_> = (400..440).map(|number| cluster.execute(1, append(&format!("busy/{number}")))).collect();
     answers.extend(busy(460).iter().skip(400).chain(&busy(60)).map(|key| cluster.write(1, key)));
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    cluster.until("all are tried", |cluster| cluster.node(3).execution.early.commands >= 80);
+    cluster.until("all are tried", |cluster| cluster.node(3).execution.out_of_order.commands >= 80);
     cluster.run(2);
     assert!(!report(&mut cluster, 3).is_done, "test precondition");
     let node = cluster.node(3);
-    let ahead = node.execution.early.commands;
+    let ahead = node.execution.out_of_order.commands;
     assert!((80..=90).contains(&ahead), "{ahead} were executed ahead");
-    assert!(node.execution.plan.is_executed(node.execution.delivered()), "the last one is");
+    assert!(node.execution.dependency_log.is_executed(node.execution.delivered()), "the last one is");
     assert_eq!(report(&mut cluster, 3).pulled_keys, 0, "no key comes ahead of its segment for it");
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done);
@@ -263,7 +263,7 @@ fn refusing_donor_is_replaced_by_other_peer() {
     for (first, other) in [(1, 2), (2, 1)] {
         let mut cluster = missed(&busy(900));
         cluster.kill(3);
-        cluster.node(first).options.early_lag = 0;
+        cluster.node(first).options.out_of_order_lag = 0;
         // Make the session with the refusing peer open first.
         cluster.cut_off(other);
         cluster.start(3);
@@ -354,7 +354,8 @@ fn empty_replica_serves_during_handoff() {
     assert!(node.batches.incarnation() > Some(node.incarnation), "must exceed every incarnation of the old disk");
     let touches = vec![cluster.touches(&key)];
     let told = cluster.ask(3, touches);
-    cluster.until("a read is answered", |_| told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new())));
+    cluster
+        .until("a read is answered", |_| told.lock().iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new())));
     let before = report(&mut cluster, 3);
     assert!(before.pulled_keys >= 1 && !before.is_done, "{before:?}");
     cluster.has(3, &[key]);
@@ -374,12 +375,13 @@ fn no_log_skip_while_third_replica_lags() {
     // Wait until all replicas have exchanged their status.
     cluster.run(30);
     let end = cluster.node(1).executed();
-    let may_jump = |cluster: &mut Cluster, log_end: Instance| cluster.node(1).jump_for(id(3), log_end).is_some();
-    assert!(may_jump(&mut cluster, end));
-    assert!(!may_jump(&mut cluster, end.next()), "no replica has reported that entry");
+    let may_fast_forward =
+        |cluster: &mut Cluster, log_end: Instance| cluster.node(1).fast_forward_for(id(3), log_end).is_some();
+    assert!(may_fast_forward(&mut cluster, end));
+    assert!(!may_fast_forward(&mut cluster, end.next()), "no replica has reported that entry");
     cluster.cut_off(2);
     cluster.run(2);
-    assert!(!may_jump(&mut cluster, end), "the third replica's progress is unknown");
+    assert!(!may_fast_forward(&mut cluster, end), "the third replica's progress is unknown");
 }
 
 #[test]
@@ -407,7 +409,7 @@ fn sessions_are_hidden_from_paxos_during_donor_search() {
     let mut cluster = missed(&busy(900));
     // Neither peer can be a donor now: each has too large a backlog, and refuses only after a delay.
     for number in [1, 2] {
-        cluster.node(number).options.early_lag = 0;
+        cluster.node(number).options.out_of_order_lag = 0;
     }
     cluster.run(5);
     assert!(cluster.node(3).handoffs.is_asking_first());
@@ -433,14 +435,15 @@ fn interrupted_fast_forward_completes_after_restart() {
     cluster.check_equal(&[1, 2]);
     cluster.run(30);
     let end = cluster.node(1).executed();
-    let jump = cluster.node(1).jump_for(id(3), end).expect("both have all of it");
-    cluster.put_jump(3, &jump);
+    let fast_forward = cluster.node(1).fast_forward_for(id(3), end).expect("both have all of it");
+    cluster.put_fast_forward(3, &fast_forward);
     write(&mut cluster, &busy(20));
     cluster.heal();
     assert!(cluster.node(3).handoffs.is_open(), "it goes on with what it was in the middle of");
     let told = cluster.touches("busy/300");
     let told = cluster.ask(3, vec![told]);
-    let is_answered = |told: &[(Passes, bool)]| told.iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
+    let is_answered =
+        |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     cluster.until("a read is answered", |_| is_answered(&told.lock()));
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done && report(&mut cluster, 3).instance >= end);

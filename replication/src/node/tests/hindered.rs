@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
 use crate::batch::LocalCommand;
-use crate::node::Passes;
+use crate::node::ReadyReads;
 use crate::paxos::{Barrier, CycleNumber, Delivered, DeliveredContent};
 use crate::read_ahead::ReadAhead;
 use skink_engine::command::{Command, Put, PutMode, Transaction};
@@ -28,7 +28,7 @@ pub(super) fn serves(cluster: &mut Cluster, written: &str, read: &str) {
     let answer = cluster.write(3, written);
     let touches = cluster.touches(read);
     let told = cluster.ask(3, vec![touches]);
-    let is_read = |told: &[(Passes, bool)]| told.iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
+    let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     cluster.until("both are answered", |_| answer.lock().is_some() && is_read(&told.lock()));
     assert!(answer.lock().take().unwrap().is_ok());
     assert!(!report(cluster, 3).is_done, "both must be answered before the hand-off completes");
@@ -170,14 +170,14 @@ fn only_one_of_two_corrupt_replicas_stops() {
     cluster.check_equal(&[1, 2, 3]);
     cluster.cut_off(3);
     for number in [1, 2] {
-        cluster.node(number).met_damage(skink_engine::error::Fault::Refused("damaged".into()));
+        cluster.node(number).on_corruption(skink_engine::error::Fault::Refused("damaged".into()));
     }
     cluster.run(500);
     let serving = cluster.node(1).own_status();
     // Neither learns that the other is stopping.
     let leaves = [1, 2].map(|number| {
         let node = cluster.node(number);
-        node.status_heard(id(3), serving, node.machine_ms());
+        node.on_peer_status(id(3), serving, node.machine_ms());
         node.tick().is_err()
     });
     assert_eq!(leaves, [true, false]);
@@ -197,7 +197,7 @@ fn full_disk_keeps_handoff_sessions_open() {
     node.execution.deliver(delivered.collect());
     node.execution.note_room(Some("no room"));
     assert!(!node.execution.is_stalled());
-    node.execution.set_floor(None);
+    node.execution.set_snapshot_index(None);
     assert!(node.execution.is_stalled());
 }
 
@@ -210,7 +210,7 @@ fn hot_key_commands_execute_once_across_donor_failover() {
         let commands = vec![increment("all".into()), increment(format!("busy-count/{number}"))];
         Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: false })
     };
-    let is_read = |told: &[(Passes, bool)]| told.iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
+    let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     let touches = cluster.touches("all");
     let told = cluster.ask(3, vec![touches.clone()]);
     cluster.until("it is here", |_| is_read(&told.lock()));
@@ -224,7 +224,7 @@ fn hot_key_commands_execute_once_across_donor_failover() {
     write(&mut cluster, 0..400);
     cluster.run(5);
     let first = cluster.ask(3, vec![touches.clone()]);
-    cluster.until("it waits", |cluster| cluster.node(3).early_counts().parked_reads == 1);
+    cluster.until("it waits", |cluster| cluster.node(3).out_of_order_counts().parked_reads == 1);
     cluster.kill(donor);
     cluster.until("another donor takes over", |cluster| report(cluster, 3).donor == id(other));
     write(&mut cluster, 400..410);

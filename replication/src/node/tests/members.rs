@@ -200,7 +200,7 @@ fn startup_finds_stop_sign_directly_after_checkpoint() {
     // The last frames before the cuts are promises.
     cluster.node(2).protocol.campaign();
     cluster.run(50);
-    (1..=3).for_each(|number| cluster.node(number).cut_alone());
+    (1..=3).for_each(|number| cluster.node(number).cut_standalone());
     cluster.run(1);
     cluster.slow_down();
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
@@ -323,11 +323,11 @@ fn removal_waits_briefly_for_remaining_members() {
         let node = cluster.node(leader);
         let status = ReplicaStatus { condition: Condition::CatchingUp, ..node.statuses.of(id(stays)) };
         let time_ms = node.engine.environment().clock.now_ms();
-        node.status_heard(id(stays), status, time_ms);
+        node.on_peer_status(id(stays), status, time_ms);
         let answer = cluster.begin_change(leader, remove(goes));
         cluster.until("it is answered", |cluster| {
             if !comes_to_serve {
-                cluster.node(leader).status_heard(id(stays), status, time_ms);
+                cluster.node(leader).on_peer_status(id(stays), status, time_ms);
             }
             answer.lock().is_some()
         });

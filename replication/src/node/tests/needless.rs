@@ -10,7 +10,7 @@ use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
 
 fn lose_parts(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Transfer(Transfer::Part { .. } | Transfer::End { .. }))
+    matches!(message, PeerMessage::Transfer(Transfer::Chunk { .. } | Transfer::End { .. }))
 }
 
 fn one_of_four_missed_much() -> Cluster {

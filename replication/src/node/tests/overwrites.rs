@@ -3,7 +3,7 @@
 
 use super::cluster::Cluster;
 use crate::batch::LocalCommand;
-use crate::node::{Passes, Question};
+use crate::node::{ReadBatch, ReadyReads};
 use crate::recovery::RecoveryMode;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -67,11 +67,11 @@ fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     let seen = Arc::new(Mutex::new(None));
     let sees = Arc::clone(&seen);
     let tell = Arc::new(move |passes, _| {
-        if passes != Passes::Some(Vec::new()) {
+        if passes != ReadyReads::Some(Vec::new()) {
             *sees.lock() = engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
         }
     });
-    cluster.node(3).when_current(Question { touches, is_present: false, tell });
+    cluster.node(3).when_current(ReadBatch { touches, is_present: false, tell });
     cluster.until("it is read", |_| seen.lock().is_some());
     seen.lock().take().unwrap()
 }
@@ -92,9 +92,9 @@ fn overwrites_skip_old_writes_and_reads_need_last() {
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
     reply(&mut cluster, set("key/1", "new"));
     assert_eq!(read(&mut cluster, "key/1").unwrap(), "new");
-    assert_eq!(cluster.node(3).early_counts().commands, 1);
+    assert_eq!(cluster.node(3).out_of_order_counts().commands, 1);
     assert_eq!(read(&mut cluster, "key/2").unwrap(), "592");
-    assert_eq!(cluster.node(3).early_counts().commands, 2);
+    assert_eq!(cluster.node(3).out_of_order_counts().commands, 2);
     catch_up(&mut cluster);
     assert_eq!(value(&mut cluster, "key/1").unwrap(), "new");
 }
@@ -117,7 +117,7 @@ fn non_blind_commands_are_ordered_with_overwrites() {
     assert_eq!(read(&mut cluster, "key/3").unwrap(), "593");
     reply(&mut cluster, Command::Delete { key: "key/3".into(), condition: None });
     let (digest, all) = (KeyHash::of(b"key/3", 8).digest(), cluster.node(3).execution.delivered());
-    assert_eq!(cluster.node(3).execution.plan.chain(digest, all).count(), 0);
+    assert_eq!(cluster.node(3).execution.dependency_log.chain(digest, all).count(), 0);
     assert!(cluster.node(3).lag() > OLD as u64 / 2);
     catch_up(&mut cluster);
     assert_eq!(value(&mut cluster, "key/3"), None);
@@ -128,7 +128,7 @@ fn multi_key_delete_follows_all_earlier_overwrites() {
     let both = Command::DeleteMany { keys: vec!["key/3".into(), "other".into()] };
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD).chain([both]));
     assert_eq!(read(&mut cluster, "other"), None);
-    assert!(cluster.node(3).early_counts().commands > (OLD / KEYS / 2) as u64);
+    assert!(cluster.node(3).out_of_order_counts().commands > (OLD / KEYS / 2) as u64);
     catch_up(&mut cluster);
 }
 
@@ -166,10 +166,10 @@ fn newest_first_replay_is_not_observable() {
         assert!(cluster.node(3).lag() > OLD as u64 / 3);
         assert_eq!(value(&mut cluster, "key/2").unwrap() == "592", is_backwards, "{mode}");
         assert_ne!(value(&mut cluster, "key/1").unwrap(), "591", "it waits for the counter");
-        assert_eq!(cluster.node(3).executed_backwards() > 50, is_backwards, "{mode}");
+        assert_eq!(cluster.node(3).executed_newest_first() > 50, is_backwards, "{mode}");
         catch_up(&mut cluster);
-        assert_eq!(cluster.node(3).executed_backwards(), 0);
-        assert_eq!(cluster.node(3).early_counts().backward_batches > OLD as u64 / 3, is_backwards, "{mode}");
+        assert_eq!(cluster.node(3).executed_newest_first(), 0);
+        assert_eq!(cluster.node(3).out_of_order_counts().backward_batches > OLD as u64 / 3, is_backwards, "{mode}");
     }
 }
 
@@ -201,14 +201,14 @@ fn flush_or_low_disk_disables_newest_first_replay() {
     assert!(cluster.node(3).is_in_order() && cluster.node(3).lag() > OLD as u64 / 2);
     cluster.leave_free(3, 1 << 30);
     catch_up(&mut cluster);
-    assert_eq!(cluster.node(3).early_counts().backward_batches, 0);
+    assert_eq!(cluster.node(3).out_of_order_counts().backward_batches, 0);
 }
 
 #[test]
 fn newest_first_replay_survives_crash_and_truncation() {
     for crashes in [true, false] {
         let mut cluster = back(RecoveryMode::OnDemand, overwrites(0..OLD));
-        cluster.until("some are executed", |cluster| cluster.node(3).executed_backwards() > 100);
+        cluster.until("some are executed", |cluster| cluster.node(3).executed_newest_first() > 100);
         assert!(!cluster.node(3).is_in_order(), "R3");
         if crashes {
             cluster.power_cut(3);

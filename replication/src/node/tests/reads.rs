@@ -2,13 +2,13 @@
 
 use super::cluster::{Cluster, id};
 use crate::batch::{LocalCommand, Refusal, WriteError};
-use crate::node::{Passes, Question, Touches, View};
+use crate::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Put, PutMode};
-use skink_engine::log::BodyReader;
 use skink_engine::position::Instance;
+use skink_engine::wal::BodyReader;
 use std::sync::Arc;
 
 /// Stops replica 3, updates each key in its own batch, and restarts the replica.
@@ -30,17 +30,18 @@ fn read_waits_only_for_its_own_keys() {
     cluster.put(1, "quiet");
     let keys = busy(1000);
     missed(&mut cluster, &keys);
-    let touches = vec![cluster.touches("busy/499"), cluster.touches("quiet"), Touches::Everything];
+    let touches = vec![cluster.touches("busy/499"), cluster.touches("quiet"), ReadSet::Everything];
     let told = cluster.ask(3, touches);
     cluster.until("all reads are answered", |_| {
-        let numbers = |passes: &Passes| if let Passes::Some(reads) = passes { reads.len() } else { 3 };
+        let numbers = |passes: &ReadyReads| if let ReadyReads::Some(reads) = passes { reads.len() } else { 3 };
         told.lock().iter().map(|(passes, _)| numbers(passes)).sum::<usize>() >= 3
     });
     let told = std::mem::take(&mut *told.lock());
-    let ready = told.iter().position(|(passes, _)| matches!(passes, Passes::Some(reads) if reads.contains(&2)));
-    let early = told.iter().position(|(passes, _)| matches!(passes, Passes::Some(reads) if reads.contains(&0)));
-    assert!(early < ready, "what touches everything waits for all: {told:?}");
-    let counts = cluster.node(3).early_counts();
+    let ready = told.iter().position(|(passes, _)| matches!(passes, ReadyReads::Some(reads) if reads.contains(&2)));
+    let out_of_order =
+        told.iter().position(|(passes, _)| matches!(passes, ReadyReads::Some(reads) if reads.contains(&0)));
+    assert!(out_of_order < ready, "what touches everything waits for all: {told:?}");
+    let counts = cluster.node(3).out_of_order_counts();
     assert_eq!((counts.parked_reads, counts.reads), (0, 2));
     assert_eq!(counts.commands, 2, "both writes of that key");
     cluster.has(3, &keys);
@@ -54,14 +55,14 @@ fn write_overtakes_old_commands_on_other_keys() {
     missed(&mut cluster, &keys);
     let answers: Vec<_> = ["new", "busy/7"].iter().map(|key| cluster.write(3, key)).collect();
     cluster.until("it is answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let early = cluster.node(3).early_counts();
-    assert!(early.commands >= 2, "{early:?}");
+    let out_of_order = cluster.node(3).out_of_order_counts();
+    assert!(out_of_order.commands >= 2, "{out_of_order:?}");
     for answer in &answers {
         assert!(answer.lock().take().unwrap().is_ok());
     }
     cluster.has(3, &["new".into()]);
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(cluster.node(3).early_counts().parked_batches, 0);
+    assert_eq!(cluster.node(3).out_of_order_counts().parked_batches, 0);
 }
 
 /// An example is an empty `MULTI`/`EXEC` behind a write on the same connection.
@@ -92,7 +93,7 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     cluster.node(3).options.burst = 0;
-    cluster.node(3).options.early_lag = usize::MAX;
+    cluster.node(3).options.out_of_order_lag = usize::MAX;
     let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let read = LocalCommand { command: Command::Read { key: "other".into() }, is_ordered: false };
@@ -101,13 +102,13 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     cluster.run(5);
     let instance = cluster.node(1).executed();
     let node = cluster.node(3);
-    node.options.early_lag = 1;
+    node.options.out_of_order_lag = 1;
     node.enter_delivered();
-    node.execution.early.load_for_reads();
+    node.execution.out_of_order.load_for_reads();
     let engine = Arc::clone(&node.engine);
     assert!(node.load(instance, &mut BodyReader::new(engine.log_files())).unwrap());
     assert!(node.execute_one(instance, 1).unwrap());
-    node.execution.plan.get_mut(instance).unwrap().part.as_mut().unwrap().loaded = None;
+    node.execution.dependency_log.get_mut(instance).unwrap().part.as_mut().unwrap().loaded = None;
     assert_eq!(node.batches.give_up().len(), 1);
     node.options.burst = 8;
     cluster.check_equal(&[1, 2, 3]);
@@ -125,12 +126,12 @@ fn whole_state_read_sees_consistent_prefix() {
     let is_there = move |key: &str| engine.read(key.as_bytes(), 0, |stored| stored.is_some()).unwrap();
     let seen: Arc<Mutex<Option<(bool, bool)>>> = Arc::default();
     let seen_when_told = Arc::clone(&seen);
-    let tell = Arc::new(move |passes, _: Result<View, _>| {
-        if passes != Passes::Some(Vec::new()) {
+    let tell = Arc::new(move |passes, _: Result<ReadView, _>| {
+        if passes != ReadyReads::Some(Vec::new()) {
             *seen_when_told.lock() = Some((is_there("later"), is_there("earlier/199")));
         }
     });
-    cluster.node(3).when_current(Question { touches: vec![Touches::Everything], is_present: false, tell });
+    cluster.node(3).when_current(ReadBatch { touches: vec![ReadSet::Everything], is_present: false, tell });
     // The read gets its read index.
     cluster.run(3);
     // The later write is sent only after these are acknowledged.
@@ -139,7 +140,7 @@ fn whole_state_read_sees_consistent_prefix() {
     assert!(seen.lock().is_none(), "there is something left to execute");
     let later = cluster.write(3, "later");
     cluster.until("the read is answered", |_| later.lock().is_some() && seen.lock().is_some());
-    assert!(cluster.node(3).early_counts().commands > 0);
+    assert!(cluster.node(3).out_of_order_counts().commands > 0);
     let seen = *seen.lock();
     assert_ne!(seen, Some((true, false)));
 }
@@ -154,22 +155,22 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     missed(&mut cluster, &keys);
     let node = cluster.node(3);
     // Disable both in-order and out-of-order execution.
-    let (burst, early_lag) = (node.options.burst, node.options.early_lag);
-    (node.options.burst, node.options.early_lag) = (0, usize::MAX);
+    let (burst, out_of_order_lag) = (node.options.burst, node.options.out_of_order_lag);
+    (node.options.burst, node.options.out_of_order_lag) = (0, usize::MAX);
     let engine = Arc::clone(&node.engine);
     let revision = move |key: &str| engine.read(key.as_bytes(), 0, |it| it.map(|it| it.revision)).unwrap();
     let seen: Arc<Mutex<Vec<_>>> = Arc::default();
     let both = cluster.touches_all(&["x", "y"]);
-    let read = |cluster: &mut Cluster, touches: Touches| {
+    let read = |cluster: &mut Cluster, touches: ReadSet| {
         let (seen, revision) = (Arc::clone(&seen), revision.clone());
-        let tell = Arc::new(move |passes, _: Result<View, _>| {
-            if passes != Passes::Some(Vec::new()) {
+        let tell = Arc::new(move |passes, _: Result<ReadView, _>| {
+            if passes != ReadyReads::Some(Vec::new()) {
                 seen.lock().push((revision("x"), revision("y")));
             }
         });
-        cluster.node(3).when_current(Question { touches: vec![touches], is_present: false, tell });
-        let parked = cluster.node(3).early_counts().parked_reads;
-        cluster.until("it waits", |cluster| cluster.node(3).early_counts().parked_reads > parked);
+        cluster.node(3).when_current(ReadBatch { touches: vec![touches], is_present: false, tell });
+        let parked = cluster.node(3).out_of_order_counts().parked_reads;
+        cluster.until("it waits", |cluster| cluster.node(3).out_of_order_counts().parked_reads > parked);
     };
     read(&mut cluster, both);
     // y is acknowledged before x is sent.
@@ -178,7 +179,7 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     let single = cluster.touches("x");
     read(&mut cluster, single);
     let node = cluster.node(3);
-    node.options.early_lag = early_lag;
+    node.options.out_of_order_lag = out_of_order_lag;
     cluster.until("both are answered", |_| seen.lock().len() == 2);
     cluster.node(3).options.burst = burst;
     cluster.check_equal(&[1, 2, 3]);
@@ -202,9 +203,9 @@ fn read_of_hot_key_is_answered() {
         cluster.put(1, "one");
         cluster.put(1, &format!("other/{number}"));
     }
-    let is_read = |told: &[(Passes, bool)]| told.iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
+    let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     cluster.until("all are answered", |_| written.lock().is_some() && told.iter().all(|told| is_read(&told.lock())));
-    assert!(cluster.node(3).early_counts().commands >= 1500);
+    assert!(cluster.node(3).out_of_order_counts().commands >= 1500);
     cluster.node(3).options.burst = burst;
     cluster.check_equal(&[1, 2, 3]);
 }
@@ -217,25 +218,25 @@ fn read_callback_provides_suitable_view() {
     let keys = busy(3000);
     missed(&mut cluster, &keys);
     let several = |cluster: &mut Cluster| cluster.touches_all(&["quiet", "silent"]);
-    let view = |cluster: &mut Cluster, touches: Touches| {
-        let view: Arc<Mutex<Option<View>>> = Arc::default();
+    let view = |cluster: &mut Cluster, touches: ReadSet| {
+        let view: Arc<Mutex<Option<ReadView>>> = Arc::default();
         let told = Arc::clone(&view);
-        let tell = Arc::new(move |passes, result: Result<View, _>| {
-            if passes != Passes::Some(Vec::new()) {
+        let tell = Arc::new(move |passes, result: Result<ReadView, _>| {
+            if passes != ReadyReads::Some(Vec::new()) {
                 *told.lock() = result.ok();
             }
         });
-        cluster.node(3).when_current(Question { touches: vec![touches], is_present: false, tell });
+        cluster.node(3).when_current(ReadBatch { touches: vec![touches], is_present: false, tell });
         cluster.until("it is answered", |_| view.lock().is_some());
         view.lock().take().unwrap()
     };
     let wide = several(&mut cluster);
-    assert!(matches!(view(&mut cluster, wide.clone()), View::Now));
+    assert!(matches!(view(&mut cluster, wide.clone()), ReadView::Now));
     let single = cluster.touches("quiet");
-    assert!(matches!(view(&mut cluster, single), View::Later));
+    assert!(matches!(view(&mut cluster, single), ReadView::Later));
     cluster.check_equal(&[1, 2, 3]);
     let held = view(&mut cluster, wide);
-    assert!(matches!(held, View::Held(_)));
+    assert!(matches!(held, ReadView::Held(_)));
     // Out-of-order execution pauses while a view is held, and resumes afterwards.
     let keys = busy(500);
     let missing = |cluster: &mut Cluster| {
@@ -245,9 +246,9 @@ fn read_callback_provides_suitable_view() {
         cluster.heal();
         let answer = cluster.write(3, "own");
         cluster.until("it is answered", |_| answer.lock().is_some());
-        cluster.node(3).early_counts().commands
+        cluster.node(3).out_of_order_counts().commands
     };
-    let before = cluster.node(3).early_counts().commands;
+    let before = cluster.node(3).out_of_order_counts().commands;
     assert_eq!(missing(&mut cluster), before);
     drop(held);
     assert!(missing(&mut cluster) > before);
@@ -261,7 +262,7 @@ fn write_timeout_during_replay_reports_catching_up() {
     missed(&mut cluster, &keys);
     cluster.node(3).options.burst = 0;
     let answer = cluster.write(3, "busy/7");
-    cluster.node(3).options.early_lag = usize::MAX;
+    cluster.node(3).options.out_of_order_lag = usize::MAX;
     cluster.until("it is answered", |_| answer.lock().is_some());
     let answer = answer.lock().take().unwrap();
     assert!(matches!(&answer, Err(WriteError::Uncertain(what)) if what.contains("catching up")), "{answer:?}");
@@ -278,16 +279,16 @@ fn read_timeout_during_replay_is_retryable() {
     cluster.node(3).options.burst = 0;
     let refusal: Arc<Mutex<Option<Refusal>>> = Arc::default();
     let told = Arc::clone(&refusal);
-    let tell = Arc::new(move |_, result: Result<View, Refusal>| *told.lock() = result.err());
-    cluster.node(3).when_current(Question { touches: vec![Touches::Everything], is_present: false, tell });
+    let tell = Arc::new(move |_, result: Result<ReadView, Refusal>| *told.lock() = result.err());
+    cluster.node(3).when_current(ReadBatch { touches: vec![ReadSet::Everything], is_present: false, tell });
     cluster.until("it is refused", |_| refusal.lock().is_some());
     let refusal = refusal.lock().take();
     assert!(matches!(&refusal, Some(Refusal::CatchingUp(why)) if why.contains("has not executed")), "{refusal:?}");
-    assert_eq!(cluster.node(3).early_counts().parked_reads, 0);
+    assert_eq!(cluster.node(3).out_of_order_counts().parked_reads, 0);
 }
 
 /// The view given to a read, and whether the state had its key at that moment.
-type Seen = Option<(Option<View>, bool)>;
+type Seen = Option<(Option<ReadView>, bool)>;
 
 /// Replica 3 has the missed headers, executes none in order, and receives a checkpoint that covers some of them.
 struct Overtaken {
@@ -335,13 +336,13 @@ impl Overtaken {
         let seen: Arc<Mutex<Seen>> = Arc::default();
         let told = Arc::clone(&seen);
         let engine = Arc::clone(&self.cluster.node(3).engine);
-        let tell = Arc::new(move |passes, result: Result<View, _>| {
-            if passes != Passes::Some(Vec::new()) {
+        let tell = Arc::new(move |passes, result: Result<ReadView, _>| {
+            if passes != ReadyReads::Some(Vec::new()) {
                 let is_there = engine.read(b"later", 0, |stored| stored.is_some()).unwrap();
                 *told.lock() = Some((result.ok(), is_there));
             }
         });
-        self.cluster.node(3).when_current(Question { touches, is_present: false, tell });
+        self.cluster.node(3).when_current(ReadBatch { touches, is_present: false, tell });
         seen
     }
 }
@@ -349,9 +350,9 @@ impl Overtaken {
 #[test]
 fn parked_read_keeps_waiting_across_checkpoint_install() {
     let mut overtaken = Overtaken::new();
-    overtaken.cluster.node(3).options.early_lag = usize::MAX;
+    overtaken.cluster.node(3).options.out_of_order_lag = usize::MAX;
     let seen = overtaken.read();
-    overtaken.cluster.until("the read waits", |cluster| cluster.node(3).early_counts().parked_reads == 1);
+    overtaken.cluster.until("the read waits", |cluster| cluster.node(3).out_of_order_counts().parked_reads == 1);
     overtaken.overtake();
     overtaken.until_overtaken();
     assert!(seen.lock().is_none(), "what it must see is not executed");
@@ -366,8 +367,8 @@ fn early_read_is_answered_before_older_checkpoint_installs() {
     let mut overtaken = Overtaken::new();
     let seen = overtaken.read();
     overtaken.cluster.until("the read is answered", |_| seen.lock().is_some());
-    assert!(overtaken.cluster.node(3).early_counts().commands > 0, "it was executed ahead");
-    assert!(matches!(*seen.lock(), Some((Some(View::Now), true))), "{seen:?}");
+    assert!(overtaken.cluster.node(3).out_of_order_counts().commands > 0, "it was executed ahead");
+    assert!(matches!(*seen.lock(), Some((Some(ReadView::Now), true))), "{seen:?}");
     overtaken.overtake();
     overtaken.until_overtaken();
     // A new read is released only once the write after the checkpoint has been executed again.
@@ -398,7 +399,7 @@ fn one_batch_per_slice_until_segments_are_installed() {
     cluster.start(3);
     let node = cluster.node(3);
     // Make the backlog too small to trigger out-of-order execution.
-    node.options.early_lag = 32 * 1000;
+    node.options.out_of_order_lag = 32 * 1000;
     assert_eq!(node.engine.installed_count(), 0);
     let mut turns = 0;
     while node.executed() < Instance::new(20).unwrap() {

@@ -4,7 +4,7 @@
 use super::cluster::{Cluster, Told, id};
 use super::handoff::{busy, report, write};
 use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
-use crate::node::Passes;
+use crate::node::ReadyReads;
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent};
 use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
@@ -102,13 +102,13 @@ fn cold_replay_pauses_while_client_awaits_payload() {
     let touches = cluster.touches("busy/299");
     cluster.ask(3, vec![touches]);
     for number in [1, 2, 3].repeat(100) {
-        if !cluster.node(3).execution.early.expects_payload() {
+        if !cluster.node(3).execution.out_of_order.expects_payload() {
             cluster.cycle(id(number));
         }
     }
     cluster.node(3).execution.has_answered = true;
     let before = cluster.node(3).executed();
-    cluster.node(3).execution.plan.index(usize::MAX, before);
+    cluster.node(3).execution.dependency_log.index(usize::MAX, before);
     cluster.node(3).execute_ready().unwrap();
     assert_eq!(cluster.node(3).executed(), before);
     cluster.node(3).execution.are_installed = true;
@@ -123,7 +123,7 @@ fn header_write_briefly_yields_to_client_payload() {
     let touches = cluster.touches("busy/499");
     cluster.ask(3, vec![touches]);
     for number in [1, 2, 3].repeat(100) {
-        if !cluster.node(3).execution.early.expects_payload() {
+        if !cluster.node(3).execution.out_of_order.expects_payload() {
             cluster.cycle(id(number));
         }
     }
@@ -149,7 +149,7 @@ fn read(cluster: &mut Cluster, keys: &[impl ToString]) -> Told {
 }
 
 fn is_read(told: &Told) -> bool {
-    told.lock().iter().any(|(passes, may_read)| *passes != Passes::Some(Vec::new()) && *may_read)
+    told.lock().iter().any(|(passes, may_read)| *passes != ReadyReads::Some(Vec::new()) && *may_read)
 }
 
 fn execute(cluster: &mut Cluster, command: Command) {
@@ -169,7 +169,7 @@ fn key_of_wide_command_is_read_early() {
     for key in ["wide/7", "busy/400"] {
         let told = read(&mut cluster, &[key]);
         cluster.until(key, |_| is_read(&told));
-        assert!(cluster.node(3).lag() > 400 && cluster.node(3).early_counts().commands < 10, "{key}");
+        assert!(cluster.node(3).lag() > 400 && cluster.node(3).out_of_order_counts().commands < 10, "{key}");
     }
 }
 
@@ -188,7 +188,7 @@ fn unservable_early_read_is_not_retried_every_cycle() {
     let second = read(&mut cluster, &["last"]);
     cluster.run(10);
     assert_eq!([is_read(&first), is_read(&second)], [false, true]);
-    cluster.until("the first one is answered, too", |cluster| cluster.node(3).early_counts().parked_reads == 0);
+    cluster.until("the first one is answered, too", |cluster| cluster.node(3).out_of_order_counts().parked_reads == 0);
 }
 
 #[test]
@@ -198,11 +198,11 @@ fn wide_read_requests_payloads_together() {
     cluster.run(30);
     read(&mut cluster, &busy(350)[300..]);
     for number in [1, 2, 3].repeat(100) {
-        if !cluster.node(3).execution.early.expects_payload() {
+        if !cluster.node(3).execution.out_of_order.expects_payload() {
             cluster.cycle(id(number));
         }
     }
-    let asked: usize = (1..=2).map(|to| super::questions::asked(&mut cluster, 3, to)).sum();
+    let asked: usize = (1..=2).map(|to| super::fetch_requests::asked(&mut cluster, 3, to)).sum();
     assert!(asked > 40, "{asked}: some may have come by themselves");
 }
 

@@ -40,14 +40,14 @@ fn old_keys() -> Vec<String> {
     (0..50).map(|number| format!("old/{number}")).collect()
 }
 
-fn are_lent(cluster: &mut Cluster) -> [bool; 3] {
-    [1, 2, 3].map(|number| cluster.node(number).engine.lent_count() > 0)
+fn are_backup_backed(cluster: &mut Cluster) -> [bool; 3] {
+    [1, 2, 3].map(|number| cluster.node(number).engine.backup_backed_count() > 0)
 }
 
 fn check_end(cluster: &mut Cluster) {
     cluster.speed_up();
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(are_lent(cluster), [false; 3]);
+    assert_eq!(are_backup_backed(cluster), [false; 3]);
     (1..=3).for_each(|number| cluster.has(number, &[old_keys(), busy(500)].concat()));
 }
 
@@ -66,7 +66,7 @@ fn serves_and_survives_power_loss_before_copying() {
         cluster.heal();
         cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
         cluster.is_there(1, &[old_keys(), busy(500)].concat());
-        assert_eq!(are_lent(&mut cluster), [true; 3]);
+        assert_eq!(are_backup_backed(&mut cluster), [true; 3]);
         check_end(&mut cluster);
     }
 }
@@ -123,7 +123,7 @@ fn lagging_replica_finishes_restore_before_transfer() {
         cluster.slow_down();
         cluster.heal();
         cluster.run(300);
-        assert_eq!(are_lent(&mut cluster), [false, false, true]);
+        assert_eq!(are_backup_backed(&mut cluster), [false, false, true]);
         assert_eq!((cluster.node(3).handoff(), cluster.node(3).transfer()), (None, None));
         check_end(&mut cluster);
         let node = cluster.node(3);

@@ -10,7 +10,7 @@ use skink_engine::key::SegmentId;
 use skink_engine::position::Instance;
 
 /// Bytes of a file per message.
-const PART: usize = 256 << 10;
+const CHUNK: usize = 256 << 10;
 /// A second transfer to a peer within this many ticks is not throttled: the log was trimmed before the first finished.
 const AGAIN: u64 = 6000;
 /// Initial and maximum back-off, in ticks, before resending to a peer that did not install the last checkpoint.
@@ -65,7 +65,7 @@ impl Node {
                 self.transfers.ended.insert(peer, Ended { is_whole: false, ..ended });
                 self.renew_checkpoint();
             }
-            if self.checkpoints.is_under_way() {
+            if self.checkpoints.is_in_flight() {
                 return Ok(());
             }
         }
@@ -148,16 +148,16 @@ impl Node {
                 self.end_donation(peer, instance);
                 return Ok(());
             };
-            if donation.is_throttled && !self.courtesy.has_room() {
+            if donation.is_throttled && !self.recovery_throttle.has_room() {
                 return Ok(());
             }
-            let len = (length - donation.offset).min(PART as u64) as usize;
+            let len = (length - donation.offset).min(CHUNK as u64) as usize;
             let offset = donation.offset;
             let bytes = match donation.checkpoint.read(segment, offset, len) {
                 Ok(bytes) => Bytes::from(bytes),
                 Err(fault @ Fault::Corrupt { .. }) => {
                     self.cannot_donate(peer, instance, &fault);
-                    self.met_damage(fault);
+                    self.on_corruption(fault);
                     return Ok(());
                 }
                 Err(fault) => return Err(fault),
@@ -167,8 +167,8 @@ impl Node {
                 (donation.file, donation.offset) = (donation.file + 1, 0);
             }
             sent += len;
-            self.courtesy.give_of_checkpoint(len);
-            let part = Transfer::Part { instance, segment: segment.0, offset, bytes };
+            self.recovery_throttle.charge_checkpoint_bytes(len);
+            let part = Transfer::Chunk { instance, segment: segment.0, offset, bytes };
             self.send(peer, Channel::Payload, &PeerMessage::Transfer(part));
         }
         Ok(())

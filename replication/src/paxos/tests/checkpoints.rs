@@ -1,10 +1,10 @@
 //! Rules 1 to 5: checkpoints replacing old entries on donors, followers and leaders.
 
 use super::cluster::{Cluster, LARGE, at, replica};
-use crate::paxos::admission::{Fit, Role, Verdict, View};
+use crate::paxos::admission::{AdmissionState, Fit, Role, Verdict};
 use crate::paxos::recovery::RecoveryError;
 use crate::paxos::{
-    Ballot, CheckpointFacts, DurableState, Effect, Leadership, Message, Options, OrderingFrame, Recovery, Request,
+    Ballot, CheckpointMetadata, DurableState, Effect, Leadership, Message, Options, OrderingFrame, Recovery, Request,
     Rule, Rules, Sequence, StopSign, Suffix, Sync,
 };
 use skink_engine::position::LogPosition;
@@ -17,7 +17,7 @@ fn options() -> Options {
 }
 
 /// Creates a cluster in which replica 2 was offline while the others wrote entries 1 to 5 and truncated 1 to 4.
-fn one_behind(options: Options) -> (Cluster, CheckpointFacts) {
+fn one_behind(options: Options) -> (Cluster, CheckpointMetadata) {
     let mut cluster = Cluster::new(3, options);
     cluster.lead(0, &ALL);
     (1..=4).for_each(|sequence| cluster.write(0, sequence, &[0, 1]));
@@ -111,7 +111,7 @@ fn install_keeps_round_and_tail_raises_promise() {
     cluster.drop_wire(1, 0);
     let round = cluster.promise(1);
     let promise = Ballot::new(9, replica(2));
-    cluster.install(1, CheckpointFacts { instance: at(2), promise });
+    cluster.install(1, CheckpointMetadata { instance: at(2), promise });
     assert_eq!(cluster.protocol(1).manifest_promise(), promise, "also before the frame is durable");
     let frame = cluster.member(1).frames.last().unwrap().clone();
     assert_eq!((frame.base, frame.decided, frame.promise, frame.accepted_round), (at(2), at(2), promise, round));
@@ -119,7 +119,7 @@ fn install_keeps_round_and_tail_raises_promise() {
     assert_eq!([cluster.wire(1, 0), cluster.wire(1, 2)], [[], []], "nothing is sent in the old sessions");
     // The same holds after a crash, whether or not the install's frame became durable.
     for frames in [None, Some(cluster.member(1).frames.len() - 1)] {
-        cluster.restart(1, frames, Some(CheckpointFacts { instance: at(2), promise }));
+        cluster.restart(1, frames, Some(CheckpointMetadata { instance: at(2), promise }));
         assert_eq!((cluster.promise(1), cluster.protocol(1).accepted()), (promise, at(4)));
         let base = cluster.protocol(1).log.lock().base();
         assert_eq!(base, 2, "1 and 2 were not known to be decided: the checkpoint may have others in their place");
@@ -132,7 +132,7 @@ fn installing_leader_takes_new_ballot() {
         let mut cluster = Cluster::new(3, Options { rules, ..options() });
         cluster.lead(0, &ALL);
         let before = cluster.promise(0);
-        cluster.install(0, CheckpointFacts { instance: at(7), promise: before });
+        cluster.install(0, CheckpointMetadata { instance: at(7), promise: before });
         (cluster.protocol(0).leadership(), cluster.promise(0) > before)
     };
     assert_eq!(role(Rules::default()), (Leadership::Prepares, true));
@@ -198,7 +198,7 @@ fn sync_never_rewrites_decided_entries() {
     let fit = |rules, after: u64, entries: &[crate::paxos::Entry]| {
         let state = cluster_state(&cluster);
         let role = Role { promise, leads: false, accepts: false };
-        let view = View { role, state: &state, configuration: &configuration, rules };
+        let view = AdmissionState { role, state: &state, configuration: &configuration, rules };
         let sync = Sync { after: at(after), gap_end: None, entries: entries.to_vec(), stop_sign: None };
         let sequence = Sequence { sync: 1, number: 1 };
         view.fit(Message::AcceptSync { ballot: promise, sequence, decided: at(after), sync })
@@ -232,7 +232,7 @@ fn promise_with_gap_waits_for_other_quorum() {
         let promise = Ballot::new(5, replica(1));
         let role = Role { promise, leads: true, accepts };
         let configuration = super::cluster::configuration(3);
-        let view = View { role, state: &state, configuration: &configuration, rules };
+        let view = AdmissionState { role, state: &state, configuration: &configuration, rules };
         let sync = Sync { after: at(0), gap_end: Some(at(6)), entries: Vec::new(), stop_sign: None };
         let (accepted_round, decided, accepted) = (Ballot::new(4, replica(2)), at(6), at(6));
         view.judge(&Message::Promise { ballot: promise, accepted_round, decided, accepted, sync: Some(sync) })
@@ -273,7 +273,7 @@ fn stop_sign_follows_checkpoint_beyond_log_end() {
         if goes_over {
             recovery.replay(OrderingFrame { configuration: 2, ..frame(10, None) }).unwrap();
         }
-        let checkpoint = CheckpointFacts { instance: at(9), promise: Ballot::NONE };
+        let checkpoint = CheckpointMetadata { instance: at(9), promise: Ballot::NONE };
         let state = recovery.finish(Some(checkpoint), LogPosition::ZERO).unwrap();
         assert_eq!(state.stop_sign.is_some(), !goes_over);
         assert_eq!(state.configuration.start(), at(if goes_over { 10 } else { 0 }));
@@ -303,7 +303,7 @@ fn inconsistent_frames_are_corruption() {
     assert_eq!(recovery.replay(frame(0, Some(7))).unwrap_err(), RecoveryError::Gap { after: at(7), end: at(2) });
     assert!(recovery.replay(frame(9, Some(9))).is_ok(), "a checkpoint was installed");
     let uncovered = RecoveryError::Uncovered { start: at(9), checkpoint: at(4) };
-    let checkpoint = CheckpointFacts { instance: at(4), promise: Ballot::NONE };
+    let checkpoint = CheckpointMetadata { instance: at(4), promise: Ballot::NONE };
     assert_eq!(recovery.finish(Some(checkpoint), LogPosition::ZERO).unwrap_err(), uncovered);
     let other = OrderingFrame { configuration: 2, ..frame(0, None) };
     assert!(matches!(new().replay(other), Err(RecoveryError::Configuration { found: 2, expected: 1 })));

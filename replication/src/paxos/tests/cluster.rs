@@ -2,8 +2,9 @@
 
 use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
 use crate::paxos::{
-    Ballot, CheckpointFacts, Configuration, CycleNumber, Delivered, DurableState, Effect, Envelope, Event, Heartbeat,
-    Leadership, Message, Options, OrderingFrame, Protocol, Recovery, ReplicaId, Rule, Rules, SessionNumber, Start,
+    Ballot, CheckpointMetadata, Configuration, CycleNumber, Delivered, DurableState, Effect, Envelope, Event,
+    Heartbeat, Leadership, Message, Options, OrderingFrame, Protocol, Recovery, ReplicaId, Rule, Rules, SessionNumber,
+    Start,
 };
 use skink_engine::command::Access;
 use skink_engine::position::{Instance, LogPosition};
@@ -262,19 +263,19 @@ impl Cluster {
     }
 
     /// Checkpoints everything a member has delivered and returns the manifest's facts.
-    pub(super) fn checkpoint(&mut self, index: usize) -> CheckpointFacts {
+    pub(super) fn checkpoint(&mut self, index: usize) -> CheckpointMetadata {
         let instance = self.members[index].delivered.last().unwrap().instance;
         let promise = self.protocol(index).manifest_promise();
         self.event(index, Event::CheckpointTaken { instance });
-        CheckpointFacts { instance, promise }
+        CheckpointMetadata { instance, promise }
     }
 
-    pub(super) fn install(&mut self, index: usize, checkpoint: CheckpointFacts) {
+    pub(super) fn install(&mut self, index: usize, checkpoint: CheckpointMetadata) {
         self.event(index, Event::CheckpointInstalled { checkpoint });
     }
 
     /// Crashes and restarts a member, keeping only its first `frames` frames if given.
-    pub(super) fn restart(&mut self, index: usize, frames: Option<usize>, checkpoint: Option<CheckpointFacts>) {
+    pub(super) fn restart(&mut self, index: usize, frames: Option<usize>, checkpoint: Option<CheckpointMetadata>) {
         let instance = checkpoint.map_or(Instance::ZERO, |checkpoint| checkpoint.instance);
         let mut recovery = Recovery::new(configuration(self.len()), instance, self.options.rules);
         let kept = frames.unwrap_or(self.members[index].frames.len());

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, LARGE, at, batch, header, replica};
 use crate::header::{Content, Digests, Header};
-use crate::paxos::admission::{Role, Verdict, View};
+use crate::paxos::admission::{AdmissionState, Role, Verdict};
 use crate::paxos::state::LogState;
 use crate::paxos::{
     Ballot, DurableState, Effect, Entry, Event, Gate, Message, Options, Refusal, Request, Rule, Rules, Sequence, Sync,
@@ -69,7 +69,7 @@ fn syncs_and_promises_wait_for_needed_payloads() {
     let ballot = Ballot::new(5, replica(0));
     let judge = |leads, accepts, rules, message: &Message| {
         let role = Role { promise: ballot, leads, accepts };
-        View { role, state: &state, configuration: &configuration, rules }.judge(message)
+        AdmissionState { role, state: &state, configuration: &configuration, rules }.judge(message)
     };
     let entries = [1, 2].map(|sequence| Entry::Header(header(sequence))).to_vec();
     let sync = Sync { after: at(3), gap_end: None, entries, stop_sign: None };

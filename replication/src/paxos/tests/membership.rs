@@ -354,7 +354,7 @@ fn restart_recovers_both_configurations() {
     cluster.take(0);
     cluster.settle(&ALL);
     cluster.write(0, 3, &ALL);
-    let checkpoint = crate::paxos::CheckpointFacts { instance: at(1), promise: cluster.promise(1) };
+    let checkpoint = crate::paxos::CheckpointMetadata { instance: at(1), promise: cluster.promise(1) };
     cluster.restart(1, None, Some(checkpoint));
     let delivered: Vec<u64> = cluster.delivered(1);
     assert_eq!((cluster.protocol(1).configuration().id(), delivered), (2, vec![2]), "only known decided entries");
@@ -382,7 +382,7 @@ fn frames_of_earlier_configurations_are_skipped() {
     for frame in cluster.frames(1) {
         recovery.replay(frame.clone()).unwrap();
     }
-    let checkpoint = crate::paxos::CheckpointFacts { instance: at(3), promise: cluster.promise(1) };
+    let checkpoint = crate::paxos::CheckpointMetadata { instance: at(3), promise: cluster.promise(1) };
     let state = recovery.finish(Some(checkpoint), LogPosition::ZERO).unwrap();
     assert_eq!((state.entries.len(), state.earlier.len()), (1, 0));
     // Without its stop sign, a configuration has no successor.
@@ -396,7 +396,7 @@ fn frames_of_earlier_configurations_are_skipped() {
     let recovery = Recovery::new(next, at(0), Rules::default());
     assert!(
         recovery
-            .finish(Some(crate::paxos::CheckpointFacts { instance: at(0), ..checkpoint }), LogPosition::ZERO)
+            .finish(Some(crate::paxos::CheckpointMetadata { instance: at(0), ..checkpoint }), LogPosition::ZERO)
             .is_ok()
     );
 }

@@ -45,8 +45,8 @@ fn other_configurations_and_impossible_messages_are_refused() {
         cluster.settle(&ALL);
         has_ended
     };
-    let stranger = crate::paxos::Ballot::new(9, crate::paxos::ReplicaId::new(9).unwrap());
-    assert!(ends(&mut cluster, Message::PrepareRequest { ballot: stranger }));
+    let unauthenticated = crate::paxos::Ballot::new(9, crate::paxos::ReplicaId::new(9).unwrap());
+    assert!(ends(&mut cluster, Message::PrepareRequest { ballot: unauthenticated }));
     let others = crate::paxos::Ballot::new(9, replica(2));
     let prepare = Message::Prepare { ballot: others, decided: at(0), accepted_round: others, accepted: at(0) };
     assert!(ends(&mut cluster, prepare), "a Prepare with another replica's ballot");

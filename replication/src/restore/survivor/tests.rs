@@ -1,9 +1,9 @@
 //! Survivors with hand-written logs, on a simulated disk.
 
 use crate::batch::{BatchEncoder, LocalCommand};
-use crate::formation::{Founding, Label};
+use crate::bootstrap::{Founding, Label};
 use crate::header::{BatchId, Header};
-use crate::node::Jump;
+use crate::node::FastForward;
 use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
 use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, restore};
 use skink_engine::catalog::Catalog;
@@ -11,8 +11,8 @@ use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
 use skink_engine::env::{Environment, sim};
 use skink_engine::label;
-use skink_engine::log::{FrameKind, LogWriter};
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::{FrameKind, LogWriter};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -142,19 +142,21 @@ fn decided_entry_without_payload_is_a_gap() {
 
 #[test]
 fn unfinished_handoff_keeps_only_earlier_entries() {
-    for has_logged_the_jump in [false, true] {
+    for has_logged_the_fast_forward in [false, true] {
         let mut survivor = Fixture::new();
         let before = survivor.set(1, "before");
         survivor.write(frame(0, vec![before], 0));
-        let jump = Jump { instance: at(50), time_ms: 0, proxies: Vec::new(), ordering: Vec::new() };
-        jump.store(&Catalog::open(&survivor.environment, &survivor.engine.directory().catalog()).unwrap()).unwrap();
-        if has_logged_the_jump {
+        let fast_forward = FastForward { instance: at(50), time_ms: 0, proxies: Vec::new(), ordering: Vec::new() };
+        fast_forward
+            .store(&Catalog::open(&survivor.environment, &survivor.engine.directory().catalog()).unwrap())
+            .unwrap();
+        if has_logged_the_fast_forward {
             let after = survivor.set(2, "after");
             survivor.write(OrderingFrame { base: at(50), ..frame(50, vec![after], 50) });
         }
         assert!(matches!(survivor.refusal(), LossCause::UnfinishedHandoff));
         let (report, value) = survivor.restore(Scope::LogUpToGap).unwrap();
-        let (loss, last_known) = (report.replay.unwrap().loss.unwrap(), 50 + u64::from(has_logged_the_jump));
+        let (loss, last_known) = (report.replay.unwrap().loss.unwrap(), 50 + u64::from(has_logged_the_fast_forward));
         assert_eq!((value.as_str(), loss.last_kept, loss.last_known), ("before", at(1), at(last_known)));
         assert_eq!(report.restored.instance, at(last_known + REVISION_STEP));
     }

@@ -27,7 +27,7 @@ fn session_ends_when_any_connection_breaks() {
         until_later(&mut one, &mut two, &mut tap, old);
         assert_eq!((disconnects(&one), disconnects(&two)), (1, 1), "reported once");
         assert_eq!(tap.links.len(), 6, "all three were dialed again");
-        assert!(one.has_trouble(&["the session ended with replica 2"]) || two.has_trouble(&["with replica 1"]));
+        assert!(one.has_warning(&["the session ended with replica 2"]) || two.has_warning(&["with replica 1"]));
         two.send(1, Channel::Control, b"after");
         until(&mut [&mut one, &mut two], |members| {
             tap.step();
@@ -59,7 +59,7 @@ fn corruption_ends_session_before_delivery() {
         until_later(&mut one, &mut two, &mut tap, old);
         assert_eq!(one.bodies(2, channel).len(), 1, "{channel:?}");
         // A corrupt length exceeds the limit, fails the checksum, or waits for bytes that never arrive.
-        assert!(one.has_trouble(&["the session ended with replica 2 at"]), "{:?}", one.troubles());
+        assert!(one.has_warning(&["the session ended with replica 2 at"]), "{:?}", one.warnings());
     }
 }
 
@@ -97,8 +97,8 @@ fn silent_session_times_out_at_both_ends() {
             }
         }
         until_later(&mut one, &mut two, &mut tap, old);
-        assert!(one.has_trouble(&["the session ended with replica 2", "nothing received for 300 ms"]));
-        assert!(case != 0 || two.has_trouble(&["the session ended with replica 1", "nothing received for 300 ms"]));
+        assert!(one.has_warning(&["the session ended with replica 2", "nothing received for 300 ms"]));
+        assert!(case != 0 || two.has_warning(&["the session ended with replica 1", "nothing received for 300 ms"]));
     }
 }
 
@@ -111,7 +111,7 @@ fn session_ends_when_one_connection_is_blackholed() {
         let old = one.session(2).unwrap();
         link_of(&mut one, &mut two, &mut tap, channel).there.is_stuck = true;
         until_later(&mut one, &mut two, &mut tap, old);
-        assert!(one.has_trouble(&["the session ended with replica 2", "nothing received for"]), "{channel:?}");
+        assert!(one.has_warning(&["the session ended with replica 2", "nothing received for"]), "{channel:?}");
     }
 }
 
@@ -137,7 +137,7 @@ fn message_over_receiver_limit_ends_session() {
     two.send(1, Channel::Payload, &[7; 1000]);
     two.send(1, Channel::Payload, &[7; 1001]);
     until(&mut [&mut one, &mut two], |members| members[0].session(2) > old && members[1].session(1) > old);
-    assert!(one.has_trouble(&["a frame of 1001 bytes exceeds the limit of 1000"]), "{:?}", one.troubles());
+    assert!(one.has_warning(&["a frame of 1001 bytes exceeds the limit of 1000"]), "{:?}", one.warnings());
     assert_eq!(one.bodies(2, Channel::Payload).len(), 1, "the earlier message is delivered");
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Timeout for events that must happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn replica(number: u8) -> ReplicaId {
     ReplicaId::new(number).unwrap()
@@ -74,19 +74,19 @@ impl Member {
     }
 
     /// Returns the texts of all warnings.
-    pub(super) fn troubles(&self) -> Vec<&str> {
+    pub(super) fn warnings(&self) -> Vec<&str> {
         self.events
             .iter()
             .filter_map(|event| match event {
-                TransportEvent::Trouble { text, .. } => Some(text.as_str()),
+                TransportEvent::Warning { text, .. } => Some(text.as_str()),
                 _ => None,
             })
             .collect()
     }
 
     /// Returns whether one warning contains all these fragments.
-    pub(super) fn has_trouble(&self, words: &[&str]) -> bool {
-        self.troubles().iter().any(|text| words.iter().all(|word| text.contains(word)))
+    pub(super) fn has_warning(&self, words: &[&str]) -> bool {
+        self.warnings().iter().any(|text| words.iter().all(|word| text.contains(word)))
     }
 
     /// Sends a message in the open session.
@@ -100,7 +100,7 @@ impl Member {
 pub(super) fn until(members: &mut [&mut Member], mut holds: impl FnMut(&mut [&mut Member]) -> bool) {
     let started = Instant::now();
     while !holds(members) {
-        if started.elapsed() >= PATIENCE {
+        if started.elapsed() >= TIMEOUT {
             let said: Vec<_> = members.iter().map(|member| &member.events).collect();
             panic!("timed out waiting for the condition: {said:#?}");
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Lets the second replica dial the first until each has reported a warning with the given fragments.
 fn until_refused(one: &mut Member, two: &mut Member, at_one: &[&str], at_two: &[&str]) {
-    until(&mut [one, two], |members| members[0].has_trouble(at_one) && members[1].has_trouble(at_two));
+    until(&mut [one, two], |members| members[0].has_warning(at_one) && members[1].has_warning(at_two));
     assert!(![one, two].iter().any(|member| member.has(|event| matches!(event, TransportEvent::Connected { .. }))));
 }
 
@@ -27,7 +27,7 @@ fn wrong_secret_is_refused() {
         // Discovery reveals nothing either.
         one.transport.set_discovery(b"one".to_vec());
         two.transport.discover(replica(1));
-        until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["can't query", "has another secret"]));
+        until(&mut [&mut one, &mut two], |members| members[1].has_warning(&["can't query", "has another secret"]));
         assert!(!two.has(|event| matches!(event, TransportEvent::Discovered { .. })));
     }
 }
@@ -44,7 +44,7 @@ fn only_loopback_is_allowed_without_secret() {
     two.transport.set_peers(BTreeMap::from([(replica(1), "192.0.2.1:7000".into())]));
     let session = two.session(1).unwrap();
     two.transport.restart_session(replica(1), session);
-    until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["192.0.2.1 is not a loopback address"]));
+    until(&mut [&mut one, &mut two], |members| members[1].has_warning(&["192.0.2.1 is not a loopback address"]));
 }
 
 #[test]
@@ -85,9 +85,9 @@ fn wrong_address_is_refused() {
     let wrong = BTreeMap::from([(replica(1), address(two).to_string()), (replica(2), address(one).to_string())]);
     three.transport.set_peers(wrong);
     until(&mut [one, two, three], |members| {
-        members[2].has_trouble(&["no session with replica 2", "this is replica 1, not replica 2: correct the address"])
-            && members[2].has_trouble(&["no session with replica 1", "this is replica 2, not replica 1"])
-            && members[0].has_trouble(&["replica 3 at 127.0.0.1 was refused: this is replica 1, not replica 2"])
+        members[2].has_warning(&["no session with replica 2", "this is replica 1, not replica 2: correct the address"])
+            && members[2].has_warning(&["no session with replica 1", "this is replica 2, not replica 1"])
+            && members[0].has_warning(&["replica 3 at 127.0.0.1 was refused: this is replica 1, not replica 2"])
             && members[0].session(2).is_some()
     });
 }
@@ -98,7 +98,7 @@ fn duplicate_replica_id_is_refused() {
     let addresses = BTreeMap::from([(replica(1), address(&one).to_string())]);
     other.transport.set_peers(addresses);
     other.transport.open_sessions(agreement(), 1);
-    until(&mut [&mut one, &mut other], |members| members[1].has_trouble(&["two replicas have the number 2"]));
+    until(&mut [&mut one, &mut other], |members| members[1].has_warning(&["two replicas have the number 2"]));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn sessions_require_formed_cluster_and_membership() {
     // A removed member loses its session.
     one.transport.set_peers(BTreeMap::new());
     until(&mut [&mut one, &mut two], |members| members[0].session(2).is_none() && members[1].session(1).is_none());
-    until(&mut [&mut one, &mut two], |members| members[1].has_trouble(&["replica 2 is not a member"]));
+    until(&mut [&mut one, &mut two], |members| members[1].has_warning(&["replica 2 is not a member"]));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn refused_peer_waits_and_learns_the_reason() {
             members[0].session(2) > Some(old) && members[1].session(1) > Some(old)
         });
         assert!(refused.elapsed() >= refusal_wait);
-        let was_told = two.has_trouble(&["no session with replica 1", "it refused: its disk is another one"]);
+        let was_told = two.has_warning(&["no session with replica 1", "it refused: its disk is another one"]);
         assert_eq!(was_told, is_first);
     }
 }
@@ -166,8 +166,8 @@ fn unreachable_address_is_reported_once() {
     two.transport.set_peers(BTreeMap::from([(replica(1), "127.0.0.1:1".into())]));
     two.transport.open_sessions(agreement(), 1);
     super::cluster::linger(&mut [&mut two], Duration::from_millis(300));
-    assert_eq!(two.troubles().len(), 1);
-    assert!(two.has_trouble(&["no session with replica 1 at 127.0.0.1:1", "Connection refused"]));
+    assert_eq!(two.warnings().len(), 1);
+    assert!(two.has_warning(&["no session with replica 1 at 127.0.0.1:1", "Connection refused"]));
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn duplicate_replica_does_not_displace_live_session() {
     other.transport.set_peers(BTreeMap::from([(replica(1), address(&one).to_string())]));
     other.transport.open_sessions(agreement(), 999);
     let words = "replica 2 is already connected with a different data directory";
-    until(&mut [&mut one, &mut two, &mut other], |members| members[2].has_trouble(&[words]));
-    assert!(one.session(2) == Some(session) && one.has_trouble(&[words]));
+    until(&mut [&mut one, &mut two, &mut other], |members| members[2].has_warning(&[words]));
+    assert!(one.session(2) == Some(session) && one.has_warning(&[words]));
     // The duplicate is admitted once the original has gone.
     drop(two);
     until(&mut [&mut one, &mut other], |members| members[0].session(2).is_some_and(|open| open != session));

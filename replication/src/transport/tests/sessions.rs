@@ -28,7 +28,7 @@ fn three_replicas_open_sessions_with_each_other() {
             |event| matches!(event, TransportEvent::Connected { peer, incarnation: 101, .. } if *peer == replica(1))
         )
     );
-    assert_eq!((one.troubles(), three.troubles(), nine.troubles()), (vec![], vec![], vec![]));
+    assert_eq!((one.warnings(), three.warnings(), nine.warnings()), (vec![], vec![], vec![]));
 }
 
 #[test]
@@ -114,11 +114,11 @@ fn restart_reason_is_reported_once_with_address() {
     let old = two.session(1).unwrap();
     // Do not poll in between: the end of a stable session would reset the deduplication.
     for reason in ["garbage", "garbage", "garbage", "too slow"] {
-        two.transport.give_up_session(replica(1), old, reason);
+        two.transport.abort_session(replica(1), old, reason);
     }
     until(&mut [&mut one, &mut two], |members| members[1].session(1) > Some(old));
     let said = |reason| format!("restarting the session with replica 1 at {}: {reason}", address(&one));
-    let told: Vec<&str> = two.troubles().into_iter().filter(|text| text.contains("restarting")).collect();
+    let told: Vec<&str> = two.warnings().into_iter().filter(|text| text.contains("restarting")).collect();
     assert_eq!(told, [said("garbage"), said("too slow")]);
 }
 
@@ -201,7 +201,7 @@ fn discovery_informs_both_ends_before_and_after_sessions() {
     one.transport.set_discovery(b"one, open".to_vec());
     two.transport.discover(replica(1));
     until(&mut [&mut one, &mut two], |members| told(members[1], 1, b"one, open"));
-    assert_eq!((one.troubles(), two.troubles()), (vec![], vec![]));
+    assert_eq!((one.warnings(), two.warnings()), (vec![], vec![]));
 }
 
 #[test]

@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 /// How long a replica stays down.
 const DEAD: Duration = Duration::from_secs(3);
 /// Timeout for a restarted replica to answer or catch up, and for a leader election.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A key that the load never writes.
 const PROBE: &[u8] = b"demo:probe";
 
@@ -77,7 +77,7 @@ pub fn play(
     let answer = format!("first correct reply {} after process start", ms(started.elapsed()));
     screen.step("restart", &answer);
     load.set_up(killed);
-    patiently("the replica did not catch up", PATIENCE, signal, || {
+    poll_until("the replica did not catch up", TIMEOUT, signal, || {
         let replicas = members.ask()?;
         let own = replicas.iter().find(|replica| replica.replica == number as u64);
         Ok(is_failed() || own.is_some_and(|own| own.is_serving() && own.executed >= decided))
@@ -96,7 +96,7 @@ pub fn play(
 /// Returns the index of the replica to kill, and its last decided instance.
 fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(usize, u64), DemoError> {
     let mut chosen = None;
-    patiently("no leader was elected", PATIENCE, signal, || {
+    poll_until("no leader was elected", TIMEOUT, signal, || {
         let replicas = members.ask()?;
         let leader = replicas.iter().position(|replica| replica.is_leader());
         let follower = leader.map(|leader| (leader + 1) % MEMBERS);
@@ -109,7 +109,7 @@ fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(us
 
 /// Writes the probe key through a running replica.
 fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -> Result<(), DemoError> {
-    patiently("the probe was not acknowledged", PATIENCE, signal, || {
+    poll_until("the probe was not acknowledged", TIMEOUT, signal, || {
         let mut client = Client::connect(load.address(member), TIMEOUTS)?;
         match client.request(&[b"SET", PROBE, value])? {
             Reply::Status(status) if status == "OK" => Ok(true),
@@ -123,7 +123,7 @@ fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -
 /// Reads the probe key from a restarted replica. Any value other than `written` is a stale read.
 fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -> Result<(), DemoError> {
     let mut client = Client::connect(load.address(member), demo::TIMEOUTS)?;
-    patiently("the replica did not reply", PATIENCE, signal, || match client.request(&[b"GET", PROBE])? {
+    poll_until("the replica did not reply", TIMEOUT, signal, || match client.request(&[b"GET", PROBE])? {
         Reply::Bulk(value) if value == written.as_bytes() => Ok(true),
         Reply::Error(error) if is_not_ready(&error) => Ok(false),
         Reply::Error(error) => Err(DemoError::Unexpected { request: "GET", reply: error }),
@@ -138,22 +138,22 @@ fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -
 /// Polls `is_so` until it returns true.
 ///
 /// # Errors
-/// Fails with the message `otherwise` after the timeout `patience`, or if `is_so` fails or a signal arrives.
-pub fn patiently(
+/// Fails with the message `otherwise` after the timeout `timeout`, or if `is_so` fails or a signal arrives.
+pub fn poll_until(
     otherwise: &str,
-    patience: Duration,
+    timeout: Duration,
     signal: &AtomicUsize,
     mut is_so: impl FnMut() -> Result<bool, DemoError>,
 ) -> Result<(), DemoError> {
     let began = Instant::now();
-    while began.elapsed() < patience {
+    while began.elapsed() < timeout {
         interrupted(signal)?;
         if is_so()? {
             return Ok(());
         }
-        std::thread::sleep(BETWEEN_LOOKS);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    Err(DemoError::TooLate { what: otherwise.to_string(), seconds: patience.as_secs() })
+    Err(DemoError::TooLate { what: otherwise.to_string(), seconds: timeout.as_secs() })
 }
 
 /// Lets the load run for `duration`.

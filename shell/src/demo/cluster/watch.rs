@@ -46,7 +46,7 @@ pub fn watch(load: &Load, screen: &Screen) {
             let writes = acknowledged[member].saturating_sub(before.1[member]);
             let row = look(load, member, client);
             let recovery = row.as_ref().filter(|row| !row.is_serving()).and_then(|_| recover(client));
-            View {
+            ReplicaView {
                 member,
                 writes_per_second: (writes as f64 / seconds) as u64,
                 is_alive: load.is_alive(member),
@@ -54,18 +54,18 @@ pub fn watch(load: &Load, screen: &Screen) {
                 recovery,
             }
         });
-        let views: Vec<View> = views.collect();
+        let views: Vec<ReplicaView> = views.collect();
         before = (Instant::now(), acknowledged);
         if screen.in_terminal() {
-            let mut text = table(COLUMNS, views.iter().map(View::cells));
+            let mut text = table(COLUMNS, views.iter().map(ReplicaView::cells));
             views
                 .iter()
-                .filter_map(|view| view.comes_back("\n    "))
+                .filter_map(|view| view.recovery_line("\n    "))
                 .for_each(|lines| text.push_str(&format!("{lines}\n")));
             screen.paint(&text);
         } else {
             screen.say(&line(&views));
-            views.iter().filter_map(|view| view.comes_back(", ")).for_each(|line| screen.say(&line));
+            views.iter().filter_map(|view| view.recovery_line(", ")).for_each(|line| screen.say(&line));
         }
     }
     screen.paint("");
@@ -93,7 +93,7 @@ fn recover(client: &mut Option<Client>) -> Option<Recovery> {
 }
 
 /// One replica's row in the view.
-struct View {
+struct ReplicaView {
     member: usize,
     writes_per_second: u64,
     is_alive: bool,
@@ -103,9 +103,9 @@ struct View {
     recovery: Option<Recovery>,
 }
 
-impl View {
+impl ReplicaView {
     /// Formats the recovery progress, if the replica is recovering.
-    fn comes_back(&self, separator: &str) -> Option<String> {
+    fn recovery_line(&self, separator: &str) -> Option<String> {
         let recovery = self.recovery.as_ref()?;
         Some(format!("  replica {} is {}", self.member + 1, recovery.progress().join(separator)))
     }
@@ -129,7 +129,7 @@ impl View {
 }
 
 /// Formats all replicas on one line, for output that is not a terminal.
-fn line(views: &[View]) -> String {
+fn line(views: &[ReplicaView]) -> String {
     let mut line = String::from("   ");
     for view in views {
         let [replica, role, writes, decided, executed, lag, state] = view.cells();
@@ -146,12 +146,12 @@ fn line(views: &[View]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{View, line};
+    use super::{ReplicaView, line};
     use crate::replicas::tests::replica;
 
     #[test]
     fn killed_replica_is_shown_as_dead() {
-        let alive = View {
+        let alive = ReplicaView {
             member: 0,
             writes_per_second: 12_345,
             is_alive: true,
@@ -159,11 +159,11 @@ mod tests {
             recovery: None,
         };
         assert_eq!(alive.cells(), ["1", "leader", "12,345", "6,789", "6,789", "0", "serving"]);
-        let dead = View { member: 1, writes_per_second: 0, is_alive: false, row: None, recovery: None };
+        let dead = ReplicaView { member: 1, writes_per_second: 0, is_alive: false, row: None, recovery: None };
         assert_eq!(dead.cells(), ["2", "-", "0", "-", "-", "-", "dead"]);
-        let starting = View { is_alive: true, ..dead };
+        let starting = ReplicaView { is_alive: true, ..dead };
         assert_eq!(starting.cells().last().map(String::as_str), Some("starting"));
-        let dead = View { is_alive: false, ..starting };
+        let dead = ReplicaView { is_alive: false, ..starting };
         let expected = "    | 1 leader 12,345/s, 6,789 decided, 6,789 executed, lag 0, serving | 2 dead";
         assert_eq!(line(&[alive, dead]), expected);
     }

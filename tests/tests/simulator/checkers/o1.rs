@@ -1,8 +1,8 @@
 //! O1: a durable WAL holds no accepted header without its payload, unless the header was already decided, is covered by
 //! the checkpoint that recovery starts from, or was replaced before that checkpoint's cut.
 
-use skink_engine::log::{Frame, FrameKind};
 use skink_engine::position::Instance;
+use skink_engine::wal::{Frame, FrameKind};
 use skink_replication::header::BatchId;
 use skink_replication::paxos::OrderingFrame;
 use std::ops::RangeInclusive;

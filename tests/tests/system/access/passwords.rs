@@ -72,10 +72,10 @@ fn auth_and_commands_can_share_pipeline() {
         [b"+OK\r\n".to_vec(), b"+OK\r\n".to_vec(), b":1048576\r\n".to_vec()]
     );
     // Unauthenticated clients may not send large requests.
-    let mut stranger = server.wire();
-    let _ = stranger.try_send(&set);
-    assert!(stranger.reply().starts_with(b"-ERR Protocol error"));
-    assert!(stranger.try_reply().is_err());
+    let mut unauthenticated = server.wire();
+    let _ = unauthenticated.try_send(&set);
+    assert!(unauthenticated.reply().starts_with(b"-ERR Protocol error"));
+    assert!(unauthenticated.try_reply().is_err());
 }
 
 #[test]
@@ -124,9 +124,9 @@ fn unauthenticated_clients_cannot_exhaust_request_memory() {
         assert_eq!(wire.call(&[b"ECHO", &vec![b'x'; 15 << 20]]), b"+QUEUED\r\n");
     }
     for _ in 0..30 {
-        let mut stranger = server.wire();
-        stranger.send(&[b'a'; 60_000]);
-        wires.push(stranger);
+        let mut unauthenticated = server.wire();
+        unauthenticated.send(&[b'a'; 60_000]);
+        wires.push(unauthenticated);
     }
     let mut wire = known();
     assert_eq!(wire.call(&[b"SET", b"k", &vec![b'v'; 200_000]]), b"+OK\r\n");

@@ -5,8 +5,8 @@ use crate::engine::PinnedCheckpoint;
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::key::SegmentId;
-use crate::log::FrameKind;
 use crate::verify::verify;
+use crate::wal::FrameKind;
 
 fn read_all(pinned: &PinnedCheckpoint) -> Vec<(SegmentId, Vec<u8>)> {
     let read = |(id, length): (SegmentId, u64)| {
@@ -43,9 +43,9 @@ fn pin_retains_only_its_checkpoint_files() {
         assert!(report.is_clean() && report.checkpoints.len() == 2, "{report:?}");
     }
     assert!(donor.engine.log_files().start().unwrap() > log_start, "the pin does not retain WAL files");
-    let kept: Vec<_> = donor.engine.kept_checkpoints().iter().map(|(instance, _)| *instance).collect();
+    let kept: Vec<_> = donor.engine.retained_checkpoints().iter().map(|(instance, _)| *instance).collect();
     assert!(kept.len() == 2 && !kept.contains(&at));
-    while donor.engine.remove_leftover().unwrap() {}
+    while donor.engine.remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
 
     // A transfer completes from the pinned checkpoint, however far the donor has advanced.
@@ -58,7 +58,7 @@ fn pin_retains_only_its_checkpoint_files() {
     drop(pinned);
     donor.write(0..1, "one more");
     donor.checkpoint();
-    while donor.engine.remove_leftover().unwrap() {}
+    while donor.engine.remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
     assert!(donor.engine.space().unwrap().files < taken);
     donor.check("the pin is gone");
@@ -101,7 +101,7 @@ fn pinned_checkpoint_is_obsolete_after_restart() {
     }
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
     donor.reopen();
-    while donor.engine.remove_leftover().unwrap() {}
+    while donor.engine.remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
     donor.check("opened again");
     assert!(pinned.read(SegmentId(0), 0, 10).is_err());

@@ -25,7 +25,7 @@ fn look(receiver: &mut Replica, donor: &Replica, label: &str) -> Found {
     assert!(verify(&receiver.environment, root()).unwrap().is_clean(), "{label}");
     receiver.reopen();
     assert!(receiver.disk.metadata(&root().join("incoming")).is_err(), "{label}");
-    while receiver.engine.remove_leftover().unwrap() {}
+    while receiver.engine.remove_obsolete_file().unwrap() {}
     let found = if receiver.opened.manifest.instance.get() == donor.done as u64 { Found::New } else { Found::Old };
     if found == Found::New {
         assert_eq!(receiver.opened.manifest.ordering, ORDERING, "{label}");
@@ -118,7 +118,7 @@ fn restart_discards_unfinished_transfer() {
         let report = verify(&receiver.environment, root()).unwrap();
         assert!(report.is_clean() && report.incoming == 0);
     }
-    while receiver.engine.remove_leftover().unwrap() {}
+    while receiver.engine.remove_obsolete_file().unwrap() {}
     assert!(receiver.disk.metadata(&root().join("incoming.old")).is_err());
     receiver.follow(&donor);
     receiver.check("installed");

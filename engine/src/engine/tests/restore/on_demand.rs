@@ -37,22 +37,22 @@ fn state_is_readable_before_and_after_copy() {
     let restored = restore(&environment).unwrap();
     assert_eq!((restored.instance, restored.segment_files), (instance(50), 3));
     let report = verify(&environment, target()).unwrap();
-    assert!(report.is_clean() && report.lent_files == 3, "{report:?}");
+    assert!(report.is_clean() && report.backup_backed_files == 3, "{report:?}");
     {
         let engine = open(&environment, target()).unwrap();
-        assert_eq!((engine.lent_count(), linked(&disk)), (3, 0));
+        assert_eq!((engine.backup_backed_count(), linked(&disk)), (3, 0));
         assert_has(&engine, &model);
-        assert_eq!(engine.lent_count(), 3, "a command copies nothing");
+        assert_eq!(engine.backup_backed_count(), 3, "a command copies nothing");
         assert!(engine.maintain(&|_| ()).unwrap());
-        assert_eq!((engine.lent_count(), linked(&disk)), (2, 1));
+        assert_eq!((engine.backup_backed_count(), linked(&disk)), (2, 1));
         assert_has(&engine, &model);
     }
     let report = verify(&environment, target()).unwrap();
-    assert!(report.is_clean() && report.lent_files == 2, "{report:?}");
+    assert!(report.is_clean() && report.backup_backed_files == 2, "{report:?}");
     let engine = open(&environment, target()).unwrap();
-    assert_eq!(engine.lent_count(), 2, "restored segments are not copied again");
+    assert_eq!(engine.backup_backed_count(), 2, "restored segments are not copied again");
     while engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!((engine.lent_count(), linked(&disk)), (0, 3));
+    assert_eq!((engine.backup_backed_count(), linked(&disk)), (0, 3));
     remove_all(&disk, backup());
     assert_has(&engine, &model);
     drop(engine);
@@ -70,7 +70,7 @@ fn checkpoint_copies_remaining_segments() {
     model.execute(&command, context);
     engine.execute(&command, context).unwrap();
     engine.checkpoint(&engine.cut(instance(51), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
-    assert_eq!(engine.lent_count(), 0);
+    assert_eq!(engine.backup_backed_count(), 0);
     drop((engine, opened));
     remove_all(&disk, backup());
     assert_restored(&environment, &model, "after a checkpoint");
@@ -94,7 +94,7 @@ fn power_cut_loses_no_backup_data() {
         disk.power_cut();
         {
             let engine = open(&environment, target()).unwrap();
-            left.push(engine.lent_count());
+            left.push(engine.backup_backed_count());
             assert_has(&engine, &model);
             while engine.maintain(&|_| ()).unwrap() {}
         }
@@ -153,15 +153,15 @@ fn space_is_reserved_for_uncopied_segments() {
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
     let used = u64::MAX - disk.free_bytes(target()).unwrap();
-    let lent: u64 = engine.lent_bytes();
+    let backup_backed: u64 = engine.backup_backed_bytes();
     let with_free = |free: u64| disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
     // The next log file is not there yet.
     let largest = engine.segment_cuts().iter().map(|cut| cut.totals.live_bytes).max().unwrap();
-    let needed = (4 << 20) + LOG_FILE_LEN + largest + lent;
+    let needed = (4 << 20) + LOG_FILE_LEN + largest + backup_backed;
     with_free(needed - 1);
-    assert!(engine.check_room(false).unwrap_err().is_transient());
+    assert!(engine.check_disk_space(false).unwrap_err().is_transient());
     with_free(needed);
-    engine.check_room(false).unwrap();
+    engine.check_disk_space(false).unwrap();
     engine.install_all().unwrap();
 }
 
@@ -198,7 +198,7 @@ fn corrupt_backup_is_detected_and_not_copied() {
     disk.flip_bit(&backup().join(&first), 4096 + 60, 3).unwrap();
     let fault = engine.maintain(&|_| ()).unwrap_err().to_string();
     assert!(fault.contains(&format!("/backups/today/{first}")) && fault.contains("4096"), "{fault}");
-    assert_eq!((engine.lent_count(), linked(&disk)), (3, 0));
+    assert_eq!((engine.backup_backed_count(), linked(&disk)), (3, 0));
     drop(engine);
     disk.flip_bit(&backup().join(&first), 4096 + 60, 3).unwrap();
     let engine = open(&environment, target()).unwrap();

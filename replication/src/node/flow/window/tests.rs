@@ -1,6 +1,6 @@
 //! Tests of the flow control window with a numeric model of an overloaded leader and one member.
 
-use super::{CALM, CREDIT, Instance, LEFT_ALONE, PATIENCE, ReplicaId, Stage, Standing, TOLERANCE, Window};
+use super::{CALM, CREDIT, EXEMPT_TICKS, Instance, ReplicaId, Stage, Standing, TIMEOUT, TOLERANCE, Window};
 
 /// Batches per window, and batches that the leader can order per tick.
 const SIZE: u64 = 1000;
@@ -76,7 +76,7 @@ fn hiccups_stalls_and_catching_up_do_not_throttle() {
 fn stalled_member_is_skipped_then_must_catch_up() {
     let mut load = Overload::default();
     load.run(1000, SPEED / 2);
-    assert!(load.run(1000, 0) >= (1000 - PATIENCE) * SPEED);
+    assert!(load.run(1000, 0) >= (1000 - TIMEOUT) * SPEED);
     load.run(100, SPEED);
     assert_eq!(load.run(1000, SPEED), 1000 * SPEED / 8 * 7);
     load.run(10_000, SPEED);
@@ -96,7 +96,7 @@ fn only_lagging_ticks_count_toward_tolerance() {
         // One tick in ten.
         let overdue = if now % 10 == 0 { now + 1 } else { 0 };
         window.note(WHO, Standing { done: *now, overdue, may_hold: true }, at(now + 1), *now);
-        window.members[&WHO].excused.is_some()
+        window.members[&WHO].tolerated_lag.is_some()
     });
     assert_eq!(first_hold, Some(10 * (TOLERANCE + 1)));
 }
@@ -104,9 +104,9 @@ fn only_lagging_ticks_count_toward_tolerance() {
 #[test]
 fn very_slow_member_is_retried_with_backoff() {
     let mut load = Overload::default();
-    let ticks = 8 * LEFT_ALONE;
+    let ticks = 8 * EXEMPT_TICKS;
     assert!(load.run(ticks, 1) >= (ticks - 4 * 2 * CREDIT) * SPEED);
-    let pauses: Vec<u64> = load.failures.windows(2).map(|pair| (pair[1] - pair[0]) / LEFT_ALONE).collect();
+    let pauses: Vec<u64> = load.failures.windows(2).map(|pair| (pair[1] - pair[0]) / EXEMPT_TICKS).collect();
     assert_eq!(pauses, [1, 2, 4]);
 }
 

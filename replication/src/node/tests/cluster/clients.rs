@@ -3,7 +3,7 @@
 use super::{Answer, Cluster, Told, id};
 use crate::batch::{BatchOutcome, LocalBatch, LocalCommand, WriteError};
 use crate::header::Header;
-use crate::node::{Jump, Passes, Question, Touches, View};
+use crate::node::{FastForward, ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::paxos::MembershipChange;
 use bytes::Bytes;
 use skink_engine::catalog::Catalog;
@@ -11,8 +11,8 @@ use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
-use skink_engine::log::{MAX_FRAME_OVERHEAD, damaged};
 use skink_engine::position::LogPosition;
+use skink_engine::wal::{MAX_FRAME_OVERHEAD, damaged};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -70,11 +70,11 @@ impl Cluster {
     }
 
     /// Submits a read batch. The result collects the callbacks in order.
-    pub(in crate::node::tests) fn ask(&mut self, number: u8, touches: Vec<Touches>) -> Told {
+    pub(in crate::node::tests) fn ask(&mut self, number: u8, touches: Vec<ReadSet>) -> Told {
         let told = Told::default();
         let teller = Arc::clone(&told);
-        let tell = Arc::new(move |passes, result: Result<View, _>| teller.lock().push((passes, result.is_ok())));
-        self.node(number).when_current(Question { touches, is_present: false, tell });
+        let tell = Arc::new(move |passes, result: Result<ReadView, _>| teller.lock().push((passes, result.is_ok())));
+        self.node(number).when_current(ReadBatch { touches, is_present: false, tell });
         self.take(id(number));
         told
     }
@@ -93,20 +93,20 @@ impl Cluster {
     }
 
     /// Returns the read set of a single-key read.
-    pub(in crate::node::tests) fn touches(&mut self, key: &str) -> Touches {
+    pub(in crate::node::tests) fn touches(&mut self, key: &str) -> ReadSet {
         self.touches_all(&[key])
     }
 
     /// Returns the read set of a multi-key read.
-    pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> Touches {
+    pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> ReadSet {
         let engine = &self.node(1).engine;
-        Touches::keys(keys.iter().map(|key| key.to_string().into()), |key| engine.hash(key))
+        ReadSet::keys(keys.iter().map(|key| key.to_string().into()), |key| engine.hash(key))
     }
 
     /// Stores a fast-forward record on the disk of a stopped replica.
-    pub(in crate::node::tests) fn put_jump(&mut self, number: u8, jump: &Jump) {
+    pub(in crate::node::tests) fn put_fast_forward(&mut self, number: u8, fast_forward: &FastForward) {
         let environment = &self.machines[&id(number)].environment;
-        jump.store(&Catalog::open(environment, Path::new("/data/catalog")).unwrap()).unwrap();
+        fast_forward.store(&Catalog::open(environment, Path::new("/data/catalog")).unwrap()).unwrap();
     }
 
     /// Corrupts the records in a replica's segment files.
@@ -146,8 +146,8 @@ impl Cluster {
 
     /// Asserts that a replica has these keys after a linearizable read barrier.
     pub(in crate::node::tests) fn is_there(&mut self, number: u8, keys: &[String]) {
-        let told = self.ask(number, vec![Touches::Everything]);
-        let is_answered = |told: &Told| told.lock().iter().any(|(passes, _)| *passes != Passes::Some(Vec::new()));
+        let told = self.ask(number, vec![ReadSet::Everything]);
+        let is_answered = |told: &Told| told.lock().iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
         self.until("a read is answered", |_| is_answered(&told));
         assert!(told.lock().iter().all(|(_, is_passed)| *is_passed));
         self.has(number, keys);

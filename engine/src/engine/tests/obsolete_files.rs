@@ -1,0 +1,236 @@
+//! Removal of obsolete files, including those left by the previous process.
+
+use super::{get, options, put};
+use crate::engine::{Engine, EngineOptions};
+use crate::env::Disk;
+use crate::env::sim::{Faults, SimDisk, environment};
+use crate::manifest::Manifest;
+use crate::position::{Instance, LogPosition};
+use crate::verify::verify;
+use std::path::Path;
+use std::sync::Arc;
+
+const SEGMENTS: u16 = 30;
+const KEYS: u64 = 1500;
+const LEN: usize = 4000;
+/// Average WAL write size, in bytes, that indicates many active clients.
+const IN_DEMAND: usize = 20_000;
+
+/// An engine that rewrites all of its keys in each round.
+struct Rounds {
+    engine: Arc<Engine>,
+    disk: SimDisk,
+    log_position: LogPosition,
+    done: u64,
+}
+
+fn root() -> &'static Path {
+    Path::new("/data")
+}
+
+fn engine_options() -> EngineOptions {
+    EngineOptions { segments: SEGMENTS, max_value_len: 2 * LEN as u32, ..options() }
+}
+
+/// Uses a different length in each round, so that nothing is updated in place.
+fn value(round: u64) -> Vec<u8> {
+    vec![round as u8; LEN + 8 * round as usize]
+}
+
+impl Rounds {
+    fn new() -> Rounds {
+        let (environment, disk, _) = environment(1, 4 << 20);
+        let (engine, mut opened) = Engine::open(environment, root(), engine_options()).unwrap();
+        opened.writer.seal().unwrap();
+        let mut rounds = Rounds { engine: Arc::new(engine), disk, log_position: opened.writer.end(), done: 0 };
+        rounds.write();
+        rounds.checkpoint();
+        rounds
+    }
+
+    fn write(&mut self) {
+        self.done += 1;
+        (0..KEYS).for_each(|key| put(&self.engine, self.done, &format!("k{key}"), value(self.done)));
+    }
+
+    /// Writes two more rounds and compacts every segment.
+    fn compact(&mut self) {
+        let before = self.engine.segment_cuts();
+        (0..2).for_each(|_| self.write());
+        while self.engine.maintain(&|_| ()).unwrap() {}
+        assert!(before.iter().zip(self.engine.segment_cuts()).all(|(old, new)| old.generation != new.generation));
+    }
+
+    fn checkpoint(&self) {
+        let cut = self.engine.cut(Instance::new(self.done).unwrap(), 0, self.log_position, Vec::new(), Vec::new());
+        self.engine.checkpoint(&cut, false).unwrap();
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.disk.list(&root().join("segments")).unwrap()
+    }
+
+    /// Takes a checkpoint that evicts another one, right after WAL writes of `write_len` bytes.
+    fn checkpoint_beside(&self, write_len: usize) {
+        (0..200).for_each(|_| self.engine.log_files.note_write_len(write_len));
+        self.checkpoint();
+    }
+
+    fn given_up(&self) -> Vec<String> {
+        let names = self.disk.list(&root().join("checkpoints")).unwrap();
+        names.into_iter().filter(|name| name.ends_with(".old")).collect()
+    }
+
+    fn leave_free(&self, bytes: u64) {
+        let used = Faults::default().capacity - self.disk.free_bytes(root()).unwrap();
+        self.disk.set_faults(Faults { capacity: used + bytes, ..Faults::default() });
+    }
+
+    /// Creates a state with an evicted checkpoint that holds the last links to its files.
+    fn with_retired() -> Rounds {
+        let mut rounds = Rounds::new();
+        rounds.compact();
+        rounds.checkpoint();
+        rounds.write();
+        rounds.checkpoint_beside(IN_DEMAND);
+        assert_eq!(rounds.given_up().len(), 1);
+        rounds
+    }
+
+    fn reopen(self) -> Rounds {
+        let Rounds { engine, disk, log_position, done } = self;
+        let environment = engine.environment().clone();
+        drop(engine);
+        let engine = Arc::new(Engine::open(environment, root(), engine_options()).unwrap().0);
+        Rounds { engine, disk, log_position, done }
+    }
+
+    fn has_round(&self, round: u64) {
+        assert!((0..KEYS).all(|key| get(&self.engine, &format!("k{key}")) == Some(value(round))));
+        assert!(verify(self.engine.environment(), root()).unwrap().is_clean());
+    }
+}
+
+#[test]
+fn low_space_startup_removes_obsolete_files_immediately() {
+    let mut rounds = Rounds::new();
+    let named = rounds.names();
+    rounds.compact();
+    let rounds = rounds.reopen();
+    assert!(rounds.engine.can_keep_obsolete_files() && rounds.names().len() > named.len());
+    rounds.leave_free(20 << 20);
+    assert!(!rounds.engine.can_keep_obsolete_files());
+    assert_eq!(rounds.reopen().names(), named);
+}
+
+#[test]
+fn obsolete_files_are_removed_lazily_without_name_clashes() {
+    let mut rounds = Rounds::new();
+    rounds.compact();
+    let left = rounds.names();
+    let mut rounds = rounds.reopen();
+    assert_eq!(rounds.names(), left, "startup renames nothing");
+    rounds.has_round(1);
+    rounds.compact();
+    rounds.checkpoint();
+    while rounds.engine.remove_obsolete_file().unwrap() {}
+    let named = rounds.engine.newest_checkpoint().unwrap().manifest().clone();
+    let named: Vec<String> = named.files().map(|(id, cut)| format!("{id}.{}.seg", cut.generation)).collect();
+    assert_eq!(rounds.names().into_iter().filter(|name| !name.starts_with("spare-")).collect::<Vec<_>>(), named);
+    let durable = rounds.done;
+    rounds.reopen().has_round(durable);
+}
+
+#[test]
+fn checkpoint_removal_is_deferred_only_under_load() {
+    let mut rounds = Rounds::with_retired();
+    let mut stay_beside = |write_len| {
+        rounds.write();
+        rounds.checkpoint_beside(write_len);
+        rounds.given_up().len()
+    };
+    assert_eq!([IN_DEMAND, 4096, IN_DEMAND, 1 << 20].map(&mut stay_beside), [1, 0, 1, 0]);
+}
+
+#[test]
+fn shutdown_or_low_space_removes_old_checkpoints() {
+    for is_stop in [false, true] {
+        let mut rounds = Rounds::with_retired();
+        rounds.write();
+        if is_stop {
+            rounds.engine.hurry()
+        } else {
+            rounds.leave_free(20 << 20)
+        }
+        rounds.checkpoint_beside(IN_DEMAND);
+        assert!(rounds.given_up().is_empty());
+    }
+}
+
+#[test]
+fn startup_defers_checkpoint_removal_unless_space_is_low() {
+    let rounds = Rounds::with_retired().reopen();
+    assert_eq!(rounds.given_up().len(), 1);
+    rounds.leave_free(20 << 20);
+    assert!(rounds.reopen().given_up().is_empty());
+}
+
+#[test]
+fn evicted_checkpoint_names_are_unique_across_restarts() {
+    let rounds = Rounds::new();
+    let left = Manifest::folder(&root().join("checkpoints"), Instance::new(1).unwrap());
+    let left = left.with_extension("1.old");
+    rounds.disk.create_folder(&left).unwrap();
+    crate::files::write_atomically(&rounds.disk, &Manifest::path(&left), b"bytes").unwrap();
+    let rounds = rounds.reopen();
+    rounds.checkpoint();
+    assert_eq!((rounds.engine.background.lock().retired_count, rounds.given_up().len()), (2, 0));
+}
+
+#[test]
+fn checkpoint_removal_resumes_after_power_cut() {
+    let mut rounds = Rounds::with_retired();
+    for steps in [0, 1, 20] {
+        assert!((0..steps).all(|_| rounds.engine.remove_obsolete_file().unwrap()));
+        rounds.disk.power_cut();
+        rounds = rounds.reopen();
+        rounds.has_round(rounds.done);
+    }
+    assert!(rounds.engine.has_obsolete_files());
+    while rounds.engine.remove_obsolete_file().unwrap() {}
+    assert!(rounds.given_up().is_empty() && !rounds.engine.has_obsolete_files());
+    rounds.has_round(rounds.done);
+}
+
+#[test]
+fn pinned_old_checkpoint_is_not_removed() {
+    let mut rounds = Rounds::new();
+    let read = rounds.engine.newest_checkpoint().unwrap();
+    for _ in 0..2 {
+        rounds.write();
+        rounds.checkpoint_beside(IN_DEMAND);
+    }
+    while rounds.engine.remove_obsolete_file().unwrap() {}
+    assert_eq!((rounds.given_up().len(), rounds.engine.has_obsolete_files()), (1, false));
+    drop(read);
+    assert!(rounds.engine.has_obsolete_files());
+}
+
+#[test]
+fn full_disk_removes_evicted_checkpoint_first() {
+    let rounds = Rounds::with_retired();
+    rounds.leave_free(3 << 20);
+    assert!(rounds.engine.is_disk_full());
+    while rounds.engine.maintain(&|_| ()).unwrap() {}
+    assert_eq!((rounds.given_up().len(), rounds.engine.background.lock().checkpoints.len()), (0, 2));
+}
+
+#[test]
+fn incoming_checkpoint_expedites_only_existing_obsolete_files() {
+    let Rounds { engine, done, .. } = Rounds::with_retired();
+    let own = engine.newest_checkpoint().unwrap().manifest().clone();
+    drop(engine.begin_incoming(Manifest { instance: Instance::new(done + 1).unwrap(), ..own }).unwrap());
+    assert!(engine.remove_obsolete_file().unwrap() && !engine.can_keep_obsolete_files());
+    while engine.remove_obsolete_file().unwrap() {}
+    assert!(engine.can_keep_obsolete_files());
+}

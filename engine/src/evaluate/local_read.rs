@@ -1,0 +1,83 @@
+//! Local reads, which run outside the replicated log and evaluate expiry by the clock rather than by batch time.
+//!
+//! A command timestamped before a key expired may execute after the expiry and still find the key. It could, for
+//! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
+//! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
+
+use super::{Context, Stored, View, Walk, evaluate};
+use crate::command::{Command, Range, Reply};
+use crate::position::Revision;
+use std::cell::Cell;
+
+/// The time of a local read, in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadTime {
+    /// The clock time, which is at least `settled_ms`.
+    pub now_ms: u64,
+    /// A lower bound on the time of every command that has yet to execute.
+    pub settled_ms: u64,
+}
+
+impl ReadTime {
+    /// Returns a read time that is already settled, so that no expiry is uncertain.
+    pub fn at(now_ms: u64) -> ReadTime {
+        ReadTime { now_ms, settled_ms: now_ms }
+    }
+
+    /// Returns whether a version's expiry is uncertain: it has expired by the clock, but a pending command may still
+    /// see it.
+    pub fn doubts(self, stored: &Stored<'_>) -> bool {
+        stored.is_visible_at(self.settled_ms) && !stored.is_visible_at(self.now_ms)
+    }
+}
+
+/// Evaluates a read-only command. Returns `None` if it reads a version whose expiry is [uncertain](ReadTime::doubts).
+///
+/// # Panics
+/// Panics if the command writes.
+pub(crate) fn read_local<V: View>(
+    command: &Command,
+    view: &V,
+    time: ReadTime,
+    max_value_len: usize,
+) -> Result<Option<Reply>, V::Error> {
+    let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
+    let outcome =
+        evaluate(command, &watched, Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len })?;
+    assert!(outcome.effects.is_empty(), "a local read must not write");
+    Ok((!watched.has_doubt.get()).then_some(outcome.reply))
+}
+
+/// A view that records whether any version it returned has an uncertain expiry.
+struct ObservedView<'v, V> {
+    view: &'v V,
+    time: ReadTime,
+    has_doubt: Cell<bool>,
+}
+
+impl<V> ObservedView<'_, V> {
+    fn show<'s>(&self, stored: Stored<'s>) -> Stored<'s> {
+        self.has_doubt.set(self.has_doubt.get() || self.time.doubts(&stored));
+        stored
+    }
+}
+
+impl<V: View> View for ObservedView<'_, V> {
+    type Error = V::Error;
+
+    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, V::Error> {
+        Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
+    }
+
+    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), V::Error> {
+        self.view.walk(range, &mut |key, stored| visit(key, self.show(stored)))
+    }
+
+    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, V::Error> {
+        self.view.scan(cursor, limit, &mut |key, stored| visit(key, self.show(stored)))
+    }
+
+    fn count(&self) -> Result<u64, V::Error> {
+        self.view.count()
+    }
+}

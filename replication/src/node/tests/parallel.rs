@@ -1,0 +1,135 @@
+//! A node that executes batches on a worker pool, and reads that run concurrently.
+
+use super::cluster::Cluster;
+use crate::batch::LocalCommand;
+use crate::node::{ReadBatch, ReadView};
+use crate::parallelizer::Kind;
+use crate::parallelizer::executor::simulated::Simulated;
+use crate::parallelizer::executor::{OnEngine, ParallelExecutor};
+use crate::parallelizer::pool::{Done, Work};
+use parking_lot::Mutex;
+use skink_engine::command::Command;
+use skink_engine::error::Fault;
+use skink_engine::wal::BodyReader;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Gives a node three workers.
+fn give_parallel_executor(cluster: &mut Cluster, number: u8) {
+    let node = cluster.node(number);
+    let engine = Arc::clone(&node.engine);
+    let executor = OnEngine::new(&engine);
+    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: &[u8]| {
+        engine.hash(key)
+    })));
+}
+
+/// During a parallel round, some commands have executed while earlier ones have not.
+#[test]
+fn multi_key_read_blocks_parallel_execution() {
+    let mut cluster = Cluster::new(3);
+    give_parallel_executor(&mut cluster, 3);
+    cluster.put(1, "a");
+    cluster.until("it is executed", |cluster| cluster.node(3).parallel_batches() > 0);
+    let told: Arc<Mutex<Option<ReadView>>> = Arc::default();
+    let view = Arc::clone(&told);
+    let tell = Arc::new(move |_, result: Result<ReadView, _>| *view.lock() = result.ok());
+    let touches = vec![cluster.touches_all(&["a", "b"])];
+    cluster.node(3).when_current(ReadBatch { touches, is_present: false, tell });
+    cluster.until("it is answered", |_| told.lock().is_some());
+    let held = told.lock().take();
+    assert!(matches!(held, Some(ReadView::Held(_))));
+    let before = cluster.node(3).parallel_batches();
+    for number in 0..20 {
+        cluster.put(1, &format!("meanwhile/{number}"));
+    }
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(cluster.node(3).parallel_batches(), before);
+    drop(held);
+    cluster.put(1, "afterwards");
+    cluster.check_equal(&[1, 2, 3]);
+    assert!(cluster.node(3).parallel_batches() > before);
+}
+
+#[test]
+fn workers_replay_fewer_commands_with_clients() {
+    let mut cluster = Cluster::new(1);
+    cluster.until("it serves", |cluster| cluster.serves(1));
+    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    let command = Command::Increment { key: "counter".into(), by: 1 };
+    let answers: Vec<_> = (0..60)
+        .map(|_| cluster.submit(1, vec![LocalCommand { command: command.clone(), is_ordered: true }; 100]))
+        .collect();
+    cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+    cluster.kill(1);
+    cluster.heal();
+    give_parallel_executor(&mut cluster, 1);
+    cluster.node(1).options.burst = 0;
+    cluster.until("it knows what is old", |cluster| cluster.node(1).is_replaying());
+    let node = cluster.node(1);
+    (node.options.burst, node.execution.are_installed) = (64, true);
+    let engine = Arc::clone(&node.engine);
+    let mut reader = BodyReader::new(engine.log_files());
+    assert!(node.execute_in_parallel(&mut reader).unwrap().0 >= 512);
+    node.execution.rest.asked(node.now);
+    assert_eq!(node.execute_in_parallel(&mut reader).unwrap().0, 200);
+}
+
+/// A worker pool that is stuck on a full disk.
+struct Stuck(usize);
+
+impl ParallelExecutor for Stuck {
+    fn submit(&mut self, _work: Work) {
+        self.0 += 1;
+    }
+
+    fn join(&mut self, _done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
+        Ok(Some("there is no room".into()))
+    }
+
+    fn in_flight(&self) -> usize {
+        self.0
+    }
+
+    fn parallel(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+fn stuck_execution_times_out_as_uncertain() {
+    for members in [1, 3] {
+        let mut cluster = Cluster::new(members);
+        cluster.put(1, "before");
+        let node = cluster.node(1);
+        node.set_parallel_executor(Box::new(Stuck(0)));
+        node.options.request_timeout = Duration::from_secs(1);
+        let answers: Vec<_> = (0..3).map(|number| cluster.write(1, &format!("key {number}"))).collect();
+        cluster.run(50);
+        assert!(answers.iter().all(|answer| answer.lock().is_none()));
+        cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
+        for answer in answers {
+            let refusal = answer.lock().take().unwrap().unwrap_err().to_string();
+            assert!(refusal.contains("may have been executed") && refusal.contains("disk"), "{refusal}");
+        }
+    }
+}
+
+/// The leader prevents duplicates, but execution does not rely on that.
+#[test]
+fn duplicate_batch_executes_once() {
+    let mut cluster = Cluster::new(3);
+    cluster.put(1, "first");
+    let leader = cluster.leader().unwrap();
+    give_parallel_executor(&mut cluster, leader % 3 + 1);
+    let batch = cluster.execute_to_repeat(leader, Command::Increment { key: "counter".into(), by: 1 });
+    let before = cluster.node(leader).executed();
+    cluster.repeat(leader, batch);
+    cluster.put(leader, "last");
+    assert_eq!(cluster.node(leader).executed(), before.next().next());
+    cluster.check_equal(&[1, 2, 3]);
+    for number in 1..=3 {
+        let count = cluster.node(number).engine.read(b"counter", 0, |stored| stored.unwrap().value.to_vec());
+        assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
+    }
+}

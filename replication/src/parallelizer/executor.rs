@@ -1,0 +1,290 @@
+//! Parallel executors. They run delivered batches one time slice ("turn") at a time, with the same outcome as
+//! sequential execution (E1).
+//!
+//! ```text
+//! submit, submit, ... -> join: all executed, or blocked on disk space -> replies, batch by batch, in order
+//! ```
+//!
+//! No command is in flight between two time slices, so cuts, multi-key reads and out-of-order execution see a state
+//! that no worker is changing. Slices are short, so workers lose little by idling at the end of one.
+
+use crate::batch::LocalCommand;
+use crate::executor::Executor;
+use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
+use crate::runtime::ReplicaOptions;
+use skink_engine::command::{Command, CommandError, Damage, Reply};
+use skink_engine::engine::Engine;
+use skink_engine::error::Fault;
+use skink_engine::evaluate::Context;
+use skink_engine::position::Revision;
+use std::sync::Arc;
+
+/// A parallel executor of batches.
+pub trait ParallelExecutor: Send {
+    /// Hints at roughly how many commands will be submitted before the next `join`.
+    fn announce(&mut self, _commands: usize) {}
+
+    /// Returns the factor by which a time slice should hold more commands than it would for a single thread.
+    fn breadth(&self) -> usize {
+        1
+    }
+
+    /// Submits the next batch of the replicated log.
+    fn submit(&mut self, work: Work);
+
+    /// Waits until all submitted batches are executed or the remainder is blocked on disk space; in that case, returns
+    /// the reason. Appends finished batches to `done`, in order.
+    ///
+    /// No worker executes anything until the next call, which retries blocked commands.
+    ///
+    /// # Errors
+    /// A disk fault or a broken invariant. The caller must stop.
+    fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault>;
+
+    /// Returns the number of batches submitted but not yet finished.
+    fn in_flight(&self) -> usize;
+
+    /// Returns the number of batches since startup whose commands could run on several workers at once.
+    fn parallel(&self) -> u64;
+
+    /// Returns the tracker that tells readers when workers are executing, if there are worker threads.
+    fn turns(&self) -> Option<Arc<TimeSlices>> {
+        None
+    }
+}
+
+/// Executes commands on an engine. Waiting out a full disk is left to the caller.
+pub struct OnEngine {
+    engine: Arc<Engine>,
+    max_value_len: usize,
+}
+
+impl OnEngine {
+    /// Creates an executor for `engine`.
+    pub fn new(engine: &Arc<Engine>) -> OnEngine {
+        OnEngine { engine: Arc::clone(engine), max_value_len: engine.format().shape.max_value_len as usize }
+    }
+}
+
+impl Executor for OnEngine {
+    fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault> {
+        match self.engine.execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len }) {
+            // No state depends on a read, so corruption becomes an error reply, as it does for any other read.
+            Err(Fault::Corrupt { path, offset, what }) if command.is_read_only() => {
+                Ok(Reply::Failed(CommandError::Damaged(Box::new(Damage { path, offset, what }))))
+            }
+            result => result,
+        }
+    }
+
+    fn prefetch(&self, commands: &[LocalCommand]) {
+        self.engine.prefetch(commands.iter().map(|local| &local.command));
+    }
+}
+
+/// Worker threads that execute commands as a parallelizer releases them.
+pub struct Workers {
+    pool: Pool,
+    engine: Arc<Engine>,
+    is_stalled: bool,
+}
+
+impl Workers {
+    /// Starts the configured worker threads. Returns `None` for zero or one worker, in which case the delivering thread
+    /// executes commands in order.
+    ///
+    /// # Errors
+    /// A thread can't be started.
+    pub(crate) fn start(
+        options: &ReplicaOptions,
+        engine: &Arc<Engine>,
+        executor: Arc<dyn Executor + Send + Sync>,
+    ) -> Result<Option<Box<dyn ParallelExecutor>>, Fault> {
+        if options.workers <= 1 {
+            return Ok(None);
+        }
+        let pool_options = Options {
+            workers: options.workers,
+            parallelizer: options.parallelizer,
+            pin: options.pin_workers,
+            ..Options::default()
+        };
+        let pool = Pool::start(&pool_options, executor)?;
+        tracing::info!(workers = options.workers, parallelizer = %options.parallelizer, "commands are executed in parallel");
+        Ok(Some(Box::new(Workers { pool, engine: Arc::clone(engine), is_stalled: false })))
+    }
+}
+
+impl ParallelExecutor for Workers {
+    fn announce(&mut self, commands: usize) {
+        self.pool.announce(commands);
+    }
+
+    fn breadth(&self) -> usize {
+        self.pool.breadth()
+    }
+
+    fn submit(&mut self, work: Work) {
+        let Workers { pool, engine, .. } = self;
+        pool.submit(work, |key| engine.hash(key));
+    }
+
+    fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
+        if std::mem::take(&mut self.is_stalled) {
+            self.pool.retry();
+        }
+        let stalled = self.pool.join(done)?;
+        self.is_stalled = stalled.is_some();
+        Ok(stalled)
+    }
+
+    fn in_flight(&self) -> usize {
+        self.pool.in_flight()
+    }
+
+    fn parallel(&self) -> u64 {
+        self.pool.handed_over()
+    }
+
+    fn turns(&self) -> Option<Arc<TimeSlices>> {
+        Some(self.pool.turns())
+    }
+}
+
+/// A single-threaded model of a worker pool, for the simulator.
+#[cfg(any(test, feature = "testing"))]
+pub mod simulated {
+    use super::{Done, ParallelExecutor, Work};
+    use crate::executor::Executor;
+    use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
+    use skink_engine::command::Reply;
+    use skink_engine::error::Fault;
+    use skink_engine::key::KeyHash;
+    use std::collections::VecDeque;
+
+    struct Slot {
+        work: Work,
+        indexes: Vec<u16>,
+        replies: Vec<Option<Reply>>,
+    }
+
+    /// Simulated workers on one thread. A seeded generator picks the worker that runs next.
+    pub struct Simulated<E, H> {
+        parallelizer: Box<dyn Parallelizer>,
+        executor: E,
+        hash: H,
+        workers: usize,
+        random: u64,
+        submitted: u64,
+        slots: VecDeque<Slot>,
+        /// Each worker's current unit and the number of its commands already executed.
+        busy: Vec<Option<(Unit, usize)>>,
+    }
+
+    impl<E: Executor + Send, H: Fn(&[u8]) -> KeyHash + Send> Simulated<E, H> {
+        /// Creates `workers` simulated workers with a parallelizer of the given kind.
+        pub fn new(kind: Kind, workers: usize, seed: u64, executor: E, hash: H) -> Simulated<E, H> {
+            let busy = (0..workers).map(|_| None).collect();
+            let parallelizer = build(kind, workers);
+            Simulated {
+                parallelizer,
+                executor,
+                hash,
+                workers,
+                random: seed | 1,
+                submitted: 0,
+                slots: VecDeque::new(),
+                busy,
+            }
+        }
+
+        fn below(&mut self, bound: usize) -> usize {
+            // xorshift64 (Marsaglia 2003).
+            self.random ^= self.random << 13;
+            self.random ^= self.random >> 7;
+            self.random ^= self.random << 17;
+            (self.random % bound as u64) as usize
+        }
+
+        fn number(work: &Work) -> BatchNumber {
+            BatchNumber::new(work.instance.get())
+        }
+
+        /// Lets one worker take a unit, execute a command or complete its unit. Returns whether it made progress.
+        fn step(&mut self, worker: usize) -> Result<bool, Fault> {
+            let Some((unit, executed)) = self.busy[worker].take() else {
+                let most = 1 + self.below(4);
+                self.busy[worker] = self.parallelizer.next_ready(worker, most).map(|unit| (unit, 0));
+                return Ok(self.busy[worker].is_some());
+            };
+            let Some(number) = unit.commands().nth(executed) else {
+                self.parallelizer.complete(unit);
+                return Ok(true);
+            };
+            let slot = self.slots.iter_mut().find(|slot| Self::number(&slot.work) == unit.batch());
+            let Some(Slot { work, indexes, replies }) = slot else {
+                panic!("E1: a batch is retained until its commands are complete")
+            };
+            let revision = work.instance.revision(indexes[number]);
+            let result = self.executor.execute(&work.commands[number].command, revision, work.time_ms);
+            let is_done = result.is_ok();
+            let outcome = result.map(|reply| replies[number] = Some(reply));
+            self.busy[worker] = Some((unit, executed + usize::from(is_done)));
+            outcome.map(|()| true)
+        }
+    }
+
+    impl<E: Executor + Send, H: Fn(&[u8]) -> KeyHash + Send> ParallelExecutor for Simulated<E, H> {
+        fn breadth(&self) -> usize {
+            self.workers
+        }
+
+        fn submit(&mut self, work: Work) {
+            let commands = work.commands.iter().map(|local| &local.command);
+            let footprints = Footprints::of(commands, &self.hash);
+            self.submitted += 1;
+            self.parallelizer.admit(Self::number(&work), &footprints);
+            let mut index = 0_u16;
+            let indexes = work.commands.iter().map(|local| {
+                let own = index;
+                index = index.saturating_add(u16::from(local.is_ordered));
+                own
+            });
+            let indexes = indexes.collect();
+            let replies = vec![None; work.commands.len()];
+            self.slots.push_back(Slot { work, indexes, replies });
+        }
+
+        fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
+            let mut stalled = None;
+            let mut idle = 0;
+            // Start from a random worker. A full round without progress means that everything is done or stalled.
+            let mut worker = self.below(self.workers);
+            while idle < self.workers {
+                match self.step(worker) {
+                    Ok(true) => idle = 0,
+                    Ok(false) => idle += 1,
+                    Err(fault) if fault.is_transient() => {
+                        stalled = Some(fault.to_string());
+                        idle += 1;
+                    }
+                    Err(fault) => return Err(fault),
+                }
+                worker = if idle > 0 { (worker + 1) % self.workers } else { self.below(self.workers) };
+            }
+            while let Some(slot) = self.slots.pop_front_if(|slot| slot.replies.iter().all(Option::is_some)) {
+                done.push(Done { instance: slot.work.instance, replies: slot.replies.into_iter().flatten().collect() });
+            }
+            assert!(stalled.is_some() || self.slots.is_empty(), "E1: every runnable command is executed");
+            Ok(stalled.filter(|_| !self.slots.is_empty()))
+        }
+
+        fn in_flight(&self) -> usize {
+            self.slots.len()
+        }
+
+        fn parallel(&self) -> u64 {
+            self.submitted
+        }
+    }
+}

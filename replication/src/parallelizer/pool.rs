@@ -1,0 +1,376 @@
+//! The worker pool: threads that execute the commands that a parallelizer releases.
+//!
+//! ```text
+//! submit(batch) --> [ cheap, and nothing in flight: executed inline on the caller's thread ] -------+
+//!        |                                                                                          v
+//!        +--> parallelizer --> worker: take several units, execute, complete them --> join: results in batch order
+//!                  ^                                    |
+//!                  +----------- one lock ---------------+
+//! ```
+//!
+//! The caller is one of the workers, because it is already awake and has nothing else to do in `join`.
+//!
+//! Waking a thread takes longer than executing tens of cheap commands. If recent commands were cheap, few arrive
+//! together and no other batch is in flight, `submit` therefore executes the batch inline and sequentially, bypassing
+//! the parallelizer.
+//!
+//! A command that hits a full disk stays incomplete. Commands that conflict with it wait, and the others continue. It
+//! is retried when the pool's owner asks. Any other fault, or a panic, stops the pool.
+
+mod pin;
+mod sync;
+mod time_slices;
+mod work_queue;
+
+pub use time_slices::{Glance, TimeSlices};
+
+use crate::batch::LocalCommand;
+use crate::executor::{self, Executor, ReplyBudget, execute_in_order};
+use crate::parallelizer::{Finder, Footprints, Kind, build};
+use skink_engine::command::Reply;
+use skink_engine::error::Fault;
+use skink_engine::key::KeyHash;
+use skink_engine::position::Instance;
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle};
+use work_queue::WorkQueue;
+
+/// The settings of a pool.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The number of workers, including the pool's owner. With 1, `submit` executes everything inline.
+    pub workers: usize,
+    /// The parallelizer to use.
+    pub parallelizer: Kind,
+    /// Whether to pin each thread to one CPU.
+    pub pin: bool,
+    /// If commands take less than this on average, in nanoseconds, `submit` executes batches inline, unless a batch is
+    /// in flight or many commands arrive together.
+    pub inline_below_ns: u64,
+}
+
+/// Default cost threshold for inline execution, in nanoseconds per command. A batch of fifty such commands takes no
+/// longer than waking a few threads and being woken by them.
+const INLINE_BELOW_NS: u64 = 2_000;
+
+impl Default for Options {
+    fn default() -> Options {
+        Options { workers: 1, parallelizer: Kind::Table, pin: false, inline_below_ns: INLINE_BELOW_NS }
+    }
+}
+
+/// A batch to execute.
+#[derive(Debug)]
+pub struct Work {
+    /// The batch's position in the replicated log.
+    pub instance: Instance,
+    /// The batch's time in milliseconds since 1970, monotonic across instances.
+    pub time_ms: u64,
+    /// The batch's commands.
+    pub commands: Vec<LocalCommand>,
+    /// Whether a client is waiting for the replies. If not, long replies are dropped, because the replies of all
+    /// batches in a time slice are held at once.
+    pub is_awaited: bool,
+}
+
+/// An executed batch.
+#[derive(Debug)]
+pub struct Done {
+    /// The batch's position in the replicated log.
+    pub instance: Instance,
+    /// One reply per command, in order.
+    pub replies: Vec<Reply>,
+}
+
+/// A batch that has been handed to the workers.
+#[derive(Debug)]
+struct Batch {
+    work: Work,
+    /// Each command's revision index, if the batch has local reads, which have no revision of their own.
+    indexes: Option<Vec<u16>>,
+    /// One slot per command; a command with a reply has been executed.
+    replies: Vec<OnceLock<Reply>>,
+    room: ReplyBudget,
+}
+
+impl Batch {
+    /// Creates a batch whose first commands have already been executed, with the replies in `executed`.
+    fn new(work: Work, executed: Vec<Reply>) -> Batch {
+        let mut replies: Vec<OnceLock<Reply>> = executed.into_iter().map(OnceLock::from).collect();
+        replies.resize_with(work.commands.len(), OnceLock::new);
+        let indexes = work.commands.iter().any(|local| !local.is_ordered).then(|| revision_indexes(&work.commands));
+        Batch { room: ReplyBudget::new(work.is_awaited), work, indexes, replies }
+    }
+
+    /// Executes a command unless it has already been executed.
+    fn execute(&self, number: usize, executor: &dyn Executor) -> Result<(), Fault> {
+        if self.replies[number].get().is_some() {
+            return Ok(());
+        }
+        let index = self.indexes.as_ref().map_or(number as u16, |indexes| indexes[number]);
+        let revision = self.work.instance.revision(index);
+        let reply = executor.execute(&self.work.commands[number].command, revision, self.work.time_ms)?;
+        assert!(self.replies[number].set(self.room.keep(reply)).is_ok(), "E1: a command is executed once");
+        Ok(())
+    }
+
+    fn into_done(self) -> Done {
+        let replies = self.replies.into_iter().map(|reply| match reply.into_inner() {
+            Some(reply) => reply,
+            None => panic!("E1: a batch is done when all its commands are executed"),
+        });
+        Done { instance: self.work.instance, replies: replies.collect() }
+    }
+}
+
+/// Returns each command's revision index. Only payload commands advance the index; local reads see the writes before
+/// them (see [`execute_in_order`]).
+fn revision_indexes(commands: &[LocalCommand]) -> Vec<u16> {
+    let mut index = 0_u16;
+    let next = |local: &LocalCommand| {
+        let own = index;
+        index = index.saturating_add(u16::from(local.is_ordered));
+        own
+    };
+    commands.iter().map(next).collect()
+}
+
+/// The fixed cost of dispatching to workers and being woken by them, in nanoseconds. Parallel execution must save more.
+const HAND_OVER_NS: u64 = 50_000;
+/// The additional dispatch cost per command, in nanoseconds.
+const HAND_OVER_COMMAND_NS: u64 = 100;
+
+/// Updates the moving average (EWMA) of the cost per command, in nanoseconds, with a new sample. 0 means no samples
+/// yet.
+fn learn_cost(cost_ns: u64, elapsed_ns: u64, commands: usize) -> u64 {
+    let sample_ns = elapsed_ns.checked_div(commands as u64);
+    match (sample_ns, cost_ns) {
+        (None, _) => cost_ns,
+        (Some(sample_ns), 0) => sample_ns,
+        (Some(sample_ns), _) => (cost_ns * 7 + sample_ns) / 8,
+    }
+}
+
+/// Maximum factor by which a pool's time slice holds more commands than a single thread's.
+const MAX_BREADTH: u64 = 8;
+/// The cost per command, in nanoseconds, at which a time slice of 512 commands takes about half a millisecond.
+const TURN_COMMAND_NS: u64 = 1_000;
+
+/// Returns the factor by which the workers' time slice should hold more commands than a single thread's, given the
+/// average wall time per command in recent slices. The target slice is 0.25 to 0.5 ms: long enough to amortize
+/// dispatch, and short enough that no client waits long for a reply.
+pub fn breadth(turn_cost_ns: u64) -> usize {
+    let times = TURN_COMMAND_NS.checked_div(turn_cost_ns).unwrap_or(1).clamp(1, MAX_BREADTH);
+    // Round down to a power of two, so that several slices add up to no more than the longest one.
+    1 << times.ilog2()
+}
+
+/// One in this many inline batches is timed.
+const SAMPLE_INTERVAL: u64 = 8;
+
+/// Threads that execute batches. Dropping the pool waits for running commands and discards those that have not started.
+pub struct Pool {
+    work_queue: Arc<WorkQueue>,
+    threads: Vec<JoinHandle<()>>,
+    executor: Arc<dyn Executor + Send + Sync>,
+    /// Batches executed inline. They all precede the batches in the work queue.
+    executed: VecDeque<Done>,
+    /// The number of batches in the work queue, the shared work queue.
+    in_work_queue: usize,
+    turns: Arc<TimeSlices>,
+    handed_over: u64,
+    /// A buffer that is reused for each batch.
+    footprints: Footprints,
+    /// Computes a batch's dependencies before the lock is taken.
+    finder: Option<Finder>,
+    inline_below_ns: u64,
+    cost_ns: u64,
+    /// Average wall time per command in recent parallel time slices, in nanoseconds. It falls as parallelism rises.
+    turn_cost_ns: u64,
+    /// When the workers received the first batch of this time slice, and the commands submitted since.
+    turn_begin_ns: u64,
+    turn_commands: usize,
+    /// The number of commands announced for this time slice.
+    expected: usize,
+    inline_batches: u64,
+    /// Inline execution hit a fatal fault.
+    has_failed: bool,
+}
+
+impl Pool {
+    /// Starts the threads.
+    ///
+    /// # Errors
+    /// [`Fault::Io`] if a thread can't be started.
+    pub fn start(options: &Options, executor: Arc<dyn Executor + Send + Sync>) -> Result<Pool, Fault> {
+        let workers = options.workers.max(1);
+        let mut parallelizer = build(options.parallelizer, workers);
+        let finder = parallelizer.take_finder();
+        let work_queue = Arc::new(WorkQueue::new(parallelizer, workers, Arc::clone(&executor)));
+        let mut pool = Pool {
+            work_queue,
+            threads: Vec::new(),
+            executor,
+            executed: VecDeque::new(),
+            in_work_queue: 0,
+            turns: Arc::default(),
+            handed_over: 0,
+            footprints: Footprints::default(),
+            finder,
+            inline_below_ns: if workers == 1 { u64::MAX } else { options.inline_below_ns },
+            cost_ns: 0,
+            turn_cost_ns: 0,
+            turn_begin_ns: 0,
+            turn_commands: 0,
+            expected: 0,
+            inline_batches: 0,
+            has_failed: false,
+        };
+        for worker in 0..workers - 1 {
+            let (work_queue, is_pinned) = (Arc::clone(&pool.work_queue), options.pin);
+            let thread = thread::Builder::new().name(format!("worker-{worker}")).spawn(move || {
+                if is_pinned {
+                    pin::pin(worker);
+                }
+                work_queue.work(worker);
+            });
+            pool.threads.push(thread.map_err(Fault::io("starting a thread", "worker".as_ref()))?);
+        }
+        Ok(pool)
+    }
+
+    /// Announces how many commands are about to be submitted. Even cheap commands are worth several workers if there
+    /// are enough of them.
+    pub fn announce(&mut self, commands: usize) {
+        self.expected = commands;
+    }
+
+    /// Returns whether parallel execution would save more time than waking the workers costs.
+    fn is_worth_workers(&self) -> bool {
+        let threads = self.threads.len() as u64;
+        let saved_ns =
+            (self.cost_ns * threads / (threads + 1)).saturating_sub(HAND_OVER_COMMAND_NS) * self.expected as u64;
+        self.cost_ns >= self.inline_below_ns || self.inline_below_ns < u64::MAX && saved_ns > HAND_OVER_NS
+    }
+
+    /// Returns the factor by which a time slice should hold more commands than it would for a single thread.
+    pub fn breadth(&self) -> usize {
+        breadth(self.turn_cost_ns)
+    }
+
+    /// Submits the next batch of the log. `hash` is the key hash function.
+    ///
+    /// # Panics
+    /// If the batch's instance is not after the previous batch's.
+    pub fn submit(&mut self, work: Work, hash: impl Fn(&[u8]) -> KeyHash) {
+        if self.in_work_queue > 0 || self.has_failed || self.is_worth_workers() {
+            return self.hand_over(Batch::new(work, Vec::new()), hash);
+        }
+        let mut replies = Vec::new();
+        match self.execute(&work, &mut replies) {
+            Ok(()) => self.executed.push_back(Done { instance: work.instance, replies }),
+            // Let the workers retry the rest; they stall if the fault persists.
+            Err(fault) if fault.is_transient() => self.hand_over(Batch::new(work, replies), hash),
+            Err(fault) => {
+                self.has_failed = true;
+                self.work_queue.fail(fault);
+            }
+        }
+    }
+
+    fn hand_over(&mut self, batch: Batch, hash: impl Fn(&[u8]) -> KeyHash) {
+        self.footprints.clear();
+        batch.work.commands.iter().for_each(|local| self.footprints.push(&local.command, &hash));
+        if let Some(finder) = &mut self.finder {
+            finder.find(&mut self.footprints);
+        }
+        if self.in_work_queue == 0 {
+            self.turns.begin(batch.work.instance);
+            (self.turn_begin_ns, self.turn_commands) = (sync::now_ns(), 0);
+        }
+        self.turn_commands += batch.work.commands.len();
+        self.in_work_queue += 1;
+        self.handed_over += 1;
+        self.work_queue.submit(batch, &self.footprints);
+    }
+
+    /// Executes a batch inline.
+    fn execute(&mut self, work: &Work, replies: &mut Vec<Reply>) -> Result<(), Fault> {
+        let Work { instance, time_ms, commands, is_awaited } = work;
+        let view = executor::Work { instance: *instance, time_ms: *time_ms, commands };
+        let is_sample = self.inline_batches.is_multiple_of(SAMPLE_INTERVAL);
+        self.inline_batches += 1;
+        let begin = is_sample.then(sync::now_ns);
+        execute_in_order(&view, &*self.executor, replies)?;
+        if !is_awaited {
+            let no_room = ReplyBudget::new(false);
+            *replies = std::mem::take(replies).into_iter().map(|reply| no_room.keep(reply)).collect();
+        }
+        if let Some(begin) = begin {
+            self.cost_ns = learn_cost(self.cost_ns, sync::now_ns() - begin, commands.len());
+        }
+        Ok(())
+    }
+
+    /// Works alongside the threads until all submitted batches are executed or the remainder is blocked on a transient
+    /// fault. In that case, returns the fault's text, and no worker changes anything until [`retry`](Pool::retry).
+    ///
+    /// Appends finished batches to `done` in order, stopping at the first unfinished one.
+    ///
+    /// # Errors
+    /// The fault that stopped the pool, which executes nothing more. Batches finished earlier are still appended.
+    pub fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
+        done.extend(self.executed.drain(..));
+        if self.in_work_queue == 0 && !self.has_failed {
+            return Ok(None);
+        }
+        self.work_queue.work_along();
+        let before = done.len();
+        let outcome = self.work_queue.drain_completed(done);
+        let drained = done.len() - before;
+        self.in_work_queue -= drained;
+        if drained > 0 && self.in_work_queue == 0 {
+            self.turns.end();
+            let elapsed_ns = sync::now_ns() - self.turn_begin_ns;
+            self.turn_cost_ns = learn_cost(self.turn_cost_ns, elapsed_ns, self.turn_commands);
+        }
+        self.cost_ns = outcome?;
+        Ok(self.work_queue.stalled())
+    }
+
+    /// Retries the commands that hit a transient fault.
+    pub fn retry(&mut self) {
+        self.work_queue.retry();
+    }
+
+    /// Returns the number of batches submitted but not yet returned by `join`.
+    pub fn in_flight(&self) -> usize {
+        self.executed.len() + self.in_work_queue
+    }
+
+    /// Returns the number of batches dispatched to workers since startup. All others were executed inline.
+    pub fn handed_over(&self) -> u64 {
+        self.handed_over
+    }
+
+    /// Returns the tracker that tells concurrent readers when workers are executing.
+    pub fn turns(&self) -> Arc<TimeSlices> {
+        Arc::clone(&self.turns)
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        self.work_queue.close();
+        for thread in self.threads.drain(..) {
+            // Workers catch panics from commands, and any other panic has already been printed.
+            drop(thread.join());
+        }
+    }
+}
+
+#[cfg(test)]
+mod explored;
+#[cfg(test)]
+mod tests;

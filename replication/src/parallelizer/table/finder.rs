@@ -1,0 +1,107 @@
+//! Finds a new command's dependencies from its keys alone, without consulting the execution state.
+
+use super::accessors::LastAccessors;
+use super::span::{Span, tag};
+use crate::parallelizer::Footprints;
+use skink_engine::command::Access;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Commands between sweeps, each of which drops the dead entries of one table shard. All shards are swept long before
+/// tags wrap around, and often enough that memory is released soon after a peak.
+pub(super) const SWEEP_INTERVAL: u64 = 1 << 16;
+
+/// Up to this many outstanding commands, their table entries fit in the L1 cache and need no prefetch.
+const NEAR: u64 = 1 << 11;
+
+/// The oldest incomplete command, published by the parallelizer for threads that do not hold its lock.
+pub(super) type Watermark = Arc<AtomicU64>;
+
+/// The dependencies of one batch's commands, on each other and on earlier commands.
+#[derive(Debug, Clone, Default)]
+pub(in crate::parallelizer) struct Waits {
+    /// The number of the batch's first command, once the batch has been analyzed.
+    first: Option<u64>,
+    /// Pairs of tags, `(earlier, later)`: `later` waits for `earlier` unless that is already complete.
+    pairs: Vec<(u32, u32)>,
+}
+
+impl Waits {
+    pub(super) fn first(&self) -> Option<u64> {
+        self.first
+    }
+
+    pub(super) fn pairs(&self) -> &[(u32, u32)] {
+        &self.pairs
+    }
+
+    /// Removes all dependencies, keeping the allocation.
+    pub(in crate::parallelizer) fn clear(&mut self) {
+        self.first = None;
+        self.pairs.clear();
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.pairs.capacity() * size_of::<(u32, u32)>()
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, earlier: u32, later: u32, span: Span) {
+        if span.contains(earlier) {
+            self.pairs.push((earlier, later));
+        }
+    }
+}
+
+/// Finds a batch's dependencies from the last accessors of its keys. This is most of the work of admission.
+#[derive(Debug)]
+pub struct Finder {
+    pub(super) accessors: LastAccessors,
+    /// The number of the next command.
+    pub(super) next: u64,
+    watermark: Watermark,
+    pub(super) sweep_at: u64,
+}
+
+impl Finder {
+    pub(super) fn starting_at(number: u64, watermark: Watermark) -> Finder {
+        let accessors = LastAccessors::new(Span { first: number, end: number });
+        Finder { accessors, next: number, watermark, sweep_at: number + SWEEP_INTERVAL }
+    }
+
+    /// Records the next batch's dependencies in `footprints`. Each batch must be admitted before the next one is
+    /// analyzed.
+    pub fn find(&mut self, footprints: &mut Footprints) {
+        let mut waits = std::mem::take(&mut footprints.waits);
+        self.find_into(footprints, &mut waits);
+        footprints.waits = waits;
+    }
+
+    pub(super) fn find_into(&mut self, footprints: &Footprints, waits: &mut Waits) {
+        // Completions below the watermark happen before the admission, because the completing thread has released the
+        // parallelizer's lock by then.
+        let span = Span { first: self.watermark.load(Ordering::Acquire), end: self.next + footprints.len() as u64 };
+        waits.clear();
+        if self.next >= self.sweep_at {
+            waits.pairs.shrink_to(footprints.touches().len());
+            self.accessors.sweep_next(span);
+            self.sweep_at = self.next + SWEEP_INTERVAL;
+        }
+        waits.first = Some(self.next);
+        if span.end - span.first > NEAR {
+            self.accessors.prefetch(footprints.touches());
+        }
+        for (touch, place) in footprints.touches_with_places() {
+            let tag = tag(self.next + u64::from(place));
+            match touch.access {
+                Access::Read => self.accessors.read(touch.digest, tag, span, waits),
+                Access::Write => self.accessors.write(touch.digest, tag, span, waits),
+            }
+        }
+        self.next = span.end;
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.accessors.memory_bytes()
+    }
+}

@@ -1,0 +1,536 @@
+//! A replica: one thread that orders and executes, a background thread, and the handle that callers use. On a
+//! standalone server (`runtime/standalone.rs`), a caller can run one turn of the event loop in place of the replica
+//! thread.
+//!
+//! ```text
+//! submit(batch) --> queue --> node: propose, decide (one WAL write) --> deliver --> execution --> replies
+//!                                                                         |
+//!                                 marker: cut --> background thread: checkpoint, compaction, images, sweeps
+//! ```
+//!
+//! A standalone server is a cluster of one, whose node has no peer sessions.
+//!
+//! The WAL uses group commit without a timer: batches that arrive during one write share the next. Writes are large
+//! under load, and an idle replica writes a batch immediately.
+
+mod agreement;
+mod clock;
+mod cluster;
+mod corruption;
+mod disk_space;
+mod expiry_guard;
+mod health;
+mod job;
+mod joining;
+mod members;
+mod options;
+mod probe;
+mod reading;
+mod recovery_tracker;
+mod restored;
+mod sessions;
+mod stall;
+mod standalone;
+mod startup_connector;
+
+pub use expiry_guard::ClockAhead;
+pub use job::{BatchReply, CheckpointReply};
+pub use options::{ClusterOptions, ReplicaOptions};
+pub(crate) use restored::is_unused_restore;
+
+pub(crate) use job::Job;
+
+use crate::alarm::Alarms;
+use crate::background;
+use crate::batch::{LocalBatch, Refusal};
+use crate::log_preparation::LogPreparation;
+use crate::node::{ChunkReader, Node, ReadBatch, ReadyReads};
+use crate::parallelizer::executor::{OnEngine, Workers};
+use crate::parallelizer::pool::TimeSlices;
+use crate::payload_reader::PayloadReader;
+use crate::read_ahead::ReadAhead;
+use crate::recovery::{RecoveryMode, RecoveryReport};
+use crate::status::{ClusterStatus, Condition, Told};
+use crate::transport::Waker;
+use clock::AgreedClock;
+use corruption::Corruption;
+use disk_space::DiskSpaceCheck;
+use expiry_guard::ExpiryGuard;
+use job::{Queue, SHUTTING_DOWN};
+use joining::Joined;
+use parking_lot::Mutex;
+use skink_engine::engine::Engine;
+use skink_engine::env::Environment;
+use skink_engine::error::{Fault, disk_space_advice};
+use skink_engine::position::Instance;
+use stall::Pulse;
+use standalone::Standalone;
+use startup_connector::StartupConnector;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{JoinHandle, Thread};
+use std::time::Instant;
+
+/// Counters and gauges, for operators and tests.
+#[derive(Debug, Default)]
+pub struct Statistics {
+    /// Ordered commands executed since startup.
+    pub commands: AtomicU64,
+    /// Batches executed since startup.
+    pub batches: AtomicU64,
+    /// WAL writes since startup.
+    pub cycles: AtomicU64,
+    /// Reads currently waiting for old commands on their keys.
+    pub parked_reads: AtomicU64,
+    /// Reads answered during replay because no pending old command accessed their keys.
+    pub out_of_order_reads: AtomicU64,
+    /// Batches executed by worker threads.
+    pub parallel_batches: AtomicU64,
+    /// Batches from this replica's clients that are waiting for old commands.
+    pub parked_batches: AtomicU64,
+    /// Commands executed ahead of older ones.
+    pub out_of_order_commands: AtomicU64,
+    /// Executed commands that were decided after recovery began.
+    pub new_commands: AtomicU64,
+    /// The longest time since startup that a request waited during replay, in milliseconds.
+    pub longest_wait_ms: AtomicU64,
+    /// Whether the replica accepts and answers requests, even if it is not up to date.
+    pub is_ready: AtomicBool,
+    /// Whether the replica has been removed from the cluster, so its state no longer advances.
+    pub is_removed: AtomicBool,
+    /// Checkpoints completed since startup.
+    pub checkpoints: AtomicU64,
+    /// The last delivered instance.
+    pub instance: AtomicU64,
+    /// When the last checkpoint completed, in milliseconds since 1970.
+    pub last_checkpoint_ms: AtomicU64,
+    /// [`Node::checkpoint_stall`](crate::node::Node::checkpoint_stall), in microseconds.
+    pub checkpoint_stall_us: AtomicU64,
+    /// Approximate time for which this replica, as leader, throttled writes because a member lagged, in milliseconds.
+    pub flow_control_ms: AtomicU64,
+}
+
+pub(crate) struct Shared {
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) options: ReplicaOptions,
+    pub(crate) queue: Mutex<Queue>,
+    has_stopped: AtomicBool,
+    /// The replica is standalone and has replayed its whole WAL, so reads see every acknowledged write.
+    pub(crate) is_current: AtomicBool,
+    /// Execution is blocked on disk space.
+    pub(crate) is_stalled: AtomicBool,
+    /// Execution or the WAL is blocked on disk space.
+    lacks_disk_space: AtomicBool,
+    /// Time of the last delivered header.
+    pub(crate) time_ms: AtomicU64,
+    /// Time of the last header that has been executed along with all earlier ones.
+    settled_ms: AtomicU64,
+    /// Whether this replica is the leader. A standalone replica always is.
+    pub(crate) leads: AtomicBool,
+    /// Start position of the next WAL file.
+    pub(crate) next_log_file: AtomicU64,
+    pub(crate) must_stop: AtomicBool,
+    pub(crate) statistics: Statistics,
+    /// Wakes the replica thread while it polls sockets.
+    waker: Waker,
+    /// The replica thread, if it parks instead of polling sockets.
+    sleeper: OnceLock<Thread>,
+    /// The latest recovery report, once there is one.
+    pub(crate) recovery: Mutex<Option<RecoveryReport>>,
+    /// The last published status of all replicas.
+    pub(crate) cluster_status: Mutex<Told>,
+    pub(crate) alarms: Alarms,
+    pub(crate) corruption: Corruption,
+    expiry_guard: ExpiryGuard,
+    room: Mutex<DiskSpaceCheck>,
+    pulse: Pulse,
+    clock: Arc<AgreedClock>,
+    turns: Option<Arc<TimeSlices>>,
+}
+
+impl Shared {
+    fn new(engine: Arc<Engine>, options: ReplicaOptions, node: &Node, waker: Waker, clock: Arc<AgreedClock>) -> Shared {
+        Shared {
+            engine,
+            options,
+            queue: Mutex::default(),
+            has_stopped: AtomicBool::new(false),
+            is_current: AtomicBool::new(false),
+            is_stalled: AtomicBool::new(false),
+            lacks_disk_space: AtomicBool::new(false),
+            time_ms: AtomicU64::new(node.time_ms()),
+            settled_ms: AtomicU64::new(node.settled_time_ms().unwrap_or_default()),
+            leads: AtomicBool::default(),
+            next_log_file: AtomicU64::new(node.next_log_file().get()),
+            must_stop: AtomicBool::new(false),
+            statistics: Statistics::default(),
+            waker,
+            sleeper: OnceLock::new(),
+            recovery: Mutex::new(None),
+            cluster_status: Mutex::new(Told::now(node.status())),
+            alarms: Alarms::default(),
+            corruption: Corruption::default(),
+            expiry_guard: ExpiryGuard::new(node.ordered_time()),
+            room: Mutex::default(),
+            pulse: Pulse::default(),
+            clock,
+            turns: node.turns(),
+        }
+    }
+
+    /// Queues a job, or returns it if the queue is closed.
+    pub(crate) fn push(&self, job: Job) -> Result<(), Job> {
+        if self.add(job)? {
+            self.wake_up();
+        }
+        Ok(())
+    }
+
+    /// Like `push`, but returns whether the replica thread needs waking instead of waking it.
+    fn add(&self, job: Job) -> Result<bool, Job> {
+        let mut queue = self.queue.lock();
+        if queue.is_closed {
+            return Err(job);
+        }
+        queue.jobs.push(job);
+        Ok(queue.jobs.len() == 1)
+    }
+
+    /// Raises the corruption alarm and tells the node, which stops once the other replicas can do without it.
+    pub(crate) fn report_corruption(&self, activity: &'static str, fault: Fault) {
+        if self.corruption.report(activity, &fault, &self.alarms) {
+            let _ = self.push(Job::Damaged(fault));
+        }
+    }
+
+    /// Closes the queue and refuses the jobs in it.
+    fn close(&self) {
+        let mut queue = self.queue.lock();
+        queue.is_closed = true;
+        let waiting = std::mem::take(&mut queue.jobs);
+        drop(queue);
+        waiting.into_iter().for_each(Job::refuse);
+    }
+
+    /// Tells the other threads to exit after the replica thread has finished. After a fault, clients are refused
+    /// without waiting for background work in progress, and queued background jobs are cancelled.
+    fn end(&self, result: &Result<(), Fault>, background: &background::Handle) {
+        match result {
+            Ok(()) => {}
+            Err(Fault::StartAgain(why)) => tracing::warn!(why, "replica restarting"),
+            Err(fault) => tracing::error!(%fault, "replica stopped"),
+        }
+        let had_to_stop = self.must_stop.swap(true, Ordering::AcqRel);
+        if result.is_err() || had_to_stop {
+            self.close();
+            background.give_up();
+        }
+        background.close();
+    }
+
+    /// Registers `thread` as the replica thread, which parks instead of polling sockets.
+    fn sleeps_in(&self, thread: Thread) {
+        // The thread checks for work after registering, so earlier wake-ups are not lost.
+        let _ = self.sleeper.set(thread);
+    }
+
+    /// Wakes the replica thread to check for work.
+    pub(crate) fn wake_up(&self) {
+        if let Some(thread) = self.sleeper.get() {
+            return thread.unpark();
+        }
+        if let Err(error) = self.waker.wake() {
+            // The thread still wakes at its next tick.
+            tracing::debug!(%error, "cannot wake the replica thread");
+        }
+    }
+}
+
+/// A running replica.
+pub struct Replica {
+    shared: Arc<Shared>,
+    thread: Mutex<Option<JoinHandle<Result<(), Fault>>>>,
+    alone: Option<Arc<Standalone>>,
+}
+
+fn broken_invariant() -> Fault {
+    Fault::Refused("a broken invariant stopped the replica; see the message above".into())
+}
+
+impl Replica {
+    /// Opens the data directory and starts the replica. Returns before the WAL is replayed. A cluster member with an
+    /// empty directory blocks until it knows which cluster it belongs to.
+    ///
+    /// # Errors
+    /// The directory can't be used.
+    pub fn start(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
+        Self::start_on(environment, root, options).map_err(|fault| match fault {
+            Fault::Full { action, path, source } => Fault::Refused(format!(
+                "the disk is full: {action} {}: {source}; {}, and start again",
+                path.display(),
+                disk_space_advice(&source)
+            )),
+            fault => fault,
+        })
+    }
+
+    fn start_on(environment: Environment, root: &Path, mut options: ReplicaOptions) -> Result<Replica, Fault> {
+        let began = Instant::now();
+        let clock = Arc::new(AgreedClock::new(Arc::clone(&environment.clock)));
+        let environment = Environment { clock: Arc::clone(&clock) as Arc<_>, ..environment };
+        if options.cluster.is_none() && options.recovery.uses_handoff() {
+            // A standalone server has no donor.
+            options.recovery = RecoveryMode::OnDemand;
+        }
+        let (joined, mut transport) = match &options.cluster {
+            Some(cluster) => joining::join(&environment, root, &options, cluster)?,
+            None => joining::alone(&environment, root, &options)?,
+        };
+        let Joined { membership, engine, mut cluster_identity } = joined;
+        let started = Instant::now();
+        if let Some(cluster_identity) = &cluster_identity {
+            transport.open_sessions(
+                agreement::agreement(&cluster_identity.founding, engine.log_file_len),
+                membership.incarnation,
+            );
+            // Announce this replica to the peers that dial it.
+            options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
+        }
+        let waker = transport.waker();
+        let connector = StartupConnector::begin(transport)?;
+        let tail = options.recovery.uses_handoff().then_some(cluster::TAIL_WRITES);
+        let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
+        let engine = Arc::new(engine);
+        let (open_ms, checkpoint, frames) =
+            (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());
+        if let Some(cluster_identity) = &mut cluster_identity {
+            cluster_identity.is_made(&environment, root)?;
+        }
+        let node_options = cluster::node_options(&options, engine.format().log_file_len);
+        let mut node = Node::start(Arc::clone(&engine), opened, &membership, node_options)?;
+        node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
+        let wakes = waker.clone();
+        // If the wake-up fails, the next tick picks up the result.
+        let wake = move || drop(wakes.wake());
+        node.set_payload_readers(|| PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
+        node.set_chunk_reader(ChunkReader::new(wake));
+        node.allow_log_thread();
+        if let Some(parallel_executor) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
+            node.set_parallel_executor(parallel_executor);
+        }
+        let shared = Arc::new(Shared::new(engine, options, &node, waker, clock));
+        let start_ms = started.elapsed().as_millis() as u64;
+        tracing::info!(%checkpoint, frames, open_ms, start_ms, "opened the data directory");
+        let (background, background_thread) = background::start(Arc::clone(&shared))?;
+        let log_preparation = LogPreparation::start(Arc::clone(&shared))?;
+        let roster = cluster_identity.map(members::Roster::new);
+        let runner = cluster::Runner::new(
+            began,
+            Arc::clone(&shared),
+            node,
+            connector.end()?,
+            roster,
+            background,
+            log_preparation,
+        );
+        if shared.options.cluster.is_some() {
+            return Self::spawn(shared, None, move || runner.run(background_thread));
+        }
+        let alone = Standalone::new(Arc::clone(&shared), runner);
+        Self::spawn(shared, Some(Arc::clone(&alone)), move || alone.run(background_thread))
+    }
+
+    fn spawn(
+        shared: Arc<Shared>,
+        alone: Option<Arc<Standalone>>,
+        run: impl FnOnce() -> Result<(), Fault> + Send + 'static,
+    ) -> Result<Replica, Fault> {
+        let ends = Arc::clone(&shared);
+        let thread = spawn("skink-replica", move || {
+            let shared = ends;
+            // A panic means a broken invariant. Catch it so that callers do not wait for a dead thread.
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
+            shared.must_stop.store(true, Ordering::Release);
+            shared.close();
+            let result = result.unwrap_or_else(|_| Err(broken_invariant()));
+            if let Err(fault) = &result
+                && !matches!(fault, Fault::StartAgain(_))
+            {
+                tracing::error!(%fault, "replica thread exiting");
+            }
+            shared.has_stopped.store(true, Ordering::Release);
+            result
+        })?;
+        Ok(Replica { shared, thread: Mutex::new(Some(thread)), alone })
+    }
+
+    /// Returns whether starting on this data directory blocks until the other replicas are reachable.
+    pub fn waits_for_others(environment: &Environment, root: &Path, options: &ReplicaOptions) -> bool {
+        options.cluster.is_some() && !joining::is_of_a_cluster(environment, root)
+    }
+
+    /// Returns the storage engine.
+    pub fn engine(&self) -> &Arc<Engine> {
+        &self.shared.engine
+    }
+
+    /// Returns whether the replica has stopped, gracefully or after a fault.
+    pub fn has_stopped(&self) -> bool {
+        self.shared.has_stopped.load(Ordering::Acquire)
+    }
+
+    /// Returns the alarms of this process.
+    pub fn alarms(&self) -> &Alarms {
+        &self.shared.alarms
+    }
+
+    /// Returns the replica's counters.
+    pub fn statistics(&self) -> &Statistics {
+        &self.shared.statistics
+    }
+
+    /// Returns the progress of the current or last recovery; `None` until the first report is published.
+    pub fn recovery(&self) -> Option<RecoveryReport> {
+        self.shared.recovery.lock().clone()
+    }
+
+    /// Returns whether execution is blocked on disk space.
+    pub fn is_stalled(&self) -> bool {
+        self.shared.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Submits a batch. `reply` is called once the batch is executed or refused, on whichever thread is running the
+    /// replica, and must not block. Batches from one proxy execute in submission order.
+    pub fn submit(&self, batch: LocalBatch, reply: BatchReply) {
+        if let Err(Job::Batch(_, reply)) = self.shared.push(Job::Batch(Box::new(batch), reply)) {
+            reply(Err(Refusal::ShuttingDown.into()));
+        }
+    }
+
+    /// Like [`Replica::submit`], for a thread that is idle until the reply arrives. If the replica is standalone and no
+    /// other thread is running it, the caller logs and executes all queued batches itself and invokes their reply
+    /// callbacks.
+    pub fn submit_and_help(&self, batch: LocalBatch, reply: BatchReply) {
+        let Some(alone) = &self.alone else { return self.submit(batch, reply) };
+        match self.shared.add(Job::Batch(Box::new(batch), reply)) {
+            Ok(true) => alone.help(),
+            // The caller that queued the first job wakes the replica thread or executes this batch too.
+            Ok(false) => {}
+            Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown.into())),
+            Err(_) => {}
+        }
+    }
+
+    /// Reports corruption found by a read. The replica stops once the cluster can do without it, so that it serves no
+    /// more corrupt data.
+    pub fn on_corruption(&self, fault: &Fault) {
+        if let Fault::Corrupt { path, offset, what } = fault {
+            self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what.as_str()));
+        }
+    }
+
+    /// Requests a checkpoint; `reply` is called when it is durable.
+    pub fn checkpoint(&self, reply: CheckpointReply) {
+        if let Err(Job::Checkpoint(reply)) = self.shared.push(Job::Checkpoint(reply)) {
+            reply(Err(SHUTTING_DOWN.into()));
+        }
+    }
+
+    /// Returns whether the replica is part of a cluster rather than standalone.
+    pub fn is_clustered(&self) -> bool {
+        self.shared.options.cluster.is_some()
+    }
+
+    /// Returns whether the state includes every acknowledged write, now and from now on: the replica is standalone and
+    /// has replayed its WAL. Otherwise reads must wait for [`Replica::when_current`] or may be stale.
+    pub fn is_current(&self) -> bool {
+        self.shared.is_current.load(Ordering::Acquire)
+    }
+
+    /// Returns the tracker of parallel execution, if there are workers. An unsynchronized read during parallel
+    /// execution may see a state that never existed in log order.
+    pub fn turns(&self) -> Option<&TimeSlices> {
+        self.shared.turns.as_deref()
+    }
+
+    /// Returns the maximum total size of a batch's commands, so that the batch fits in a WAL file and, in a cluster, in
+    /// a message.
+    pub fn max_batch_len(&self) -> usize {
+        let longest = if self.is_clustered() { crate::transport::MAX_BODY_LEN } else { usize::MAX };
+        crate::batch::max_len(self.engine().log_files().max_body_len().min(longest))
+    }
+
+    /// Starts a linearizable read barrier. The callback of `question` is invoked for each read, like a reply callback,
+    /// once this replica has executed every write to the read's keys that any replica had acknowledged by now. A read
+    /// made then or later is linearizable.
+    pub fn when_current(&self, question: ReadBatch) {
+        if let Err(Job::Current(question)) = self.shared.push(Job::Current(question)) {
+            (question.tell)(ReadyReads::Rest, Err(Refusal::ShuttingDown));
+        }
+    }
+
+    /// Returns the status of all replicas, as known to this one.
+    pub fn status(&self) -> ClusterStatus {
+        let mut status = self.shared.cluster_status.lock().as_of_now();
+        // The local counters are fresher than the last published status.
+        let executed = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or_default();
+        if let Some(own) = status.replicas.iter_mut().find(|replica| replica.replica == status.own) {
+            let is_saved = own.durable >= own.executed;
+            own.executed = own.executed.max(executed);
+            if is_saved {
+                own.durable = own.durable.max(own.executed);
+            }
+            own.decided = own.decided.max(own.executed);
+            if self.shared.queue.lock().is_closed {
+                own.condition = Condition::Stopped;
+            }
+        }
+        status
+    }
+
+    /// Returns the instance of the last durable checkpoint.
+    pub fn last_checkpoint(&self) -> Instance {
+        self.shared.engine.last_checkpoint()
+    }
+
+    /// Returns the path of the data directory.
+    pub fn root(&self) -> PathBuf {
+        self.shared.engine.directory().root().to_path_buf()
+    }
+
+    /// Requests a graceful shutdown, which executes the submitted batches and takes a final checkpoint.
+    pub fn stop(&self) {
+        let _ = self.shared.push(Job::Stop);
+    }
+
+    /// Waits until the replica has stopped.
+    ///
+    /// # Errors
+    /// The fault that stopped the replica.
+    pub fn wait(&self) -> Result<(), Fault> {
+        let Some(thread) = self.thread.lock().take() else { return Ok(()) };
+        match thread.join() {
+            Ok(result) => result,
+            Err(_) => Err(Fault::Refused("the replica's thread panicked".into())),
+        }
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        self.stop();
+        let _ = self.wait();
+    }
+}
+
+pub(crate) fn spawn<T: Send + 'static>(
+    name: &str,
+    run: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>, Fault> {
+    std::thread::Builder::new()
+        .name(name.into())
+        .spawn(run)
+        .map_err(|error| Fault::Refused(format!("a thread can't be started: {error}; raise the process' limits")))
+}

@@ -1,0 +1,488 @@
+//! The replica thread's event loop, which drives the sockets, the node and the ticks.
+//!
+//! ```text
+//! poll: sockets, jobs, time -> node -> begin_cycle -> send -> answer_decided -> answer -> write -> end_cycle -> send, answer
+//! ```
+//!
+//! One thread handles the peer sockets, consensus, the WAL and execution, because on small machines a hop between
+//! threads costs more than the work that it would offload. During a WAL write, the socket buffers collect the input for
+//! the next cycle.
+
+use super::joining::transport_fault;
+use super::members::Roster;
+use super::recovery_tracker::RecoveryTracker;
+use super::{Job, ReplicaOptions, Shared, health};
+use crate::background::{BackgroundJob, Handle};
+use crate::batch::Refusal;
+use crate::log_preparation::LogPreparation;
+use crate::node::{
+    DEFAULT_BURST, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, HandoffOptions, Node,
+    NodeOptions, Output, ReadyReads, max_sync_len,
+};
+use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
+use crate::status::Told;
+use crate::transport::{Channel, Transport, TransportEvent};
+use crate::wire::WireVersion;
+use bytes::Bytes;
+use skink_engine::error::Fault;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Time between two ticks.
+pub(super) const TICK: Duration = Duration::from_millis(10);
+/// Number of WAL writes read at startup before asking for a donor. More than can be undecided at once.
+pub(super) const TAIL_WRITES: usize = 64;
+/// Ticks processed together on an idle standalone server.
+const IDLE_TICKS: u32 = 10;
+/// A pause this long counts as a stall: by then the peers have elected a new leader, or are about to.
+const STALL_THRESHOLD: Duration = Duration::from_millis(500);
+/// Replacing a silent leader takes two to three election timeouts. The timeouts allow for a checkpoint delaying a
+/// replica's responses by tens of milliseconds.
+const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stall: 40 };
+/// Maximum checkpoint bytes queued for one peer.
+const DONATION_BACKLOG: usize = 1 << 20;
+/// Size in bytes from which a WAL write takes much longer than waking a thread.
+const LONG_WRITE: usize = 128 << 10;
+/// Interval between health checks and status updates.
+const STATUS_STEP: Duration = Duration::from_millis(50);
+/// Time allowed for pending requests to finish during shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long clients of a standalone server wait for space on a full disk.
+const FULL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the node's options for a server with WAL files of `log_file_len` bytes.
+pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeOptions {
+    let order = paxos::Options { ticks: TICKS, ..paxos::Options::default() };
+    // A standalone server has no lagging peers to keep entries for.
+    let kept_entries = if options.cluster.is_some() { order.kept_entries } else { 0 };
+    // At 4 bytes per key, the kept keys fill an eighth of a sync message.
+    let kept_keys = (max_sync_len(log_file_len) / 32) as usize;
+    let max_cycle_bytes = max_sync_len(log_file_len) / 16;
+    // Leave an eighth for the rest of the frame.
+    let max_sync_bytes = (max_sync_len(log_file_len) / 8 * 7) as usize;
+    NodeOptions {
+        order: paxos::Options { kept_entries, kept_keys, max_sync_bytes, max_cycle_bytes, ..order },
+        tick: TICK,
+        checkpoint_log_bytes: options.checkpoint_log_bytes,
+        checkpoint_interval: options.checkpoint_interval,
+        request_timeout: options.cluster.as_ref().map_or(FULL_TIMEOUT, |cluster| cluster.request_timeout),
+        recovery: options.recovery,
+        burst: DEFAULT_BURST,
+        out_of_order_lag: DEFAULT_OUT_OF_ORDER_LAG,
+        out_of_order_bytes: DEFAULT_OUT_OF_ORDER_BYTES,
+        flow_window: DEFAULT_FLOW_WINDOW,
+        long_write: LONG_WRITE,
+        handoff: HandoffOptions::default(),
+    }
+}
+
+/// The state of the event loop.
+pub(super) struct Runner {
+    pub(super) shared: Arc<Shared>,
+    pub(super) node: Node,
+    pub(super) transport: Transport,
+    pub(super) background: Handle,
+    pub(super) log_preparation: Option<LogPreparation>,
+    pub(super) sessions: BTreeMap<ReplicaId, (SessionNumber, WireVersion)>,
+    /// Peers rejected for a stale data directory, with their current incarnation. They keep reconnecting, so the error
+    /// is logged only once.
+    refused: BTreeMap<ReplicaId, u64>,
+    events: Vec<TransportEvent>,
+    next_tick: Instant,
+    status_due: Instant,
+    is_stopping: Option<Instant>,
+    /// The membership state; `None` on a standalone server.
+    pub(super) roster: Option<Roster>,
+    watch: RecoveryTracker,
+}
+
+impl Runner {
+    pub(super) fn new(
+        began: Instant,
+        shared: Arc<Shared>,
+        node: Node,
+        (transport, events): (Transport, Vec<TransportEvent>),
+        roster: Option<Roster>,
+        background: Handle,
+        log_preparation: LogPreparation,
+    ) -> Runner {
+        let watch = RecoveryTracker::new(began, shared.options.recovery, &node);
+        let mut runner = Runner {
+            watch,
+            shared,
+            node,
+            transport,
+            background,
+            log_preparation: Some(log_preparation),
+            sessions: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            events,
+            next_tick: Instant::now(),
+            status_due: Instant::now(),
+            is_stopping: None,
+            roster,
+        };
+        // Publish now, so that a report is available as soon as the replica has started.
+        runner.publish_recovery();
+        runner
+    }
+
+    pub(super) fn run(mut self, background_thread: JoinHandle<Result<(), Fault>>) -> Result<(), Fault> {
+        let configuration = self.node.configuration().clone();
+        self.members_changed(&configuration);
+        let result = self.serve();
+        self.end(result, background_thread)
+    }
+
+    /// Closes the sessions and joins the other threads after the last turn.
+    pub(super) fn end(
+        mut self,
+        result: Result<(), Fault>,
+        background_thread: JoinHandle<Result<(), Fault>>,
+    ) -> Result<(), Fault> {
+        if let Err(fault) = &result {
+            // Tell the peers now, so that they need not time out while this thread waits for a checkpoint.
+            self.end_sessions(&format!("it stops: {fault}"));
+        }
+        if result.is_ok() {
+            // Closing the connections triggers an election immediately; the final checkpoint may take seconds.
+            drop(self.transport);
+        }
+        self.shared.end(&result, &self.background);
+        let background = background_thread
+            .join()
+            .unwrap_or_else(|_| Err(Fault::Refused("the background thread panicked on a broken invariant".into())));
+        let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
+        result.and(background).and(log_preparation)
+    }
+
+    fn serve(&mut self) -> Result<(), Fault> {
+        while !self.is_done() {
+            let was_unread = self.node.has_unread_log();
+            self.gather()?;
+            self.turn()?;
+            if was_unread {
+                // Time spent scanning a long WAL does not count as a stall.
+                self.next_tick = self.next_tick.max(Instant::now());
+            }
+        }
+        self.leave_last_checkpoint()
+    }
+
+    /// Processes the input gathered so far.
+    pub(super) fn turn(&mut self) -> Result<(), Fault> {
+        self.cycle()?;
+        self.donate()?;
+        self.publish();
+        self.publish_recovery();
+        Ok(())
+    }
+
+    /// Queues the final checkpoint of a graceful shutdown.
+    ///
+    /// # Errors
+    /// No checkpoint is possible because the disk is full.
+    pub(super) fn leave_last_checkpoint(&mut self) -> Result<(), Fault> {
+        if self.shared.must_stop.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        self.node.seal_log()?;
+        let cut = self.node.last_cut();
+        let waits = cut.is_none() && self.node.is_full();
+        if let Some(cut) = cut {
+            self.background.push(BackgroundJob::LastCheckpoint(cut));
+        }
+        self.node.shut_down();
+        self.send();
+        self.shared.close();
+        let why = "the disk is full: accepted commands are waiting for space and are not in any checkpoint; free \
+                   some space, and start again";
+        if waits { Err(Fault::Refused(why.into())) } else { Ok(()) }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        // A standalone server finishes all submitted batches, unless the disk is full.
+        let is_patient = self.shared.options.cluster.is_none() && !self.node.lacks_disk_space();
+        let is_late = |asked: Instant| self.node.outstanding() == 0 || !is_patient && asked.elapsed() >= STOP_TIMEOUT;
+        self.shared.must_stop.load(Ordering::Acquire) || self.is_stopping.is_some_and(is_late)
+    }
+
+    /// Returns whether the replica is standalone and has nothing in flight, so that ticks can be coalesced.
+    pub(super) fn is_idle(&self) -> bool {
+        self.shared.is_current.load(Ordering::Relaxed) && self.node.outstanding() == 0
+    }
+
+    /// Returns how long the loop may sleep if no event arrives.
+    pub(super) fn timeout(&self) -> Duration {
+        let has_work = self.node.has_work() || !self.events.is_empty() || !self.shared.queue.lock().jobs.is_empty();
+        if has_work || self.is_done() {
+            return Duration::ZERO;
+        }
+        let next = if self.is_idle() { self.next_tick + (IDLE_TICKS - 1) * TICK } else { self.next_tick };
+        next.saturating_duration_since(Instant::now())
+    }
+
+    /// Waits for events and passes them to the node.
+    fn gather(&mut self) -> Result<(), Fault> {
+        let timeout = self.timeout();
+        self.transport.poll(timeout, &mut self.events).map_err(transport_fault)?;
+        self.take_in()
+    }
+
+    /// Passes transport events, queued jobs and elapsed ticks to the node.
+    pub(super) fn take_in(&mut self) -> Result<(), Fault> {
+        // Read the clock once: a pause between two reads would be hidden by the tick below.
+        let now = Instant::now();
+        // Handle a stall before the buffered messages, which may announce a new leader.
+        let stalled = now.saturating_duration_since(self.next_tick);
+        if stalled >= STALL_THRESHOLD && self.shared.options.cluster.is_some() {
+            let seconds = stalled.as_secs_f64();
+            tracing::warn!(seconds, "replica stalled: its disk was unresponsive or the process was paused");
+            self.node.on_thread_stall();
+            self.shared.expiry_guard.require_confirmation();
+        }
+        if self.shared.options.cluster.is_some() {
+            self.shared.beats();
+        }
+        let mut events = std::mem::take(&mut self.events);
+        for event in events.drain(..) {
+            self.event(event)?;
+        }
+        self.events = events;
+        let is_idle = self.is_idle();
+        let jobs = std::mem::take(&mut self.shared.queue.lock().jobs);
+        for job in jobs {
+            self.job(job)?;
+        }
+        if now >= self.next_tick {
+            let missed = (now - self.next_tick).as_millis() / TICK.as_millis();
+            let ticks = if is_idle { 1 + missed.min(u128::from(IDLE_TICKS) - 1) as u32 } else { 1 };
+            (0..ticks).try_for_each(|_| self.node.tick())?;
+            // Ticks missed because of a slow disk or a busy CPU are skipped.
+            self.next_tick = (self.next_tick + ticks * TICK).max(now);
+            if self.background.wants_checkpoint() {
+                self.node.free_space();
+            }
+            self.disconnect_if_stalled();
+            self.poll_links();
+            self.tick_roster();
+        }
+        if let Some(shift_ms) = self.node.take_clock_shift() {
+            self.shared.clock.shift(shift_ms);
+        }
+        Ok(())
+    }
+
+    fn event(&mut self, event: TransportEvent) -> Result<(), Fault> {
+        match event {
+            TransportEvent::Connected { peer, session, incarnation, version } => {
+                tracing::info!(%peer, %version, "connected");
+                self.sessions.insert(peer, (session, version));
+                self.node.connected(peer, session, incarnation, version);
+            }
+            TransportEvent::Disconnected { peer, session } => {
+                tracing::info!(%peer, "disconnected");
+                self.sessions.remove(&peer);
+                self.node.disconnected(peer, session);
+            }
+            TransportEvent::Received { peer, channel: Channel::Heartbeat, body, .. } => {
+                if let Some((_, version)) = self.sessions.get(&peer) {
+                    self.node.heartbeat_received(peer, &body, *version);
+                }
+            }
+            TransportEvent::Received { peer, session, body, .. } => self.node.received(peer, session, &body)?,
+            TransportEvent::Discovered { peer, blob, .. } => self.discovered(peer, &blob)?,
+            TransportEvent::Warning { text, .. } => tracing::warn!("{text}"),
+        }
+        Ok(())
+    }
+
+    fn job(&mut self, job: Job) -> Result<(), Fault> {
+        match job {
+            Job::Batch(batch, reply) if self.is_stopping.is_some() => {
+                drop(batch);
+                reply(Err(Refusal::ShuttingDown.into()));
+            }
+            Job::Batch(batch, reply) => {
+                let proxy = u16::try_from(batch.proxy).unwrap_or(u16::MAX);
+                self.node.submit(proxy, *batch, reply);
+            }
+            Job::Current(question) => self.node.when_current(question),
+            Job::Pin(reply) => reply(self.shared.engine.pin(self.node.executed(), self.node.time_ms())),
+            Job::Sweep(keys) => self.node.sweep(keys),
+            Job::Damaged(fault) => self.node.on_corruption(fault),
+            Job::Checkpoint(reply) => self.node.checkpoint(reply),
+            Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),
+            Job::IncomingChecked(checked) => self.node.incoming_checked(checked)?,
+            Job::ChangeMembers(change, reply) => self.change_members(change, reply),
+            Job::Stop => {
+                self.is_stopping.get_or_insert_with(Instant::now);
+                self.shared.statistics.is_ready.store(false, Ordering::Relaxed);
+                self.shared.queue.lock().is_closed = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn cycle(&mut self) -> Result<(), Fault> {
+        self.node.begin_cycle()?;
+        self.send();
+        if self.node.answer_decided()? {
+            self.publish_progress();
+            self.send();
+        }
+        if self.node.write()? {
+            self.node.vote()?;
+            self.send();
+        }
+        self.node.end_cycle()?;
+        self.publish_progress();
+        self.send();
+        let next_log_file = self.node.next_log_file().get();
+        if self.shared.next_log_file.swap(next_log_file, Ordering::AcqRel) != next_log_file {
+            self.log_preparation.iter().for_each(LogPreparation::wake);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self) {
+        for output in self.node.take_outputs() {
+            match output {
+                Output::Send { peer, session, channel, head, body } => {
+                    self.send_one(peer, session, channel, &head, &body);
+                }
+                Output::Heartbeat { peer, heartbeat } => {
+                    if let Some((session, version)) = self.sessions.get(&peer) {
+                        let bytes = heartbeat.encode(*version);
+                        // A late heartbeat is useless, so a failed send is not retried.
+                        let _ = self.transport.send(peer, *session, Channel::Heartbeat, &bytes, &Bytes::new());
+                    }
+                }
+                Output::RestartSession { peer, session, reason } => self.transport.abort_session(peer, session, reason),
+                Output::RefusePeer { peer, known } => {
+                    let text = format!(
+                        "rejected replica {peer}: stale data directory (current incarnation is {known}); start it \
+                         with an empty data directory"
+                    );
+                    if self.refused.insert(peer, known) != Some(known) {
+                        tracing::error!("{text}");
+                    }
+                    if let Some((session, _)) = self.sessions.get(&peer) {
+                        self.transport.refuse_peer(peer, *session, text);
+                    }
+                }
+                Output::Forgot { peer } => tracing::error!(
+                    "replica {peer} has lost data that it reported as durable: its data directory was rolled back to \
+                     an older copy, or its disk loses synced writes; start it with an empty directory on a reliable \
+                     disk"
+                ),
+                Output::Diverged { peer, instance } => tracing::error!(
+                    "the log of replica {peer} differs from this replica's at instance {instance}: a data directory was \
+                     probably rolled back to an older copy. The two do not work together; the one that differs from a \
+                     majority will stop"
+                ),
+                Output::Answer(reply, outcome) => {
+                    if outcome.is_ok() {
+                        self.watch.answered();
+                    }
+                    reply(outcome);
+                }
+                Output::Pass(tell, passes, result) => {
+                    if result.is_ok() && passes != ReadyReads::Some(Vec::new()) {
+                        self.watch.answered();
+                    }
+                    tell(passes, result);
+                }
+                Output::Checkpoint { cut, replies, turn } => {
+                    self.background.push(BackgroundJob::Checkpoint { cut, replies, turn });
+                }
+                Output::CheckIncoming(incoming) => self.background.push(BackgroundJob::CheckIncoming(incoming)),
+                Output::RemoveIncoming(checked) => self.background.push(BackgroundJob::RemoveIncoming(checked)),
+                Output::LeadershipChanged(leadership) => {
+                    if self.roster.is_some() {
+                        tracing::info!(?leadership, "leader changed");
+                    }
+                    *self.shared.cluster_status.lock() = Told::now(self.node.status());
+                }
+                Output::MembersChanged(configuration) => {
+                    self.members_changed(&configuration);
+                    *self.shared.cluster_status.lock() = Told::now(self.node.status());
+                }
+                Output::AnswerChange(reply, result) => {
+                    // Publish first: the client may query the membership as soon as it has the reply.
+                    *self.shared.cluster_status.lock() = Told::now(self.node.status());
+                    reply(result);
+                }
+            }
+        }
+        self.transport.flush();
+    }
+
+    fn donate(&mut self) -> Result<(), Fault> {
+        let peers = self.node.donations();
+        for peer in &peers {
+            let backlog = self.transport.backlog(*peer, Channel::Payload);
+            if let Some(room) = DONATION_BACKLOG.checked_sub(backlog).filter(|room| *room > 0) {
+                self.node.donate(*peer, room)?;
+            }
+        }
+        if !peers.is_empty() {
+            self.send();
+        }
+        Ok(())
+    }
+
+    /// Publishes the progress that readers and statistics must see before any reply is sent.
+    fn publish_progress(&self) {
+        let shared = &self.shared;
+        shared.time_ms.store(self.node.read_time_ms(), Ordering::Release);
+        if let Some(settled_ms) = self.node.settled_time_ms() {
+            shared.settled_ms.store(settled_ms, Ordering::Release);
+        }
+        shared.expiry_guard.publish(self.node.ordered_time());
+        shared.leads.store(self.node.leads(), Ordering::Relaxed);
+        let statistics = &shared.statistics;
+        statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);
+        let (commands, batches, writes) = self.node.counts();
+        statistics.commands.store(commands, Ordering::Relaxed);
+        statistics.new_commands.store(self.node.new_commands(), Ordering::Relaxed);
+        statistics.batches.store(batches, Ordering::Relaxed);
+        statistics.cycles.store(writes, Ordering::Relaxed);
+        statistics.parallel_batches.store(self.node.parallel_batches(), Ordering::Relaxed);
+        statistics.checkpoint_stall_us.store(self.node.checkpoint_stall().as_micros() as u64, Ordering::Relaxed);
+        let early = self.node.out_of_order_counts();
+        statistics.parked_reads.store(early.parked_reads, Ordering::Relaxed);
+        statistics.parked_batches.store(early.parked_batches, Ordering::Relaxed);
+        statistics.out_of_order_reads.store(early.reads, Ordering::Relaxed);
+        statistics.out_of_order_commands.store(early.commands, Ordering::Relaxed);
+        let longest_ms = early.longest_wait.saturating_mul(TICK.as_millis() as u64);
+        statistics.longest_wait_ms.store(longest_ms, Ordering::Relaxed);
+        statistics.flow_control_ms.store(self.node.flow_control_ticks() * TICK.as_millis() as u64, Ordering::Relaxed);
+        shared.is_stalled.store(self.node.is_full(), Ordering::Relaxed);
+        shared.lacks_disk_space.store(self.node.lacks_disk_space(), Ordering::Relaxed);
+        if shared.options.cluster.is_none() && !shared.is_current.load(Ordering::Relaxed) {
+            shared.is_current.store(self.node.is_current_standalone(), Ordering::Release);
+        }
+    }
+
+    /// Publishes the recovery report if it has changed.
+    fn publish_recovery(&mut self) {
+        if let Some(report) = self.watch.look(&mut self.node) {
+            *self.shared.recovery.lock() = Some(report);
+        }
+    }
+
+    fn publish(&mut self) {
+        let now = Instant::now();
+        if now >= self.status_due {
+            self.status_due = now + STATUS_STEP;
+            health::check(&self.shared, &mut self.node);
+            let is_ready = self.is_stopping.is_none() && self.node.is_ready();
+            self.shared.statistics.is_ready.store(is_ready, Ordering::Relaxed);
+            *self.shared.cluster_status.lock() = Told::now(self.node.status());
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The periodic check that turns the node's state into alarms, without waiting for a client request.
+
+use super::Shared;
+use crate::alarm::Alarm;
+use crate::node::Node;
+use crate::status::Condition;
+
+/// Raises and clears the alarms that follow from the node's state, and reports all active alarms to the peers.
+pub(super) fn check(shared: &Shared, node: &mut Node) {
+    let alarms = &shared.alarms;
+    let summary = |alarm: Alarm, holds: bool| alarms.update(alarm, holds.then(|| alarm.summary().to_string()));
+    summary(Alarm::NoQuorum, node.lacks_quorum());
+    if node.lacks_quorum() {
+        shared.expiry_guard.require_confirmation();
+    }
+    summary(Alarm::Divergence, node.is_state_disputed());
+    alarms.update(Alarm::LowDisk, low_disk(shared, node));
+    shared.expiry_guard.check(shared.clock.machine_ms(), alarms).ok();
+    // The node also finds corruption itself, while it serves a peer. Only a single server clears it: see `Corruption`.
+    if let Some(fault) = node.damage().filter(|_| shared.options.cluster.is_some())
+        && !alarms.active().contains(Alarm::Corruption)
+    {
+        alarms.raise(Alarm::Corruption, fault.to_string());
+    }
+    node.report_alarms(alarms.active());
+}
+
+fn low_disk(shared: &Shared, node: &Node) -> Option<String> {
+    if let Some(fault) = node.execution_blocked_by() {
+        return Some(format!("accepted writes are waiting: {fault}"));
+    }
+    match shared.engine.check_disk_space(false) {
+        Err(fault) if fault.is_transient() => Some(format!("writes are refused: {fault}")),
+        _ => (node.condition() == Condition::DiskFull)
+            .then(|| "the disk is full: the log or an incoming checkpoint is waiting for space".to_string()),
+    }
+}

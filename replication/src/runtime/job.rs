@@ -1,0 +1,57 @@
+//! Jobs for the replica thread, and their queue.
+
+use crate::batch::{BatchOutcome, LocalBatch, Refusal};
+use crate::node::{ChangeReply, ReadBatch, ReadyReads};
+use crate::paxos::MembershipChange;
+use bytes::Bytes;
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
+use skink_engine::error::Fault;
+
+/// The error for a checkpoint request to a replica that is shutting down.
+pub(super) const SHUTTING_DOWN: &str = "the server is shutting down";
+
+/// Receives the outcome of a batch.
+pub type BatchReply = Box<dyn FnOnce(BatchOutcome) + Send>;
+/// Receives the outcome of a checkpoint.
+pub type CheckpointReply = Box<dyn FnOnce(Result<CheckpointInfo, String>) + Send>;
+
+#[derive(Default)]
+pub(crate) struct Queue {
+    pub(crate) jobs: Vec<Job>,
+    pub(crate) is_closed: bool,
+}
+
+pub(crate) enum Job {
+    Batch(Box<LocalBatch>, BatchReply),
+    Pin(Box<dyn FnOnce(PinnedCut) + Send>),
+    Checkpoint(CheckpointReply),
+    /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).
+    CheckpointDone(Option<CheckpointInfo>),
+    /// A linearizable read barrier for a batch of reads.
+    Current(ReadBatch),
+    /// A checkpoint received from another replica has been verified.
+    IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
+    Sweep(Vec<Bytes>),
+    /// A read or a background task found corruption.
+    Damaged(Fault),
+    ChangeMembers(MembershipChange, ChangeReply),
+    Stop,
+}
+
+impl Job {
+    /// Fails a job that the replica will not run. The job has had no effect and never will.
+    pub(super) fn refuse(self) {
+        match self {
+            Job::Batch(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
+            Job::Checkpoint(reply) => reply(Err(SHUTTING_DOWN.into())),
+            Job::Current(question) => (question.tell)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
+            Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
+            Job::Pin(_)
+            | Job::CheckpointDone(_)
+            | Job::IncomingChecked(_)
+            | Job::Sweep(_)
+            | Job::Damaged(_)
+            | Job::Stop => {}
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Replica and cluster settings.
+
+use crate::parallelizer::Kind;
+use crate::paxos::ReplicaId;
+use crate::recovery::RecoveryMode;
+use crate::wire::WireVersions;
+use skink_engine::engine::EngineOptions;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The settings of a replica.
+#[derive(Debug, Clone)]
+pub struct ReplicaOptions {
+    /// The options for creating a new data directory.
+    pub engine: EngineOptions,
+    /// WAL bytes after which a checkpoint is taken.
+    pub checkpoint_log_bytes: u64,
+    /// Time after which a checkpoint is taken if anything was written.
+    pub checkpoint_interval: Duration,
+    /// The parallelizer, which finds commands that do not conflict.
+    pub parallelizer: Kind,
+    /// The number of executing threads, including the replica thread. With 0 or 1, the replica thread executes
+    /// sequentially.
+    pub workers: usize,
+    /// Whether to pin each worker to one CPU.
+    pub pin_workers: bool,
+    /// The recovery mode.
+    pub recovery: RecoveryMode,
+    /// The scrubber's read rate in bytes per second; 0 disables it.
+    pub scrub_bytes_per_second: u64,
+    /// The cluster settings; `None` for a standalone server.
+    pub cluster: Option<ClusterOptions>,
+}
+
+/// The settings of a cluster member.
+#[derive(Clone)]
+pub struct ClusterOptions {
+    /// This replica's id.
+    pub own: ReplicaId,
+    /// The address to listen on for peers.
+    pub listen: SocketAddr,
+    /// The peers' addresses, as `HOST:PORT`. For a new cluster, this also defines the membership.
+    pub peers: BTreeMap<ReplicaId, String>,
+    /// The shared secret that authenticates members. Without one, only loopback addresses are allowed.
+    pub secret: Option<Vec<u8>>,
+    /// How long a client waits for a quorum before it gets an error.
+    pub request_timeout: Duration,
+    /// The supported wire versions: [`WireVersions::OWN`], except in tests.
+    pub versions: WireVersions,
+}
+
+impl fmt::Debug for ClusterOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterOptions")
+            .field("own", &self.own)
+            .field("listen", &self.listen)
+            .field("peers", &self.peers)
+            .field("has_secret", &self.secret.is_some())
+            .field("request_timeout", &self.request_timeout)
+            .field("versions", &self.versions)
+            .finish()
+    }
+}
+
+impl Default for ReplicaOptions {
+    fn default() -> Self {
+        ReplicaOptions {
+            engine: EngineOptions::default(),
+            checkpoint_log_bytes: 512 << 20,
+            checkpoint_interval: Duration::from_secs(300),
+            parallelizer: Kind::Table,
+            workers: 0,
+            pin_workers: false,
+            recovery: RecoveryMode::default(),
+            scrub_bytes_per_second: 4 << 20,
+            cluster: None,
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Hot reloading of files that may change while the server runs, such as passwords and certificates.
+
+use parking_lot::Mutex;
+use std::error::Error;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Delay before a failed load is retried even if the files are unchanged, since the cause may have been transient.
+const TRY_AGAIN: Duration = Duration::from_secs(1);
+
+/// File metadata that changes with the file's contents or permissions; `None` if the file is missing.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+/// A value loaded from files and reloaded when they change.
+#[derive(Debug)]
+pub(crate) struct HotReloaded<T, E> {
+    paths: Vec<PathBuf>,
+    read: fn(&[PathBuf]) -> Result<T, E>,
+    present: Mutex<Present<T>>,
+}
+
+#[derive(Debug)]
+struct Present<T> {
+    value: Arc<T>,
+    /// The files' stamps at the last load attempt.
+    stamps: Vec<Stamp>,
+    /// The time of the last attempt, if it failed.
+    failed: Option<Instant>,
+}
+
+impl<T, E: Error> HotReloaded<T, E> {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// Returns the errors of `read`.
+    pub(crate) fn open(paths: Vec<PathBuf>, read: fn(&[PathBuf]) -> Result<T, E>) -> Result<HotReloaded<T, E>, E> {
+        // Take the stamps first, so that a change during the read triggers a reload.
+        let stamps = stamps(&paths);
+        let value = Arc::new(read(&paths)?);
+        Ok(HotReloaded { paths, read, present: Mutex::new(Present { value, stamps, failed: None }) })
+    }
+
+    /// Returns the current value, reloading changed files. If they are invalid, returns the last valid value.
+    pub(crate) fn get(&self) -> Arc<T> {
+        let mut present = self.present.lock();
+        let have_changed = stamps(&self.paths) != present.stamps;
+        if have_changed || present.failed.is_some_and(|at| at.elapsed() >= TRY_AGAIN) {
+            self.read_into(&mut present, have_changed);
+        }
+        Arc::clone(&present.value)
+    }
+
+    /// Reads the files whether or not they have changed, and logs the outcome.
+    pub(crate) fn reload(&self) {
+        self.read_into(&mut self.present.lock(), true);
+    }
+
+    fn read_into(&self, present: &mut Present<T>, logs_failure: bool) {
+        present.stamps = stamps(&self.paths);
+        match (self.read)(&self.paths) {
+            Ok(value) => {
+                let mut files: Vec<String> = self.paths.iter().map(|path| path.display().to_string()).collect();
+                files.dedup();
+                tracing::info!("reloaded {}", files.join(" and "));
+                (present.value, present.failed) = (Arc::new(value), None);
+            }
+            Err(error) => {
+                if logs_failure {
+                    tracing::warn!("reload failed, the previous contents stay in use: {error}");
+                }
+                present.failed = Some(Instant::now());
+            }
+        }
+    }
+}
+
+fn stamps(paths: &[PathBuf]) -> Vec<Stamp> {
+    let stamp = |path: &PathBuf| {
+        let found = std::fs::metadata(path).ok()?;
+        Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
+    };
+    paths.iter().map(stamp).collect()
+}
+
+/// Replaces a file by renaming, as a certificate renewal tool does.
+#[cfg(test)]
+pub(crate) fn replace(path: &std::path::Path, text: &str) {
+    let new = path.with_extension("new");
+    std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, path)).expect("the folder is there");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{HotReloaded, replace};
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn reloads_valid_changes_and_ignores_invalid_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        let replace = |text: &str| replace(&path, text);
+        let read = |paths: &[std::path::PathBuf]| fs::read_to_string(&paths[0]).unwrap_or_default().parse::<u64>();
+        assert!(HotReloaded::open(vec![path.clone()], read).is_err());
+        replace("1");
+        let watched = HotReloaded::open(vec![path.clone()], read).unwrap();
+        let same = watched.get();
+        assert!(*same == 1 && std::sync::Arc::ptr_eq(&same, &watched.get()));
+        replace("2");
+        assert_eq!(*watched.get(), 2);
+        replace("two");
+        assert_eq!(*watched.get(), 2);
+        fs::remove_file(&path).unwrap();
+        assert_eq!(*watched.get(), 2);
+        replace("3");
+        assert_eq!(*watched.get(), 3);
+    }
+
+    #[test]
+    fn failed_load_is_retried() {
+        static IS_BROKEN: AtomicBool = AtomicBool::new(false);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        replace(&path, "1");
+        let read = |paths: &[std::path::PathBuf]| match IS_BROKEN.load(Ordering::Relaxed) {
+            true => Err(std::io::Error::other("too many open files")),
+            false => fs::read_to_string(&paths[0]),
+        };
+        let watched = HotReloaded::open(vec![path.clone()], read).unwrap();
+        IS_BROKEN.store(true, Ordering::Relaxed);
+        replace(&path, "2");
+        assert_eq!(*watched.get(), "1");
+        IS_BROKEN.store(false, Ordering::Relaxed);
+        while *watched.get() != "2" {
+            std::thread::sleep(super::TRY_AGAIN / 10);
+        }
+        // A change of owner or mode also triggers a reload.
+        let before = watched.get();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();
+        assert!(!std::sync::Arc::ptr_eq(&before, &watched.get()));
+    }
+}

@@ -1,0 +1,122 @@
+//! Timeouts for the clients of a stalled or slow replica.
+//!
+//! A stalled replica cannot report its own stall, so the proxy tells clients to use another one. A slow replica times a
+//! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a wall-clock limit.
+
+use super::{Delivery, InFlight, Proxy, State};
+use skink_replication::batch::{Refusal, WriteError};
+use std::time::{Duration, Instant};
+
+/// Interval between stall checks.
+pub const LOOK: Duration = Duration::from_millis(250);
+/// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
+/// first.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The errors for the clients of a stalled replica.
+pub struct StallErrors {
+    /// For a request that may still be executed.
+    pub unknown: WriteError,
+    /// For a request that was not executed.
+    pub untouched: Refusal,
+}
+
+impl StallErrors {
+    /// Returns the errors for a stall of this duration.
+    pub fn of(duration: Duration) -> StallErrors {
+        let why = format!("this replica has been stalled for {} s; its disk may be unresponsive", duration.as_secs());
+        let untouched = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
+        let unknown = WriteError::Uncertain(why);
+        StallErrors { unknown, untouched }
+    }
+}
+
+impl State {
+    /// Fails the commands that have waited longer than `limit`, and returns their number.
+    fn fail_overdue(&mut self, now: Instant, limit: Duration) -> usize {
+        let is_overdue = |since: Instant| now.saturating_duration_since(since) > limit;
+        let why =
+            || format!("this replica or the others are too slow: the command has waited for {} ms", limit.as_millis());
+        let mut count = 0;
+        // The batches keep their slots, so that timeouts do not increase the load on the replica.
+        for batch in self.in_flight.values_mut().filter(|batch| is_overdue(batch.until)) {
+            for (owner, place) in batch.owners.drain(..) {
+                owner.fill(place, Delivery::Reply(Err(WriteError::Uncertain(why())), None));
+                count += 1;
+            }
+        }
+        while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.since)) {
+            self.bytes -= pending.bytes;
+            self.pending_bytes -= pending.bytes;
+            let untouched = Refusal::CatchingUp(format!("{}; the request was not executed", why()));
+            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.into()), None));
+            count += 1;
+        }
+        count
+    }
+}
+
+impl Proxy {
+    /// Fails the commands that have exceeded the request timeout by more than `GRACE`.
+    pub(super) fn fail_overdue(&self) {
+        if let Some(timeout) = self.replica.request_timeout() {
+            let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + GRACE);
+            self.commands.refuse(count);
+        }
+    }
+
+    /// Fails all pending requests if the replica has been stalled for longer than clients should wait.
+    pub(super) fn fail_if_stalled(&self) {
+        let Some(duration) = self.replica.keeps_clients_waiting() else { return };
+        let StallErrors { unknown, untouched } = StallErrors::of(duration);
+        let state = &mut *self.state.borrow_mut();
+        for InFlight { owners, bytes, .. } in std::mem::take(&mut state.in_flight).into_values() {
+            state.bytes -= bytes;
+            self.commands.refuse(owners.len());
+            for (owner, place) in owners {
+                owner.fill(place, Delivery::Reply(Err(unknown.clone()), None));
+            }
+        }
+        self.commands.refuse(state.pending.len());
+        state.pending_bytes = 0;
+        for pending in state.pending.drain(..) {
+            state.bytes -= pending.bytes;
+            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone().into()), None));
+        }
+        state.bytes -= state.reads.refuse(&untouched);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Delivery, InFlight, Mailbox, Pending, State};
+    use skink_engine::command::Command;
+    use skink_replication::batch::{LocalCommand, Refusal, WriteError};
+    use std::rc::Rc;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn overdue_commands_fail_and_batches_keep_slots() {
+        let (start, mailbox, mut state) = (Instant::now(), Rc::<Mailbox>::default(), State::default());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let owners = vec![(Rc::clone(&mailbox), mailbox.reserve())];
+        state.in_flight.insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: at(0), until: at(1) });
+        for since in [at(2), at(9)] {
+            let local = LocalCommand { command: Command::Flush, is_ordered: true };
+            state.pending.push_back(Pending {
+                local,
+                owner: Rc::clone(&mailbox),
+                place: mailbox.reserve(),
+                bytes: 7,
+                since,
+            });
+        }
+        (state.bytes, state.pending_bytes) = (24, 14);
+        let counts = [11, 12, 13, 14].map(|now| state.fail_overdue(at(now), Duration::from_secs(10)));
+        assert_eq!(counts, [0, 1, 1, 0]);
+        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Uncertain(_)), _))));
+        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::CatchingUp(_))), _))));
+        assert!(mailbox.take().is_none());
+        assert_eq!((state.in_flight.len(), state.pending.len(), state.bytes, state.pending_bytes), (1, 1, 17, 7));
+    }
+}

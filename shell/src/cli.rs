@@ -1,7 +1,7 @@
 //! Command-line definition. The doc comments of the clap items are the `--help` text.
 
 use crate::client::{AccessArguments, DEFAULT_ADDRESS};
-use crate::settings::{AddressError, NewMember, PeerAddress, Settings};
+use crate::settings::{AddressError, NewMember, Parallelizer, PeerAddress, Recovery, Settings};
 use clap::{Args, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
 use std::ffi::OsString;
@@ -211,6 +211,12 @@ pub struct DemoArguments {
     /// Seconds of load before each kill.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
+    /// Execute commands on two worker threads with this parallelizer [default: as for `skink serve`]
+    #[arg(long, visible_alias = "scheduler", value_name = "NAME")]
+    pub parallelizer: Option<Parallelizer>,
+    /// Recovery mode of the servers [default: handoff]
+    #[arg(long, value_name = "MODE")]
+    pub recovery: Option<Recovery>,
 }
 
 /// Checks the `HOST:PORT` syntax without resolving the host.

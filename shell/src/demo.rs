@@ -22,6 +22,7 @@ pub use error::DemoError;
 use crate::cli::DemoArguments;
 use crate::client::Timeouts;
 use crate::verify::bytes;
+use clap::ValueEnum;
 use report::step;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use skink_engine::env::Environment;
@@ -32,6 +33,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), silence: Duration::from_secs(30) };
+/// Worker threads per server if a parallelizer is named. With fewer than two, the parallelizer would not run.
+const WORKERS: usize = 2;
 
 /// Runs the demo.
 ///
@@ -56,6 +59,26 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode, DemoError> {
             _ => Err(DemoError::Failed { log: server::log_ends(folder.path()), source: Box::new(error) }),
         },
         Ok(()) => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// Returns the `skink serve` options that the demo's arguments select.
+fn server_options(arguments: &DemoArguments) -> Vec<String> {
+    let mut options = Vec::new();
+    if let Some(parallelizer) = arguments.parallelizer.and_then(|value| value.to_possible_value()) {
+        options
+            .extend(["--parallelizer", parallelizer.get_name(), "--workers", &WORKERS.to_string()].map(String::from));
+    }
+    if let Some(recovery) = arguments.recovery.and_then(|value| value.to_possible_value()) {
+        options.extend(["--recovery", recovery.get_name()].map(String::from));
+    }
+    options
+}
+
+/// Prints the selected server options, if there are any.
+fn show_options(options: &[String]) {
+    if !options.is_empty() {
+        step("server options", &options.join(" "));
     }
 }
 

@@ -67,10 +67,11 @@ pub struct Settings {
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Within<1, { u32::MAX }>>,
-    /// Scheduler that finds non-conflicting commands to execute in parallel [default: table]
-    #[arg(long, value_name = "NAME")]
+    /// Algorithm that finds non-conflicting commands to execute in parallel [default: table]
+    #[arg(long, visible_alias = "scheduler", value_name = "NAME")]
+    #[serde(alias = "scheduler")]
     pub parallelizer: Option<Parallelizer>,
-    /// Bitmap size per batch in bits, for --scheduler bitmap [default: 1000000]
+    /// Bitmap size per batch in bits, for --parallelizer bitmap [default: 1000000]
     #[arg(long, value_name = "N")]
     pub bitmap_bits: Option<Within<64, 100_000_000>>,
     /// Number of threads that execute commands; with 0 or 1, the consensus thread executes them [default: based on the

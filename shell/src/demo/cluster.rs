@@ -16,7 +16,7 @@ mod watch;
 use super::check::{Reads, check};
 use super::ledger::{Ledger, VALUE_LEN};
 use super::report::{ms, rate, say, step};
-use super::{DemoError, client_keys, interrupted, verify};
+use super::{DemoError, client_keys, interrupted, server_options, show_options, verify};
 use crate::cli::DemoArguments;
 use crate::numbers::thousands;
 use crate::verify::bytes;
@@ -41,8 +41,10 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         bytes(VALUE_LEN as u64),
         folder.display(),
     ));
+    let options = server_options(arguments);
+    show_options(&options);
     let started = Instant::now();
-    let mut members = Members::start(folder)?;
+    let mut members = Members::start(folder, &options)?;
     poll_until("no leader was elected", TIMEOUT, signal, || {
         let replicas = members.ask()?;
         Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))

@@ -11,7 +11,7 @@ use super::check::{Reads, check};
 use super::ledger::{Ledger, VALUE_LEN};
 use super::report::{ms, rate, say, step};
 use super::server::{Place, Server};
-use super::{DemoError, TIMEOUTS, client_keys, interrupted, is_not_ready, verify};
+use super::{DemoError, TIMEOUTS, client_keys, interrupted, is_not_ready, server_options, show_options, verify};
 use crate::cli::DemoArguments;
 use crate::client::{Client, Reply};
 use crate::numbers::thousands;
@@ -35,18 +35,20 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         bytes(VALUE_LEN as u64),
         folder.display(),
     ));
+    let options = server_options(arguments);
+    show_options(&options);
     let started = Instant::now();
     let place = Place::new(folder, "data");
-    let mut server = start_server(&place)?;
+    let mut server = start_server(&place, &options)?;
     Client::connect(server.address(), TIMEOUTS)?;
     step("new data directory", &format!("first reply after {}", ms(started.elapsed())));
 
     let mut ledgers = load_and_kill(arguments, &mut server, signal)?;
 
-    let mut server = start_again(&place, &ledgers)?;
+    let mut server = start_again(&place, &options, &ledgers)?;
     check_all(&server, &mut ledgers, signal)?;
     stop(&mut server)?;
-    let mut server = start_again(&place, &ledgers)?;
+    let mut server = start_again(&place, &options, &ledgers)?;
     check_all(&server, &mut ledgers, signal)?;
     stop(&mut server)?;
     verify("verify", &place.data)?;
@@ -96,9 +98,9 @@ fn load_and_kill(
 }
 
 /// Restarts the server on its data directory, and reports the time to its first correct reply.
-fn start_again(place: &Place, ledgers: &[Ledger]) -> Result<Server, DemoError> {
+fn start_again(place: &Place, options: &[String], ledgers: &[Ledger]) -> Result<Server, DemoError> {
     let started = Instant::now();
-    let server = start_server(place)?;
+    let server = start_server(place, options)?;
     let mut client = Client::connect(server.address(), TIMEOUTS)?;
     let Some((ledger, index)) = ledgers.iter().find_map(|ledger| Some((ledger, ledger.an_acknowledged_key()?))) else {
         return Err(DemoError::NothingWritten);
@@ -143,8 +145,9 @@ fn stop(server: &mut Server) -> Result<(), DemoError> {
     Ok(())
 }
 
-fn start_server(place: &Place) -> Result<Server, DemoError> {
-    Ok(Server::start(place, &["--listen".to_string(), "127.0.0.1:0".to_string()])?)
+fn start_server(place: &Place, options: &[String]) -> Result<Server, DemoError> {
+    let listen = ["--listen", "127.0.0.1:0"].map(String::from);
+    Ok(Server::start(place, &[&listen[..], options].concat())?)
 }
 
 /// Creates a spinner, which is drawn only in a terminal.

@@ -139,7 +139,7 @@ log_file_mb = 8
 max_value_mb = 1
 checkpoint_log_mb = 32
 checkpoint_seconds = 9
-scheduler = "graph"
+parallelizer = "graph"
 bitmap_bits = 5000
 workers = 3
 pin_workers = true
@@ -167,6 +167,14 @@ request_timeout_ms = 250
         assert!(read_text("recovery.mode = 'fast'").unwrap_err().contains("`on-demand`"));
     }
 
+    #[test]
+    fn scheduler_is_an_alias_of_parallelizer() {
+        let bitmap = read_text("parallelizer = 'bitmap'").unwrap();
+        assert!(bitmap.parallelizer.is_some());
+        assert_eq!(crate::settings::tests::flags("x --scheduler bitmap"), bitmap);
+        assert_eq!(read_text("scheduler = 'bitmap'"), Ok(bitmap));
+    }
+
     fn read_text(text: impl AsRef<[u8]>) -> Result<Settings, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
@@ -176,7 +184,7 @@ request_timeout_ms = 250
     #[test]
     fn file_and_flags_give_same_settings() {
         let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
-                     --checkpoint-log-mb 32 --checkpoint-seconds 9 --scheduler graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
+                     --checkpoint-log-mb 32 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --secret-file s --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));

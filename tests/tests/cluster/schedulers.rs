@@ -84,6 +84,7 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
             redis::cmd("CONFIG").arg("GET").arg(name).query(&mut connection).unwrap()
         };
         let (parallelizer, workers) = expected[replica - 1];
+        assert_eq!(setting("parallelizer").1, parallelizer, "replica {replica}");
         assert_eq!(setting("scheduler").1, parallelizer, "replica {replica}");
         assert_eq!(setting("workers").1, workers, "replica {replica}");
     }

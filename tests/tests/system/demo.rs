@@ -53,7 +53,8 @@ fn assert_steps(text: &str, steps: &[&str]) {
 #[test]
 fn cluster_demo_loses_nothing() {
     let _watchdog = Watchdog::minutes(5, "cluster_demo_loses_nothing");
-    let text = said(&["--keys", "16", "--seconds", "1"]);
+    let text = said(&["--keys", "16", "--seconds", "1", "--parallelizer", "bitmap", "--recovery", "speedy"]);
+    assert!(text.contains("--parallelizer bitmap --workers 2 --recovery speedy"), "{text}");
     let round = ["load", "kill -9", "while it is down", "restart", "caught up"];
     let end = ["total load", "read back", "read back locally", "shut down (SIGTERM)", "verify replica 1"];
     let steps = [&["start cluster"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]].concat();

@@ -36,11 +36,11 @@ struct Member {
 }
 
 impl Members {
-    /// Starts a new three-replica cluster in `folder`.
+    /// Starts a new three-replica cluster in `folder`, passing `options` to each replica.
     ///
     /// # Errors
     /// Fails if a replica does not start.
-    pub fn start(folder: &Path) -> Result<Members, DemoError> {
+    pub fn start(folder: &Path, options: &[String]) -> Result<Members, DemoError> {
         let ports = free_ports(2 * MEMBERS)?;
         let (clients, peers) = ports.split_at(MEMBERS);
         let cluster: Vec<String> =
@@ -56,7 +56,7 @@ impl Members {
                 ["--cluster", &cluster],
                 ["--request-timeout-ms", &timeout],
             ];
-            let arguments = arguments.concat().into_iter().map(str::to_string).collect();
+            let arguments = arguments.concat().into_iter().map(str::to_string).chain(options.iter().cloned()).collect();
             let place = Place::new(folder, &format!("replica-{number}"));
             Member { place, address, arguments, server: None }
         };

@@ -11,6 +11,7 @@ use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKMAN";
@@ -50,6 +51,14 @@ pub struct Shape {
     pub hash_version: u16,
     /// The maximum value length, in bytes. It affects command results, so all replicas must agree on it.
     pub max_value_len: u32,
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Shape { cluster, segments, seed, hash_version, max_value_len } = self;
+        write!(f, "cluster {cluster:016x}, {segments} segments, hash version {hash_version}, seed {seed:016x}, ")?;
+        write!(f, "values up to {max_value_len} bytes")
+    }
 }
 
 /// Describes a checkpoint, a consistent point of the whole state.

@@ -51,6 +51,7 @@ use crate::error::Fault;
 use crate::key::{Generation, KeyHash, SegmentId};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -70,6 +71,13 @@ pub struct Totals {
     pub expiring_records: u64,
     /// Order-independent sum of the live records' content hashes; equal on all replicas.
     pub digest: u64,
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Totals { live_records, live_bytes, expiring_records, digest } = self;
+        write!(f, "{live_records} live records ({live_bytes} bytes, {expiring_records} expiring, digest {digest:016x})")
+    }
 }
 
 impl Totals {
@@ -115,6 +123,12 @@ pub struct SegmentCut {
     pub length: u64,
     /// Totals of the records within `length`.
     pub totals: Totals,
+}
+
+impl fmt::Display for SegmentCut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in {} bytes of generation {}", self.totals, self.length, self.generation)
+    }
 }
 
 /// State protected by the segment lock.

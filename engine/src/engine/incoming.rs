@@ -114,7 +114,7 @@ impl Engine {
         }
         if theirs != ours {
             return refuse(format!(
-                "its shape is {theirs:?}, expected {ours:?}: all replicas of a cluster must have the same shape"
+                "its shape is ({theirs}), expected ({ours}): all replicas of a cluster must have the same shape"
             ));
         }
         self.check_is_newer(manifest.instance)?;
@@ -125,7 +125,7 @@ impl Engine {
             let is_empty = cut.length == 0 && cut.totals == Totals::default();
             let is_file = (PAGE_LEN as u64..=self.place.capacity).contains(&cut.length) && cut.length.is_multiple_of(8);
             if !is_empty && !is_file {
-                return refuse(format!("segment {number} has invalid length {} for {:?}", cut.length, cut.totals));
+                return refuse(format!("segment {number} has invalid length {} for {}", cut.length, cut.totals));
             }
         }
         Ok(())

@@ -120,7 +120,7 @@ pub(crate) fn check_open_file(
     }
     let totals = newest.values().fold(Totals::default(), |sum, (_, adds)| sum.plus(*adds));
     if offset != cut.length || totals != cut.totals {
-        let what = format!("S3: records up to offset {offset} add up to {totals:?}, but the checkpoint has {cut:?}");
+        let what = format!("S3: records up to offset {offset} add up to {totals}, but the checkpoint has {cut}");
         return Err(Fault::corrupt(path, cut.length, what));
     }
     checked(&window.bytes)
@@ -136,7 +136,7 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, window: &W
     let page = window.get(0, PAGE_LEN).ok_or_else(|| Fault::corrupt(path, 0, "file is shorter than its header"))?;
     let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| Fault::corrupt(path, 0, what))?;
     if header != place.header(id, generation) {
-        return Err(Fault::corrupt(path, 0, format!("unexpected file header {header:?}")));
+        return Err(Fault::corrupt(path, 0, format!("unexpected file header: {header}")));
     }
     let expected = place.header_page(id, generation);
     match page.iter().zip(&expected).position(|(found, expected)| found != expected) {

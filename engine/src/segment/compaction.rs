@@ -145,7 +145,7 @@ pub(crate) fn compact(
         if tail - followed <= swap_tail(rounds) {
             new.copy_records(&file, followed, tail)?;
             if new.totals != old.totals {
-                let what = format!("S3: records add up to {:?}, but the totals are {:?}", new.totals, old.totals);
+                let what = format!("S3: records add up to {}, but the totals are {}", new.totals, old.totals);
                 return Err(file.damaged(tail, &what));
             }
             // Lock order: segment lock first, because a flush holds all segment locks when it takes `layout`. Dropping

@@ -81,7 +81,7 @@ impl SegmentFile {
             offset = record.end();
         }
         if all != replaced.plus(cut.totals) {
-            return Err(self.damaged(cut.length, &format!("S3: records do not add up to {:?}", cut.totals)));
+            return Err(self.damaged(cut.length, &format!("S3: records do not add up to {}", cut.totals)));
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use crate::key::{Generation, SegmentId};
 use crate::page::{self, PAGE_LEN};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,6 +42,14 @@ pub struct SegmentFileHeader {
     pub hash_version: u16,
     /// The seed of the key hash.
     pub seed: u64,
+}
+
+impl fmt::Display for SegmentFileHeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let SegmentFileHeader { segment, generation, segments, hash_version, seed } = self;
+        write!(f, "segment {segment} of {segments}, generation {generation}, ")?;
+        write!(f, "hash version {hash_version}, seed {seed:016x}")
+    }
 }
 
 /// Paths and settings shared by all segments of a data directory.
@@ -187,7 +196,7 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
         installed.totals = cut.totals;
     }
     if offset != cut.length || installed.totals != cut.totals {
-        let what = format!("S3: records add up to {:?}, but the checkpoint has {:?}", installed.totals, cut.totals);
+        let what = format!("S3: records add up to {}, but the checkpoint has {}", installed.totals, cut.totals);
         return Err(installed.damaged(cut.length, &what));
     }
     Ok(installed)
@@ -206,7 +215,7 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, file: &App
     let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| file.damaged(0, &what))?;
     let expected = place.header(id, generation);
     if header != expected {
-        return Err(file.damaged(0, &format!("file header is {header:?}, expected {expected:?}")));
+        return Err(file.damaged(0, &format!("file header is ({header}), expected ({expected})")));
     }
     Ok(())
 }

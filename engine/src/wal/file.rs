@@ -14,6 +14,7 @@ use crate::position::LogPosition;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spares::Demand;
+use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,6 +45,13 @@ pub(super) struct LogFileHeader {
     pub(super) epoch: u32,
     /// The data directory that the log belongs to.
     pub(super) directory: u64,
+}
+
+impl fmt::Display for LogFileHeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LogFileHeader { first, file_len, epoch, directory } = self;
+        write!(f, "position {first}, {file_len} bytes, epoch {epoch}, data directory {directory:016x}")
+    }
 }
 
 /// Layout of a WAL.
@@ -401,7 +409,7 @@ impl LogFiles {
         })?;
         let header: LogFileHeader = page::decode(MAGIC, &page).map_err(|what| Fault::corrupt(&path, 0, what))?;
         if (header.first, header.file_len, header.directory) != (first, self.options.file_len, self.directory) {
-            return Err(Fault::corrupt(&path, 0, format!("file belongs to another log: its header is {header:?}")));
+            return Err(Fault::corrupt(&path, 0, format!("file belongs to another log: its header has {header}")));
         }
         Ok(header)
     }

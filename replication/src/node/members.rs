@@ -237,7 +237,7 @@ impl Node {
             return if self.members.defers(self.now) { Ok(()) } else { Err(error) };
         }
         self.members.deferred = None;
-        tracing::info!(?change, configuration = next.configuration, "proposing a membership change");
+        tracing::info!(%change, configuration = next.configuration, "proposing a membership change");
         self.needs_poll = true;
         self.protocol.try_reconfigure(&next).map_err(|_| ChangeError::InProgress)
     }

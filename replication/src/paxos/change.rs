@@ -6,6 +6,7 @@
 use super::configuration::{Configuration, MAX_ADDRESS_LEN, ReplicaId};
 use super::frame::StopSign;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use thiserror::Error;
 
 /// A membership change.
@@ -23,6 +24,15 @@ pub enum MembershipChange {
         /// The replica's id.
         replica: ReplicaId,
     },
+}
+
+impl fmt::Display for MembershipChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MembershipChange::Add { replica, address } => write!(f, "add replica {replica} at {address}"),
+            MembershipChange::Remove { replica } => write!(f, "remove replica {replica}"),
+        }
+    }
 }
 
 /// The reason a change was rejected. The membership is unchanged.

@@ -10,6 +10,7 @@ use super::recovery::CheckpointMetadata;
 use super::sessions::SessionNumber;
 use crate::header::{BatchId, Content, Header};
 use skink_engine::position::{Instance, LogPosition};
+use std::fmt;
 use std::sync::Arc;
 
 /// An input to the state machine.
@@ -192,6 +193,17 @@ pub enum Leadership {
     Prepares,
     /// This replica is the leader and accepts proposals.
     Leads,
+}
+
+impl fmt::Display for Leadership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Leadership::Unknown => f.write_str("unknown"),
+            Leadership::Follows(leader) => write!(f, "replica {leader}"),
+            Leadership::Prepares => f.write_str("this replica (preparing)"),
+            Leadership::Leads => f.write_str("this replica"),
+        }
+    }
 }
 
 /// An action for the runtime. Effects must be performed in order.

@@ -403,7 +403,7 @@ impl Runner {
                 Output::RemoveIncoming(checked) => self.background.push(BackgroundJob::RemoveIncoming(checked)),
                 Output::LeadershipChanged(leadership) => {
                     if self.roster.is_some() {
-                        tracing::info!(?leadership, "leader changed");
+                        tracing::info!(%leadership, "leader changed");
                     }
                     *self.shared.cluster_status.lock() = Told::now(self.node.status());
                 }

@@ -1,5 +1,7 @@
 //! Server replies, in RESP2 or RESP3.
 
+use std::fmt;
+
 /// A decoded reply.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
@@ -29,4 +31,25 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// An out-of-band message that does not answer a request.
     Push(Vec<Reply>),
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reply::Status(text) | Reply::Error(text) | Reply::BigNumber(text) => f.write_str(text),
+            Reply::Integer(number) => write!(f, "{number}"),
+            Reply::Bulk(bytes) | Reply::Verbatim(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
+            Reply::Null => f.write_str("(nil)"),
+            Reply::Boolean(value) => write!(f, "{value}"),
+            Reply::Double(number) => write!(f, "{number}"),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                let items: Vec<String> = items.iter().map(Reply::to_string).collect();
+                write!(f, "[{}]", items.join(", "))
+            }
+            Reply::Map(pairs) => {
+                let pairs: Vec<String> = pairs.iter().map(|(key, value)| format!("{key}: {value}")).collect();
+                write!(f, "{{{}}}", pairs.join(", "))
+            }
+        }
+    }
 }

@@ -64,7 +64,7 @@ fn check_ledger(
     if reads == Reads::Stale {
         match client.request(&[b"CLIENT", b"STALE-READS", b"ON"])? {
             Reply::Status(status) if status == "OK" => {}
-            reply => return Err(DemoError::Unexpected { request: "CLIENT STALE-READS", reply: format!("{reply:?}") }),
+            reply => return Err(DemoError::Unexpected { request: "CLIENT STALE-READS", reply: reply.to_string() }),
         }
     }
     let (mut checked, mut lost) = (Checked::default(), Vec::new());
@@ -86,7 +86,7 @@ fn held(client: &mut Client, ledger: &Ledger, indices: &[usize]) -> Result<Vec<O
     let names: Vec<String> = indices.iter().map(|index| ledger.key_name(*index)).collect();
     let mut request: Vec<&[u8]> = vec![b"MGET"];
     request.extend(names.iter().map(String::as_bytes));
-    let unexpected = |reply: &Reply| DemoError::Unexpected { request: "MGET", reply: format!("{reply:?}") };
+    let unexpected = |reply: &Reply| DemoError::Unexpected { request: "MGET", reply: reply.to_string() };
     let values = match client.request(&request)? {
         Reply::Array(values) if values.len() == indices.len() => values,
         reply => return Err(unexpected(&reply)),

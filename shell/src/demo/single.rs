@@ -113,7 +113,7 @@ fn start_again(place: &Place, options: &[String], ledgers: &[Ledger]) -> Result<
             Reply::Error(error) if is_not_ready(&error) && started.elapsed() < FIRST_ANSWER_DEADLINE => {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            reply => return Err(DemoError::Unexpected { request: "GET", reply: format!("{reply:?}") }),
+            reply => return Err(DemoError::Unexpected { request: "GET", reply: reply.to_string() }),
         }
     };
     let elapsed = started.elapsed();

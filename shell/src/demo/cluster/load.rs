@@ -195,7 +195,7 @@ impl Connection<'_> {
                     return Ok(Outcome::Acknowledged { was_in_doubt });
                 }
                 Ok(Reply::Error(error)) if is_not_ready(&error) || is_late(&error) => last = error,
-                Ok(reply) => return Err(DemoError::Unexpected { request: "SET", reply: format!("{reply:?}") }),
+                Ok(reply) => return Err(DemoError::Unexpected { request: "SET", reply: reply.to_string() }),
                 Err(error @ (ClientError::Garbled { .. } | ClientError::Refused { .. })) => return Err(error.into()),
                 Err(error) => last = error.to_string(),
             }

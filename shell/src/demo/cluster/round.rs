@@ -67,7 +67,7 @@ pub fn play(
     let stopped = format!("longest write stall {}, longest client wait {}", ms(of_all), ms(of_a_client));
     screen.step("while it is down", &stopped);
 
-    let written = format!("while replica {number} was down, at {:?}", load.elapsed());
+    let written = format!("while replica {number} was down, at {} ns", load.elapsed().as_nanos());
     write_probe(load, (killed + 1) % MEMBERS, written.as_bytes(), signal)?;
     let decided = members.ask()?.iter().map(|replica| replica.decided).max().unwrap_or_default();
     let started = Instant::now();
@@ -115,7 +115,7 @@ fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -
             Reply::Status(status) if status == "OK" => Ok(true),
             // Retrying is safe: every attempt writes the same value.
             Reply::Error(error) if is_not_ready(&error) || is_late(&error) => Ok(false),
-            reply => Err(DemoError::Unexpected { request: "SET", reply: format!("{reply:?}") }),
+            reply => Err(DemoError::Unexpected { request: "SET", reply: reply.to_string() }),
         }
     })
 }
@@ -129,7 +129,7 @@ fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -
         Reply::Error(error) => Err(DemoError::Unexpected { request: "GET", reply: error }),
         reply => Err(DemoError::Stale {
             replica: member as u64 + 1,
-            found: format!("{reply:?}"),
+            found: reply.to_string(),
             acknowledged: written.to_string(),
         }),
     })

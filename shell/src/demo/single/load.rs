@@ -74,7 +74,7 @@ impl Load {
                 let (key, value) = (ledger.key_name(index), ledger.send(index));
                 match client.request(&[b"SET", key.as_bytes(), &value])? {
                     Reply::Status(status) if status == "OK" => {}
-                    reply => return Err(DemoError::Unexpected { request: "SET", reply: format!("{reply:?}") }),
+                    reply => return Err(DemoError::Unexpected { request: "SET", reply: reply.to_string() }),
                 }
                 ledger.acknowledge(index);
                 self.acknowledged.fetch_add(1, Ordering::Relaxed);

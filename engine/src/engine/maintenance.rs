@@ -16,9 +16,9 @@ const SPACE_PERCENT: u64 = 225;
 /// compaction tolerates more dead data.
 const KEEP_PERCENT: u64 = 190;
 const KEEP_PERCENT_SHARED: u64 = 215;
-/// The dead fraction of a segment file, in eighths, that triggers compaction. `DEAD_EIGHTHS_DEFERRED` applies while the disk is in
-/// use, and during a long-lived pin or catch-up, when compaction frees nothing. `FULL` applies on a full disk and to a
-/// file near its maximum length.
+/// The dead fraction of a segment file, in eighths, that triggers compaction. `DEAD_EIGHTHS_DEFERRED` applies while the
+/// disk is in use, and during a long-lived pin or catch-up, when compaction frees nothing. `FULL` applies on a full
+/// disk and to a file near its maximum length.
 const DEAD_EIGHTHS: u64 = 4;
 const DEAD_EIGHTHS_DEFERRED: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;

@@ -4,7 +4,7 @@
 //! events -> begin_cycle ------> answer_decided -----> write --------> vote -------> end_cycle
 //!           | Paxos send gates  | execute and answer  | one durable   | a follower  | send, execute and answer
 //!           | frames to the WAL | what is already     | WAL write     | sends its   | what awaited the write;
-//!           | early sends       | durable             |               | vote first  | cuts, fast-forwards, background work
+//!           | early sends       | durable             |               | vote first  | cuts, background work
 //! ```
 //!
 //! A long WAL write starts before decided batches are executed and continues in the background, so that the two

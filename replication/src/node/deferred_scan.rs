@@ -2,7 +2,7 @@
 //! unnecessary.
 //!
 //! ```text
-//! checkpoint ........ unread ........ | tail |      donor request --> fast-forward past the tail: the rest is never read
+//! checkpoint ........ unread ........ | tail |      donor request --> fast-forward: the rest is never read
 //!                                                                 '--> anything else: the rest is read as usual
 //! ```
 //!

@@ -15,7 +15,7 @@
 //! preserved. Until the hand-off completes, the state corresponds to no single instance: the replica executes nothing
 //! in order, takes no cut and does not act as a donor (R3).
 //!
-//! Other up-to-date replicas serve segments as secondary donors ([`secondaries`]).
+//! Other up-to-date replicas serve segments as secondary donors ([`secondary_donors`]).
 //!
 //! If the donor fails, the replica asks another one for a later cut. For segments that were already complete, only the
 //! writes since the earlier cut are transferred. None of this progress is durable: a replica that stops during a

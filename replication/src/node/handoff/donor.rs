@@ -1,7 +1,7 @@
 //! The donor side of a hand-off: pins a cut for a recovering replica and serves reads from it.
 //!
 //! Requests for single keys are answered at once, because a client is waiting. Segment chunks are read by a separate
-//! thread ([`parts`](super::parts)) or, without that thread, one per cycle.
+//! thread ([`chunk_reader`](super::chunk_reader)) or, without that thread, one per cycle.
 
 use super::chunk_reader::{Answer, Asked, ChunkReader};
 use super::message::{Handoff, Versions, VersionsWriter};

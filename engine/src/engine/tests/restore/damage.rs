@@ -157,7 +157,7 @@ fn invalid_or_incompatible_backup_is_rejected() {
     assert!(put(&other.encode()).contains("and hash version 2"));
     let mut none = manifest;
     (none.shape.segments, none.segments) = (0, Vec::new());
-    assert!(put(&none.encode()).contains("in 0 segments"));
+    assert!(put(&none.encode()).contains("has 0 segments"));
 }
 
 #[test]

@@ -207,10 +207,12 @@ impl Node {
     /// them and use memory.
     pub(super) fn write_refusal(&self) -> Option<Refusal> {
         let hindered = || {
-            Refusal::CatchingUp(format!(
+            let reason = format!(
                 "{}: earlier writes are still pending; the request was not executed, try again later",
                 self.blocking_reason()
-            ))
+            );
+            // A standalone server's writes time out only on a full disk, and there is no other replica to try.
+            if self.protocol.is_standalone() { Refusal::DiskFull(reason) } else { Refusal::CatchingUp(reason) }
         };
         self.refusal().or_else(|| self.batches.are_given_up().then(hindered))
     }

@@ -171,7 +171,7 @@ request_timeout_ms = 250
     fn scheduler_is_an_alias_of_parallelizer() {
         let bitmap = read_text("parallelizer = 'bitmap'").unwrap();
         assert!(bitmap.parallelizer.is_some());
-        assert_eq!(crate::settings::tests::flags("x --scheduler bitmap"), bitmap);
+        assert_eq!(crate::settings::tests::flags("x --data d --scheduler bitmap").parallelizer, bitmap.parallelizer);
         assert_eq!(read_text("scheduler = 'bitmap'"), Ok(bitmap));
     }
 

@@ -479,6 +479,8 @@ impl Node {
 
     /// Executes one command out of order. Returns `false` if the disk is full.
     pub(super) fn execute_one(&mut self, instance: Instance, number: usize) -> Result<bool, Fault> {
+        // `extend_dependency_log` must run between in-order execution and this, to release the executed batches.
+        assert!(instance > self.executed(), "E3: a batch that was executed in order is not executed again");
         let Some(log_entry) = self.execution.dependency_log.get_mut(instance) else { return Ok(false) };
         let id = log_entry.header().map(|header| header.id);
         let (Some(part), Some(id)) = (&mut log_entry.part, id) else { return Ok(false) };

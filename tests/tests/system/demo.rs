@@ -53,14 +53,26 @@ fn assert_steps(text: &str, steps: &[&str]) {
 #[test]
 fn cluster_demo_loses_nothing() {
     let _watchdog = Watchdog::minutes(5, "cluster_demo_loses_nothing");
-    let text = said(&["--keys", "16", "--seconds", "1", "--parallelizer", "bitmap", "--recovery", "speedy"]);
+    run_cluster_demo(&[]);
+}
+
+#[test]
+fn cluster_demo_runs_the_papers_pipeline() {
+    let _watchdog = Watchdog::minutes(5, "cluster_demo_runs_the_papers_pipeline");
+    let text = run_cluster_demo(&["--parallelizer", "bitmap", "--recovery", "speedy"]);
     assert!(text.contains("--parallelizer bitmap --workers 2 --recovery speedy"), "{text}");
+}
+
+/// Runs a short cluster demo, checks its steps and its verdict, and returns its output.
+fn run_cluster_demo(options: &[&str]) -> String {
+    let text = said(&[&["--keys", "16", "--seconds", "1"], options].concat());
     let round = ["load", "kill -9", "while it is down", "restart", "caught up"];
     let end = ["total load", "read back", "read back locally", "shut down (SIGTERM)", "verify replica 1"];
     let steps = [&["start cluster"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]].concat();
     assert_steps(&text, &steps);
     assert_steps(&text, &["kill -9 the leader", "kill -9 a follower"]);
     assert!(text.ends_with("\n\nEvery acknowledged write is present on every replica.\n"), "{text}");
+    text
 }
 
 #[test]

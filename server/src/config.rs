@@ -1,7 +1,8 @@
 //! Configuration of a server.
 
-use crate::backup_dir;
-use crate::encryption::Certificate;
+pub(crate) mod backup_dir;
+
+use crate::net::tls::Certificate;
 use skink_engine::engine::EngineOptions;
 use skink_replication::runtime::ReplicaOptions;
 use std::net::SocketAddr;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Delay before a failed load is retried even if the files are unchanged, since the cause may have been transient.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// File metadata that changes with the file's contents or permissions; `None` if the file is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
@@ -18,11 +18,11 @@ type Stamp = Option<(u64, u64, i64, i64)>;
 pub(crate) struct HotReloaded<T, E> {
     paths: Vec<PathBuf>,
     read: fn(&[PathBuf]) -> Result<T, E>,
-    present: Mutex<Present<T>>,
+    current: Mutex<Current<T>>,
 }
 
 #[derive(Debug)]
-struct Present<T> {
+struct Current<T> {
     value: Arc<T>,
     /// The files' stamps at the last load attempt.
     stamps: Vec<Stamp>,
@@ -39,38 +39,38 @@ impl<T, E: Error> HotReloaded<T, E> {
         // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(read(&paths)?);
-        Ok(HotReloaded { paths, read, present: Mutex::new(Present { value, stamps, failed: None }) })
+        Ok(HotReloaded { paths, read, current: Mutex::new(Current { value, stamps, failed: None }) })
     }
 
     /// Returns the current value, reloading changed files. If they are invalid, returns the last valid value.
     pub(crate) fn get(&self) -> Arc<T> {
-        let mut present = self.present.lock();
-        let have_changed = stamps(&self.paths) != present.stamps;
-        if have_changed || present.failed.is_some_and(|at| at.elapsed() >= TRY_AGAIN) {
-            self.read_into(&mut present, have_changed);
+        let mut current = self.current.lock();
+        let have_changed = stamps(&self.paths) != current.stamps;
+        if have_changed || current.failed.is_some_and(|at| at.elapsed() >= RETRY_INTERVAL) {
+            self.read_into(&mut current, have_changed);
         }
-        Arc::clone(&present.value)
+        Arc::clone(&current.value)
     }
 
     /// Reads the files whether or not they have changed, and logs the outcome.
     pub(crate) fn reload(&self) {
-        self.read_into(&mut self.present.lock(), true);
+        self.read_into(&mut self.current.lock(), true);
     }
 
-    fn read_into(&self, present: &mut Present<T>, logs_failure: bool) {
-        present.stamps = stamps(&self.paths);
+    fn read_into(&self, current: &mut Current<T>, logs_failure: bool) {
+        current.stamps = stamps(&self.paths);
         match (self.read)(&self.paths) {
             Ok(value) => {
                 let mut files: Vec<String> = self.paths.iter().map(|path| path.display().to_string()).collect();
                 files.dedup();
                 tracing::info!("reloaded {}", files.join(" and "));
-                (present.value, present.failed) = (Arc::new(value), None);
+                (current.value, current.failed) = (Arc::new(value), None);
             }
             Err(error) => {
                 if logs_failure {
                     tracing::warn!("reload failed, the previous contents stay in use: {error}");
                 }
-                present.failed = Some(Instant::now());
+                current.failed = Some(Instant::now());
             }
         }
     }
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(*watched.get(), "1");
         IS_BROKEN.store(false, Ordering::Relaxed);
         while *watched.get() != "2" {
-            std::thread::sleep(super::TRY_AGAIN / 10);
+            std::thread::sleep(super::RETRY_INTERVAL / 10);
         }
         // A change of owner or mode also triggers a reload.
         let before = watched.get();

@@ -1,31 +1,34 @@
 //! The Skink server: accepts client connections and submits their commands to the replica.
+//!
+//! Each module imports only from the rows below it.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `server` | Startup, shutdown, the acceptor and the IO threads |
+//! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
+//! | `observability` | `INFO`, `SHOW`, alarms, metrics and health checks |
+//! | `context` | State shared by all threads |
+//! | `proxy`, `auth`, `config` | Batching of commands and reads; passwords; settings |
+//! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
+//! | [`resp`], [`statement`] | The wire protocol; the statement language |
+//! | `hot_reload`, `log_limiter` | Utilities |
 
-mod admission;
-mod alarms;
-mod auth_throttle;
-mod backup_dir;
-mod bootstrap_listener;
+mod auth;
 mod config;
 mod connection;
-mod encryption;
+mod context;
 mod hot_reload;
-mod http;
-mod information;
-mod io_thread;
-mod limits;
 mod log_limiter;
-mod metrics;
-mod passwords;
+mod net;
+mod observability;
 mod proxy;
 pub mod redis;
 pub mod resp;
 mod server;
-mod socket;
-mod source;
 pub mod statement;
 
+pub use auth::passwords::PasswordError;
 pub use config::ServerConfig;
-pub use encryption::{Certificate, CertificateError, cryptography};
-pub use limits::{check_offline_memory, reserve_descriptors};
-pub use passwords::PasswordError;
+pub use net::tls::{Certificate, CertificateError, cryptography};
+pub use server::limits::{check_offline_memory, reserve_descriptors};
 pub use server::{Reloader, RunningServer, StartError, Stopper, start};

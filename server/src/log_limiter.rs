@@ -13,10 +13,10 @@ pub(crate) struct LogLimiter(Mutex<Option<Instant>>);
 impl LogLimiter {
     /// Returns whether a line may be logged now, and if so starts a new interval.
     pub(crate) fn may_log(&self) -> bool {
-        let mut told = self.0.lock();
-        let is_due = told.is_none_or(|told| told.elapsed() >= PAUSE);
+        let mut last_logged = self.0.lock();
+        let is_due = last_logged.is_none_or(|last_logged| last_logged.elapsed() >= PAUSE);
         if is_due {
-            *told = Some(Instant::now());
+            *last_logged = Some(Instant::now());
         }
         is_due
     }

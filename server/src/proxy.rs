@@ -13,19 +13,20 @@
 //! locks.
 
 mod active_connections;
-mod at_once;
+pub mod metrics;
 mod quota;
 mod reads;
+mod reply_memory;
 pub mod stall;
 
-pub use at_once::Held;
-pub use reads::{read_at_present, uses_local_clock};
+pub use reads::{read_at_current_time, uses_local_clock};
+pub use reply_memory::Charge;
 
-use crate::metrics::Commands;
 use active_connections::ActiveConnections;
-use at_once::{Taker, UnitReplies};
+use metrics::CommandMetrics;
 use quota::{InFlightTotals, Quota};
 use reads::{ReadQueue, Reads};
+use reply_memory::{ReplyAccount, UnitReplies};
 use skink_engine::command::{Command, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
@@ -50,7 +51,7 @@ const MAX_BATCH_COMMANDS: usize = 16_384;
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Maximum payload, in bytes, that the IO thread writes to the WAL itself.
-const MAX_OWN_WRITE: usize = 64 << 10;
+const MAX_INLINE_WRITE: usize = 64 << 10;
 
 /// Bytes of pending requests and their replies at which the server stops reading from a connection.
 pub(crate) const MAX_CONNECTION_BYTES: usize = 4 << 20;
@@ -60,13 +61,13 @@ pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
 /// A result delivered to a connection's mailbox.
 pub enum Delivery {
     /// The reply to a command. A large reply is charged to the memory budget until it is taken.
-    Reply(Result<Reply, WriteError>, Option<Held>),
+    Reply(Result<Reply, WriteError>, Option<Charge>),
     /// A read may be executed now, as long as the view is kept.
-    Pass(Result<ReadView, Refusal>),
+    ReadReady(Result<ReadView, Refusal>),
     /// The result of a read (`None` if a key's expiry is in doubt), and the memory charged until it is taken.
-    Read(Result<Option<Reply>, Fault>, Held),
-    /// A read was ready, but there was no memory for its reply. [`Proxy::ask_again`] retries it in the same position.
-    Again,
+    Read(Result<Option<Reply>, Fault>, Charge),
+    /// A read was ready, but there was no memory for its reply. [`Proxy::retry_reads`] retries it in the same position.
+    Retry,
 }
 
 /// Replies for one connection, in the order of its commands.
@@ -76,7 +77,7 @@ pub struct Mailbox {
     replies: RefCell<VecDeque<Option<Delivery>>>,
     reads: ReadQueue,
     /// Tracks how many replies the connection has taken.
-    taker: Arc<Taker>,
+    account: Arc<ReplyAccount>,
     waker: Cell<Option<Waker>>,
 }
 
@@ -84,14 +85,14 @@ impl Mailbox {
     /// Takes the next reply, if it has arrived.
     pub fn take(&self) -> Option<Delivery> {
         let mut replies = self.replies.borrow_mut();
-        if let Some(Some(Delivery::Again)) = replies.front() {
-            return Some(Delivery::Again);
+        if let Some(Some(Delivery::Retry)) = replies.front() {
+            return Some(Delivery::Retry);
         }
         let next = replies.pop_front_if(|next| next.is_some()).flatten();
         if next.is_some() {
-            self.taker.taken.fetch_add(1, Ordering::Relaxed);
+            self.account.taken.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(Delivery::Pass(_) | Delivery::Read(..)) = next {
+        if let Some(Delivery::ReadReady(_) | Delivery::Read(..)) = next {
             self.reads.taken();
         }
         next
@@ -99,32 +100,32 @@ impl Mailbox {
 
     /// Releases the views of ready reads and marks them for retry, so that a slow client does not hold a view.
     pub fn release_views(&self) {
-        let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(ReadView::Held(_)))));
-        self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Again));
+        let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::ReadReady(Ok(ReadView::Held(_)))));
+        self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Retry));
     }
 
     /// Returns an ordered time that the log reached before the next request, in milliseconds since the Unix epoch.
     pub fn settled_ms(&self) -> u64 {
-        self.taker.settled_ms.load(Ordering::Relaxed)
+        self.account.settled_ms.load(Ordering::Relaxed)
     }
 
     /// Marks all reads that have passed the barrier for retry.
-    pub fn void_reads(&self) {
+    pub fn invalidate_reads(&self) {
         let has_passed =
-            |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::Pass(Ok(_)) | Delivery::Read(..)));
-        self.replies.borrow_mut().iter_mut().filter(has_passed).for_each(|next| *next = Some(Delivery::Again));
+            |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::ReadReady(Ok(_)) | Delivery::Read(..)));
+        self.replies.borrow_mut().iter_mut().filter(has_passed).for_each(|next| *next = Some(Delivery::Retry));
     }
 
     /// Clears the retry marks at the head of the queue and returns their number.
-    fn take_again(&self) -> usize {
+    fn take_retries(&self) -> usize {
         let mut replies = self.replies.borrow_mut();
-        let count = replies.iter().take_while(|next| matches!(next, Some(Delivery::Again))).count();
+        let count = replies.iter().take_while(|next| matches!(next, Some(Delivery::Retry))).count();
         replies.iter_mut().take(count).for_each(|next| *next = None);
         count
     }
 
     fn taken(&self) -> u64 {
-        self.taker.taken.load(Ordering::Relaxed)
+        self.account.taken.load(Ordering::Relaxed)
     }
 
     /// Returns `Ready` once the next reply has arrived.
@@ -150,11 +151,11 @@ impl Mailbox {
     }
 
     /// Stores a reply in its slot and wakes the connection.
-    fn fill(&self, place: u64, reply: Delivery) {
-        let at = place.checked_sub(self.taken()).and_then(|at| usize::try_from(at).ok());
+    fn fill(&self, position: u64, reply: Delivery) {
+        let at = position.checked_sub(self.taken()).and_then(|at| usize::try_from(at).ok());
         let mut replies = self.replies.borrow_mut();
-        if let Some(place) = at.and_then(|at| replies.get_mut(at)) {
-            *place = Some(reply);
+        if let Some(position) = at.and_then(|at| replies.get_mut(at)) {
+            *position = Some(reply);
         }
         drop(replies);
         self.wake();
@@ -185,7 +186,7 @@ struct Pending {
     local: LocalCommand,
     owner: Rc<Mailbox>,
     /// The position of its reply in the mailbox.
-    place: u64,
+    position: u64,
     bytes: usize,
     /// Its arrival time, or slightly earlier.
     since: Instant,
@@ -228,7 +229,7 @@ pub struct Proxy {
     has_pending: Notify,
     outcomes: mpsc::UnboundedSender<Outcome>,
     active_connections: Cell<ActiveConnections>,
-    commands: Arc<Commands>,
+    commands: Arc<CommandMetrics>,
 }
 
 impl Proxy {
@@ -237,7 +238,7 @@ impl Proxy {
         id: u32,
         proxies: usize,
         replica: Arc<Replica>,
-        commands: Arc<Commands>,
+        commands: Arc<CommandMetrics>,
     ) -> (Rc<Proxy>, mpsc::UnboundedReceiver<Outcome>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
         let max_batch_len = replica.max_batch_len();
@@ -260,9 +261,9 @@ impl Proxy {
     }
 
     /// Records that a connection started one or more requests, and whether it is waiting for a write.
-    pub fn heard(&self, connection: u64, waits_for_write: bool) {
+    pub fn record_activity(&self, connection: u64, waits_for_write: bool) {
         let mut active_connections = self.active_connections.get();
-        active_connections.note(connection, waits_for_write);
+        active_connections.record(connection, waits_for_write);
         self.active_connections.set(active_connections);
     }
 
@@ -273,7 +274,7 @@ impl Proxy {
         let local = LocalCommand { command, is_ordered };
         // Read the clock once for all commands that arrive before the next flush.
         let since = state.turn.get_or_insert_with(Instant::now);
-        let pending = Pending { local, owner: Rc::clone(mailbox), place: mailbox.reserve(), bytes, since: *since };
+        let pending = Pending { local, owner: Rc::clone(mailbox), position: mailbox.reserve(), bytes, since: *since };
         state.pending.push_back(pending);
         state.bytes += bytes;
         let was_short = state.pending_bytes < MAX_BATCH_BYTES;
@@ -326,7 +327,7 @@ impl Proxy {
                 bytes += next.bytes;
                 until = next.since;
                 commands.push(next.local);
-                owners.push((next.owner, next.place));
+                owners.push((next.owner, next.position));
             }
             state.pending_bytes -= bytes;
             let engine = self.replica.engine();
@@ -335,16 +336,16 @@ impl Proxy {
             state.last_batch += 1;
             let number = state.last_batch;
             // Execute inline if this thread has nothing else to do until the batch completes.
-            let helps = commands.len() <= self.active_connections.get().commands_at_once()
+            let is_inline = commands.len() <= self.active_connections.get().inline_limit()
                 && state.in_flight.is_empty()
                 && commands.iter().any(|local| local.is_ordered)
-                && payload.len() <= MAX_OWN_WRITE
+                && payload.len() <= MAX_INLINE_WRITE
                 && !matches!(content, Content::Commands { digests: Digests::Everything, .. });
             state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since, until });
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, time_ms, commands, content, payload };
             let reply = Box::new(move |outcome| drop(outcomes.send(Outcome::Batch(number, outcome))));
-            match helps {
+            match is_inline {
                 true => self.replica.submit_and_help(batch, reply),
                 false => self.replica.submit(batch, reply),
             }
@@ -354,7 +355,7 @@ impl Proxy {
     fn take_outcome(&self, outcome: Outcome) {
         match outcome {
             Outcome::Batch(number, outcome) => self.complete(number, outcome),
-            Outcome::Reads(number, passes, result, replies) => self.pass(number, passes, &result, replies),
+            Outcome::Reads(number, ready, result, replies) => self.release_reads(number, ready, &result, replies),
         }
     }
 
@@ -366,15 +367,15 @@ impl Proxy {
         state.bytes -= bytes;
         match outcome {
             Ok(replies) => {
-                self.commands.times.note(since.elapsed(), owners.len() as u64);
-                owners.iter().zip(replies).for_each(|((owner, place), reply)| {
-                    owner.fill(*place, at_once::delivery(reply, &owner.taker, &self.held));
+                self.commands.latency.record(since.elapsed(), owners.len() as u64);
+                owners.iter().zip(replies).for_each(|((owner, position), reply)| {
+                    owner.fill(*position, reply_memory::delivery(reply, &owner.account, &self.held));
                 });
             }
             Err(error) => {
                 self.commands.refuse(owners.len());
-                for (owner, place) in &owners {
-                    owner.fill(*place, Delivery::Reply(Err(error.clone()), None));
+                for (owner, position) in &owners {
+                    owner.fill(*position, Delivery::Reply(Err(error.clone()), None));
                 }
             }
         }
@@ -382,8 +383,8 @@ impl Proxy {
 
     /// Sends batches and delivers replies until the thread ends.
     pub async fn run(self: Rc<Self>, mut outcomes: mpsc::UnboundedReceiver<Outcome>) {
-        let mut looks = tokio::time::interval(stall::LOOK);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut stall_checks = tokio::time::interval(stall::CHECK_INTERVAL);
+        stall_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 outcome = outcomes.recv() => {
@@ -397,7 +398,7 @@ impl Proxy {
                 }
                 () = self.has_pending.notified() => {}
                 () = tokio::time::sleep(SLOT_POLL_INTERVAL), if self.may_be_parked() => {}
-                _ = looks.tick(), if self.replica.is_clustered() => {
+                _ = stall_checks.tick(), if self.replica.is_clustered() => {
                     self.fail_if_stalled();
                     self.fail_overdue();
                 }

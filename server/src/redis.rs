@@ -24,8 +24,8 @@ mod connection;
 mod expiry;
 mod keys;
 mod membership;
-mod parts;
 mod records;
+mod strings;
 mod transactions;
 mod values;
 

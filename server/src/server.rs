@@ -1,15 +1,19 @@
 //! Starting and stopping a server.
 
-use crate::admission::{Admission, Slot};
-use crate::bootstrap_listener::BootstrapListener;
+mod io_thread;
+pub(crate) mod limits;
+
+use crate::auth::passwords::{PasswordError, Passwords};
 use crate::config::ServerConfig;
-use crate::encryption::{CertificateError, Encryption};
-use crate::http::Monitor;
-use crate::io_thread::{self, ServerContext};
-use crate::limits::{check_server_memory, room_for_connections};
+use crate::context::ServerContext;
 use crate::log_limiter::LogLimiter;
-use crate::passwords::{PasswordError, Passwords};
-use crate::source::Source;
+use crate::net::BACKLOG;
+use crate::net::admission::{Admission, Slot};
+use crate::net::bootstrap_listener::BootstrapListener;
+use crate::net::origin::Origin;
+use crate::net::tls::{CertificateError, Tls};
+use crate::observability::http::HttpServer;
+use limits::{check_server_memory, room_for_connections};
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -24,10 +28,11 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::sync::mpsc;
 
-/// The listen backlog; the system may cap it.
-pub(crate) const BACKLOG: i32 = 1024;
+/// Maximum number of concurrent range reads. Each uses a thread, builds a reply of up to tens of megabytes, and may
+/// keep one file of every segment mapped.
+const MAX_RANGE_READS: usize = 4;
 /// Idle time before TCP keepalive probes start.
-const SILENCE: Duration = Duration::from_secs(300);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 
 /// Why a server could not be started.
 #[derive(Debug, Error)]
@@ -83,7 +88,7 @@ pub struct RunningServer {
     context: Arc<ServerContext>,
     must_stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
-    monitor: Option<Monitor>,
+    http: Option<HttpServer>,
 }
 
 /// A handle that requests a graceful shutdown.
@@ -108,12 +113,12 @@ pub struct Reloader {
 impl Reloader {
     /// Reloads the files and logs the outcome. If one is invalid, its previous contents stay in use.
     pub fn reload(&self) {
-        let ServerContext { passwords, encryption, .. } = self.context.as_ref();
-        if passwords.is_none() && encryption.is_none() {
+        let ServerContext { passwords, tls, .. } = self.context.as_ref();
+        if passwords.is_none() && tls.is_none() {
             tracing::info!("nothing to reload: no password file or certificate is configured");
         }
         passwords.iter().for_each(Passwords::reload);
-        encryption.iter().for_each(Encryption::reload);
+        tls.iter().for_each(Tls::reload);
     }
 }
 
@@ -124,7 +129,7 @@ impl Reloader {
 pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let started = Instant::now();
     let passwords = config.password_file.clone().map(Passwords::open).transpose()?;
-    let encryption = config.certificate.clone().map(Encryption::open).transpose().map_err(Box::new)?;
+    let tls = config.certificate.clone().map(Tls::open).transpose().map_err(Box::new)?;
     if !config.listen.ip().is_loopback() && passwords.is_none() {
         return Err(StartError::NotLoopback(config.listen));
     }
@@ -133,10 +138,10 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     // Raise the backlog from the standard library's 128.
     rustix::net::listen(&listener, BACKLOG).map_err(|error| listen_error(error.into()))?;
     let address = listener.local_addr().map_err(listen_error)?;
-    let monitor = config
+    let http = config
         .metrics_listen
-        .map(|address| Monitor::open(address).map_err(|source| StartError::Metrics { address, source }));
-    let monitor = monitor.transpose()?;
+        .map(|address| HttpServer::open(address).map_err(|source| StartError::Metrics { address, source }));
+    let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
     let environment = Environment::real();
@@ -171,12 +176,12 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         commands: Arc::default(),
         warning_limiter: LogLimiter::default(),
         passwords,
-        range_reads: Arc::new(tokio::sync::Semaphore::new(crate::io_thread::MAX_RANGE_READS)),
-        backups: Arc::new(tokio::sync::Semaphore::new(crate::limits::MAX_BACKUPS)),
-        encryption,
+        range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
+        backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),
+        tls,
         saving: Arc::default(),
     });
-    monitor.iter().for_each(|monitor| monitor.tell(&context));
+    http.iter().for_each(|http| http.attach(&context));
     let must_stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::new();
     let mut senders = Vec::new();
@@ -197,7 +202,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let builder = std::thread::Builder::new().name("skink-accept".into());
     // The acceptor is not joined: it ends with the process, or when it is woken after a stop.
     builder.spawn(acceptor).map_err(StartError::Thread)?;
-    Ok(RunningServer { address, listener, context, must_stop, threads, monitor })
+    Ok(RunningServer { address, listener, context, must_stop, threads, http })
 }
 
 fn accept(
@@ -214,7 +219,7 @@ fn accept(
         }
         match accepted {
             Ok((mut socket, peer)) => {
-                let Some(slot) = context.admission.admit(Source::of(peer.ip())) else {
+                let Some(slot) = context.admission.admit(Origin::of(peer.ip())) else {
                     let _ = socket.write_all(b"-ERR max number of clients reached\r\n");
                     continue;
                 };
@@ -238,8 +243,9 @@ fn accept(
 fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     socket.set_nonblocking(true)?;
-    SockRef::from(socket)
-        .set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE / 4).with_retries(3))
+    SockRef::from(socket).set_tcp_keepalive(
+        &TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE / 4).with_retries(3),
+    )
 }
 
 impl RunningServer {
@@ -280,7 +286,7 @@ impl RunningServer {
                 tracing::error!("an IO thread panicked");
             }
         }
-        self.monitor.into_iter().for_each(Monitor::close);
+        self.http.into_iter().for_each(HttpServer::close);
         result
     }
 }

@@ -77,7 +77,7 @@ impl Client {
         })?;
         let stream = BufReader::with_capacity(64 << 10, stream);
         let mut client = Client { address: address.to_string(), timeouts, stream, broken: false };
-        match client.request(&access.greeting())? {
+        match client.request(&access.hello_request())? {
             Reply::Error(text) if text.starts_with("NOAUTH ") && !access.has_password() => {
                 Err(ClientError::NeedsPassword { address: client.address })
             }
@@ -98,7 +98,7 @@ impl Client {
         let request = encode(arguments);
         let stream = self.stream.get_mut();
         if let Err(source) = stream.write_all(&request).and_then(|()| stream.flush()) {
-            return self.last_word().ok_or_else(|| self.lost(source));
+            return self.final_error().ok_or_else(|| self.lost(source));
         }
         let reply = self.exchange()?;
         self.broken = false;
@@ -106,7 +106,7 @@ impl Client {
     }
 
     /// Reads the error reply, if any, that the server sent before closing the connection in the middle of a request.
-    fn last_word(&mut self) -> Option<Reply> {
+    fn final_error(&mut self) -> Option<Reply> {
         self.stream.get_ref().socket().set_nonblocking(true).ok()?;
         let reply = Decoder::new(&mut self.stream, ReplyLimits::default()).reply().ok()?;
         matches!(reply, Reply::Error(_)).then_some(reply)

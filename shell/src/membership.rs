@@ -159,13 +159,13 @@ fn keeps_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, Replic
 
 /// Prints the replica's progress until it is serving.
 fn wait_for(client: &mut Client, replica: ReplicaId, hint: &str) -> Result<(), ReplicaError> {
-    let mut said = String::new();
+    let mut printed = String::new();
     loop {
         let row = find(client, replica)?.ok_or(ReplicaError::Gone(replica))?;
         let progress = progress(&row, hint);
-        if progress != said {
+        if progress != printed {
             say(&progress);
-            said = progress;
+            printed = progress;
         }
         if row.has_saved_all() {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, ClientError, Reply};
 use crate::numbers::{milliseconds, thousands};
-use crate::shell::harmless;
+use crate::sanitize::sanitize;
 use std::collections::BTreeMap;
 
 /// The states of a replica that is still recovering.
@@ -50,7 +50,7 @@ impl Recovery {
     fn of(reply: &Reply) -> Option<Recovery> {
         let Reply::Array(rows) = reply else { return None };
         let text = |cell: &Reply| match cell {
-            Reply::Bulk(bytes) => Some(harmless(&String::from_utf8_lossy(bytes)).replace('\n', " ")),
+            Reply::Bulk(bytes) => Some(sanitize(&String::from_utf8_lossy(bytes)).replace('\n', " ")),
             _ => None,
         };
         let row = |row: &Reply| match row {
@@ -101,7 +101,7 @@ impl Recovery {
         };
         [
             format!("{state} via {mode}{left}; {parked} requests waiting, longest wait {longest}"),
-            self.download().unwrap_or_else(|| self.handed().unwrap_or_else(executed) + &rate + &keys),
+            self.download().unwrap_or_else(|| self.handoff_summary().unwrap_or_else(executed) + &rate + &keys),
             self.ahead(),
         ]
     }
@@ -114,7 +114,7 @@ impl Recovery {
 
     /// Summarizes a completed recovery in one line.
     pub fn summary(&self) -> String {
-        let how = self.handed().unwrap_or_else(|| {
+        let how = self.handoff_summary().unwrap_or_else(|| {
             let executed =
                 format!("{} old batches executed", thousands(self.number("old_batches").unwrap_or_default()));
             match self.text("fallback") {
@@ -137,7 +137,7 @@ impl Recovery {
         Some(format!("{} of {} MiB from replica {donor}", thousands(here), thousands(all)))
     }
 
-    fn handed(&self) -> Option<String> {
+    fn handoff_summary(&self) -> Option<String> {
         let donor = self.number("handoff_from")?;
         Some(format!(
             "{} of {} segments from replica {donor}, {} keys ({} MiB)",

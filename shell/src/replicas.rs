@@ -3,7 +3,7 @@
 //! Columns are looked up by name, so a newer server can add more.
 
 use crate::client::{Client, ClientError, Reply};
-use crate::shell::harmless;
+use crate::sanitize::sanitize;
 use thiserror::Error;
 
 /// The state of a replica that is available and up to date.
@@ -88,7 +88,7 @@ pub enum ReplicasError {
 /// Fails if the request fails or the reply is malformed.
 pub fn ask(client: &mut Client) -> Result<Vec<ReplicaRow>, ReplicasError> {
     match client.request(&[b"STATEMENT", b"SHOW REPLICAS"])? {
-        Reply::Error(text) => Err(ReplicasError::Refused(harmless(&text))),
+        Reply::Error(text) => Err(ReplicasError::Refused(sanitize(&text))),
         reply => rows(&reply),
     }
 }
@@ -124,7 +124,7 @@ fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
 pub fn cells(row: &Reply) -> Option<Vec<String>> {
     let Reply::Array(cells) = row else { return None };
     let text = |cell: &Reply| match cell {
-        Reply::Bulk(bytes) => Some(harmless(&String::from_utf8_lossy(bytes)).replace('\n', " ")),
+        Reply::Bulk(bytes) => Some(sanitize(&String::from_utf8_lossy(bytes)).replace('\n', " ")),
         _ => None,
     };
     cells.iter().map(text).collect()

@@ -1,6 +1,6 @@
 //! Prints errors for users: the failure first, then one line per cause.
 
-use crate::shell::harmless;
+use crate::sanitize::sanitize;
 use std::error::Error;
 use std::process::ExitCode;
 
@@ -30,19 +30,19 @@ pub fn error_text(error: &dyn Error) -> String {
 /// Prints a warning on stderr.
 pub fn warn(warning: &str) {
     use std::io::Write;
-    let _ = writeln!(std::io::stderr(), "warning: {}", harmless(warning));
+    let _ = writeln!(std::io::stderr(), "warning: {}", sanitize(warning));
 }
 
 fn text(what: &str, error: &dyn Error) -> String {
-    let mut said = harmless(&error.to_string());
-    let mut text = format!("{what}: {said}\n");
+    let mut printed = sanitize(&error.to_string());
+    let mut text = format!("{what}: {printed}\n");
     let mut cause = error.source();
     while let Some(error) = cause {
-        let why = harmless(&error.to_string());
+        let why = sanitize(&error.to_string());
         // Some errors already include their cause in their own message.
-        if !said.contains(&why) {
+        if !printed.contains(&why) {
             text.push_str(&format!("  because: {why}\n"));
-            said = why;
+            printed = why;
         }
         cause = error.source();
     }

@@ -85,7 +85,7 @@ fn restore(environment: &Environment, arguments: &RestoreArguments, interrupt: &
     // restore itself reports a missing source.
     let source = arguments.source.canonicalize().unwrap_or_else(|_| arguments.source.clone());
     let target = arguments.data.as_path();
-    check_apart(environment, &source, target)?;
+    check_target(environment, &source, target)?;
     ownership::check_user(target)?;
     let prepared = ownership::prepare_target(&source, target)?;
     if arguments.on_demand {
@@ -118,7 +118,7 @@ fn restore(environment: &Environment, arguments: &RestoreArguments, interrupt: &
 }
 
 /// Refuses to restore in place, or into any data directory: a server does not start on a directory with foreign files.
-fn check_apart(environment: &Environment, source: &Path, target: &Path) -> Result<(), Fault> {
+fn check_target(environment: &Environment, source: &Path, target: &Path) -> Result<(), Fault> {
     let is_source = target.canonicalize().is_ok_and(|target| target == source);
     if is_source || Directory::holds(environment.disk.as_ref(), target) {
         let shown = target.display();

@@ -8,12 +8,14 @@
 //!
 //! No thread of the server writes to stdout or stderr itself ([`crate::logging`]), so every way out of the process flushes the log first.
 
+mod signals;
+
 use crate::cli::ServeArguments;
 use crate::logging::{self, FLUSH_TIMEOUT, LogQueue};
 use crate::report;
 use crate::settings::Checked;
-use crate::signals::{self, SignalHandler};
 use signal_hook::iterator::Signals;
+use signals::SignalHandler;
 use skink_engine::error::Fault;
 use skink_server::{ServerConfig, StartError, start};
 use std::io;
@@ -99,7 +101,7 @@ fn serve(arguments: ServeArguments, signals: Signals, log: &Arc<LogQueue>) -> Re
         Err(Fault::StartAgain(_)) => {
             log.flush(FLUSH_TIMEOUT);
             signals::defer_hangup().map_err(ServeError::Signals)?;
-            Err(ServeError::Again(start_again()))
+            Err(ServeError::Again(restart()))
         }
         Err(fault) => {
             log.push_final(report::error_text(&fault));
@@ -118,7 +120,7 @@ fn end_with_stdin(log: &LogQueue) {
 
 /// Re-executes the process with the same arguments, as a supervisor's restart would, so that no resources remain for
 /// the new server to wait for. Returns only on failure.
-fn start_again() -> io::Error {
+fn restart() -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "skink".into());
     // If an upgrade replaced the binary, keep running the old one: the operator decides when to start the new one.

@@ -11,7 +11,6 @@ mod address;
 mod check;
 mod file;
 mod members;
-pub mod secret;
 mod value;
 
 #[cfg(test)]
@@ -25,7 +24,7 @@ use clap::{Args, ValueEnum};
 use members::Members;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
-use value::{ListenAddress, Within};
+use value::{Bounded, ListenAddress};
 
 /// The settings of a server. Fields that were not given are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
@@ -54,30 +53,30 @@ pub struct Settings {
     pub metrics_listen: Option<ListenAddress>,
     /// Number of segments, for a new data directory [default: 256]
     #[arg(long, value_name = "N")]
-    pub segments: Option<Within<1, 4096>>,
+    pub segments: Option<Bounded<1, 4096>>,
     /// Size of each WAL file in MiB, for a new data directory [default: 64]
     #[arg(long, value_name = "N")]
-    pub log_file_mb: Option<Within<1, 4096>>,
+    pub log_file_mb: Option<Bounded<1, 4096>>,
     /// Maximum value size in MiB, for a new data directory; at most 63 in a cluster [default: 16]
     #[arg(long, value_name = "N")]
-    pub max_value_mb: Option<Within<1, 512>>,
+    pub max_value_mb: Option<Bounded<1, 512>>,
     /// Take a checkpoint after this many MiB of WAL [default: 512]
     #[arg(long, value_name = "N")]
-    pub checkpoint_log_mb: Option<Within<1, { u32::MAX }>>,
+    pub checkpoint_log_mb: Option<Bounded<1, { u32::MAX }>>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
-    pub checkpoint_seconds: Option<Within<1, { u32::MAX }>>,
+    pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,
     /// Algorithm that finds non-conflicting commands to execute in parallel [default: table]
     #[arg(long, visible_alias = "scheduler", value_name = "NAME")]
     #[serde(alias = "scheduler")]
     pub parallelizer: Option<Parallelizer>,
     /// Bitmap size per batch in bits, for --parallelizer bitmap [default: 1000000]
     #[arg(long, value_name = "N")]
-    pub bitmap_bits: Option<Within<64, 100_000_000>>,
+    pub bitmap_bits: Option<Bounded<64, 100_000_000>>,
     /// Number of threads that execute commands; with 0 or 1, the consensus thread executes them [default: based on the
     /// CPU count; 0 with one or two CPUs]
     #[arg(long, value_name = "N")]
-    pub workers: Option<Within<0, 256>>,
+    pub workers: Option<Bounded<0, 256>>,
     /// Pin each worker thread to a CPU
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub pin_workers: Option<bool>,
@@ -87,7 +86,7 @@ pub struct Settings {
     pub recovery: Option<Recovery>,
     /// Number of threads that handle client connections [default: half the CPUs, at most 16]
     #[arg(long, value_name = "N")]
-    pub io_threads: Option<Within<1, 64>>,
+    pub io_threads: Option<Bounded<1, 64>>,
     /// Level of the log on stderr [default: RUST_LOG if set, otherwise info]
     #[arg(long, value_name = "LEVEL")]
     pub log: Option<LogLevel>,
@@ -103,7 +102,7 @@ pub struct Settings {
 pub struct ClusterSettings {
     /// This replica's number; requires --cluster
     #[arg(long, value_name = "N")]
-    pub replica: Option<Within<1, 15>>,
+    pub replica: Option<Bounded<1, 15>>,
     /// Number and peer address of every replica in the cluster, including this one
     #[arg(long = "cluster", value_name = "N=HOST:PORT,...")]
     pub members: Option<Members>,
@@ -115,7 +114,7 @@ pub struct ClusterSettings {
     pub secret_file: Option<PathBuf>,
     /// How long a request waits for a quorum before it fails, in milliseconds [default: 5000]
     #[arg(long, value_name = "N")]
-    pub request_timeout_ms: Option<Within<100, 3_600_000>>,
+    pub request_timeout_ms: Option<Bounded<100, 3_600_000>>,
 }
 
 /// The algorithm that finds non-conflicting commands.

@@ -14,8 +14,6 @@ mod session;
 mod split;
 mod transaction;
 
-pub use render::harmless;
-
 use crate::cli::ShellArguments;
 use crate::client::{Access, AccessArguments, AccessError, ClientError};
 use crate::logging;
@@ -85,7 +83,7 @@ pub enum ShellError {
 /// Fails on an I/O error with the server, the terminal, or the input or output.
 pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let Some(data) = &arguments.data else {
-        return converse(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
+        return run_session(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
     };
     crate::ownership::check_user(data).map_err(ShellError::Directory)?;
     // Every local user can reach the private server's port, so it needs a password.
@@ -97,7 +95,7 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     // Log only warnings and errors, to keep the session readable.
     logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), io::stderr);
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
-    let outcome = converse(arguments, server.address().to_string(), access, "a private server on ");
+    let outcome = run_session(arguments, server.address().to_string(), access, "a private server on ");
     stop(server)?;
     outcome
 }
@@ -116,7 +114,12 @@ fn stop(server: RunningServer) -> Result<(), ShellError> {
     server.wait().map_err(ShellError::Fault)
 }
 
-fn converse(arguments: &ShellArguments, address: String, access: Access, whose: &str) -> Result<ExitCode, ShellError> {
+fn run_session(
+    arguments: &ShellArguments,
+    address: String,
+    access: Access,
+    whose: &str,
+) -> Result<ExitCode, ShellError> {
     let mut out = io::stdout();
     let in_terminal = out.is_terminal();
     let interactive = arguments.text.is_none() && io::stdin().is_terminal();

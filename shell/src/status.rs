@@ -37,7 +37,8 @@ use thiserror::Error;
 /// Short timeouts, because a user is waiting: a slower server is skipped.
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: Duration::from_secs(2) };
 /// Shorter timeouts for fetching recovery progress, so that a replica that is down does not delay the rest.
-const GLANCE: Timeouts = Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
+const PROGRESS_TIMEOUTS: Timeouts =
+    Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
 /// How often to check for Ctrl-C.
 const TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -110,7 +111,7 @@ impl Report {
 
 /// The result of one poll, and the address of the server that answered.
 #[derive(Debug)]
-struct Look {
+struct Snapshot {
     address: String,
     replicas: Vec<ReplicaRow>,
     alarms: Vec<AlarmRow>,
@@ -118,7 +119,7 @@ struct Look {
     recoveries: Vec<(String, Recovery)>,
 }
 
-impl Look {
+impl Snapshot {
     fn exit_code(&self) -> ExitCode {
         let is_healthy = self.alarms.is_empty() && self.replicas.iter().all(ReplicaRow::has_saved_all);
         if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -135,8 +136,8 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
     let outcome = if arguments.watch {
         watch(&mut servers, Duration::from_millis(u64::from(arguments.interval_ms)))
     } else {
-        match servers.look() {
-            Ok(look) => print(&view::table(&look)).map(|()| look.exit_code()),
+        match servers.snapshot() {
+            Ok(snapshot) => print(&view::table(&snapshot)).map(|()| snapshot.exit_code()),
             Err(error) => {
                 report::print(&error);
                 Ok(error.exit_code())
@@ -160,10 +161,10 @@ fn watch(servers: &mut Servers, interval: Duration) -> Result<ExitCode, StatusEr
     let mut area = LiveArea::new(io::stdout());
     loop {
         let looked = Instant::now();
-        let (text, code) = match servers.look() {
-            Ok(look) if in_terminal => (view::table(&look), look.exit_code()),
-            Ok(look) => (view::lines(&look), look.exit_code()),
-            Err(error) => (crate::shell::harmless(&format!("{error}\n")), error.exit_code()),
+        let (text, code) = match servers.snapshot() {
+            Ok(snapshot) if in_terminal => (view::table(&snapshot), snapshot.exit_code()),
+            Ok(snapshot) => (view::lines(&snapshot), snapshot.exit_code()),
+            Err(error) => (crate::sanitize::sanitize(&format!("{error}\n")), error.exit_code()),
         };
         if in_terminal {
             area.paint(&text).map_err(StatusError::Output)?;
@@ -197,13 +198,13 @@ struct Servers {
 }
 
 impl Servers {
-    fn look(&mut self) -> Result<Look, NoAnswer> {
+    fn snapshot(&mut self) -> Result<Snapshot, NoAnswer> {
         // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()
             && let Ok(report) = Report::ask(&mut client)
             && (report.is_any_serving() || self.addresses.len() == 1)
         {
-            return Ok(self.looked(address, client, report));
+            return Ok(self.complete_snapshot(address, client, report));
         }
         let (mut errors, mut answers) = (Vec::new(), Vec::new());
         for address in &self.addresses {
@@ -216,7 +217,7 @@ impl Servers {
             };
             match Report::ask(&mut client) {
                 Ok(report) if report.is_any_serving() => {
-                    return Ok(self.looked(address.clone(), client, report));
+                    return Ok(self.complete_snapshot(address.clone(), client, report));
                 }
                 Ok(report) => answers.push((address.clone(), client, report)),
                 Err(error) => errors.push(error),
@@ -224,26 +225,26 @@ impl Servers {
         }
         let best = answers.into_iter().min_by_key(|(.., report)| report.unreachable());
         let (address, client, report) = best.ok_or(NoAnswer(errors))?;
-        Ok(self.looked(address, client, report))
+        Ok(self.complete_snapshot(address, client, report))
     }
 
-    fn looked(&mut self, address: String, mut client: Client, report: Report) -> Look {
+    fn complete_snapshot(&mut self, address: String, mut client: Client, report: Report) -> Snapshot {
         let Report { replicas, alarms } = report;
         let own = recovery::ask(&mut client);
         if own.is_ok() {
             self.connected = Some((address.clone(), client));
         }
-        let mut told = vec![(address.clone(), own.ok().flatten())];
+        let mut reported = vec![(address.clone(), own.ok().flatten())];
         // Each server reports only its own recovery.
         if !replicas.iter().all(ReplicaRow::is_serving) {
             for other in self.addresses.iter().filter(|other| **other != address) {
-                let client = Client::connect_as(&self.access, other, GLANCE);
+                let client = Client::connect_as(&self.access, other, PROGRESS_TIMEOUTS);
                 let asked = client.and_then(|mut client| recovery::ask(&mut client));
-                told.push((other.clone(), asked.ok().flatten()));
+                reported.push((other.clone(), asked.ok().flatten()));
             }
         }
-        let goes_on =
+        let in_progress =
             |(address, recovery): (String, Option<Recovery>)| Some((address, recovery.filter(Recovery::goes_on)?));
-        Look { address, replicas, alarms, recoveries: told.into_iter().filter_map(goes_on).collect() }
+        Snapshot { address, replicas, alarms, recoveries: reported.into_iter().filter_map(in_progress).collect() }
     }
 }

@@ -1,11 +1,10 @@
 //! Operations: long-running requests that block their own connection but no other.
 
-use crate::io_thread::ThreadContext;
-use crate::proxy::stall::{LOOK, StallErrors};
-use crate::proxy::{Mailbox, read_at_present, uses_local_clock};
+use super::ThreadContext;
+use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
 use crate::resp::Frame;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Precondition, Reply};
 use skink_engine::engine::PinnedCut;
@@ -13,9 +12,9 @@ use skink_engine::error::Fault;
 use skink_engine::evaluate::ReadTime;
 use skink_replication::batch::Refusal;
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
-use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,15 +26,15 @@ pub(super) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
 /// The outcome of an operation.
 pub(super) enum OperationResult {
     /// The result of a local read, and its reply shape.
-    Reply(Result<Reply, Fault>, Shape),
+    LocalRead(Result<Reply, Fault>, Shape),
     /// The result of a read through the replicated log, and its reply shape.
-    Ordered(Result<Reply, Refusal>, Shape),
+    LoggedRead(Result<Reply, Refusal>, Shape),
     /// A reply.
     Frame(Frame),
-    /// The current revisions of the keys to watch.
-    Watch(Result<Result<Vec<Precondition>, Fault>, Refusal>),
+    /// The current revisions of the keys to watch, or the error reply.
+    Watch(Result<Vec<Precondition>, String>),
     /// A key watched as absent now exists. The read that detected this must still be executed.
-    Appeared(Command, Shape),
+    WatchedKeyAppeared(Command, Shape),
     /// The whole state is available, so this read can be submitted to the replicated log.
     Submit(Command, Shape),
     /// A write has waited for the ordered time to be confirmed, and is checked again.
@@ -46,42 +45,42 @@ pub(super) enum OperationResult {
     Close,
 }
 
-/// Waits until the state includes every write acknowledged so far (a linearizable read barrier), then runs `look` on
+/// Waits until the state includes every write acknowledged so far (a linearizable read barrier), then runs `read` on
 /// the thread that drives the replica. With `is_present`, any state between two batches is accepted.
-pub(super) fn when_current<T: Send + 'static>(
+pub(super) fn read_barrier<T: Send + 'static>(
     replica: Arc<Replica>,
-    touches: ReadSet,
+    read_set: ReadSet,
     is_present: bool,
-    look: impl Fn() -> T + Send + Sync + 'static,
+    read: impl Fn() -> T + Send + Sync + 'static,
 ) -> impl Future<Output = Result<Result<T, Refusal>, RecvError>> {
     let (sender, current) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
-    let tell = move |passes: ReadyReads, result: Result<ReadView, Refusal>| {
+    let tell = move |ready: ReadyReads, result: Result<ReadView, Refusal>| {
         // Reply once. An empty list only acknowledges the request and does not release the read.
-        if passes != ReadyReads::Some(Vec::new())
+        if ready != ReadyReads::Some(Vec::new())
             && let Some(sender) = sender.lock().take()
         {
-            let _ = sender.send(result.map(|_| look()));
+            let _ = sender.send(result.map(|_| read()));
         }
     };
     match replica.keeps_clients_waiting() {
         // A stalled replica does not drain its request queue.
-        Some(duration) => tell(ReadyReads::Rest, Err(StallErrors::of(duration).untouched)),
-        None => replica.when_current(ReadBatch { touches: vec![touches], is_present, tell: Arc::new(tell) }),
+        Some(duration) => tell(ReadyReads::Rest, Err(StallErrors::of(duration).refused)),
+        None => replica.when_current(ReadBatch { touches: vec![read_set], is_present, tell: Arc::new(tell) }),
     }
-    unless_stalled(replica, current, |it| it.untouched)
+    unless_stalled(replica, current, |it| it.refused)
 }
 
 /// Awaits the replica's answer, and fails if the replica stalls, since it cannot report that itself.
-async fn unless_stalled<T, E>(
+pub(super) async fn unless_stalled<T, E>(
     replica: Arc<Replica>,
-    mut told: oneshot::Receiver<Result<T, E>>,
+    mut answer: oneshot::Receiver<Result<T, E>>,
     error: impl FnOnce(StallErrors) -> E,
 ) -> Result<Result<T, E>, RecvError> {
     loop {
         tokio::select! {
-            told = &mut told => return told,
-            () = tokio::time::sleep(LOOK) => {}
+            answer = &mut answer => return answer,
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
             return Ok(Err(error(StallErrors::of(duration))));
@@ -95,7 +94,7 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
     Box::pin(async move {
         // A read of no keys waits for the headers of old batches, but not for their execution.
         let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().hash(key));
-        match when_current(Arc::clone(&replica), no_keys, false, || ()).await {
+        match read_barrier(Arc::clone(&replica), no_keys, false, || ()).await {
             Ok(Ok(())) => {
                 replica.confirm_ordered_time();
                 OperationResult::Retry(command, shape)
@@ -106,53 +105,9 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
     })
 }
 
-/// Reads the current revisions of keys for `WATCH`.
-pub(super) fn watch(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
-    let context = Rc::clone(context);
-    Box::pin(async move {
-        let (replica, known) = (&context.server.replica, Mailbox::default());
-        loop {
-            let (there, looked_at, settled_ms) = (Arc::clone(replica), keys.clone(), known.settled_ms());
-            // The keys need not come from one snapshot, because EXEC checks them again.
-            let touches = ReadSet::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
-            let look = move || preconditions(&there, &looked_at, settled_ms).transpose();
-            let refusal = match when_current(Arc::clone(replica), touches, false, look).await {
-                Ok(Ok(Some(found))) => return OperationResult::Watch(Ok(found)),
-                Ok(Ok(None)) => context.proxy.read_in_order(Command::Exists { keys: keys.clone() }, &known).await.err(),
-                Ok(Err(refusal)) => Some(refusal),
-                Err(_) => return OperationResult::Close,
-            };
-            if let Some(refusal) = refusal {
-                return OperationResult::Watch(Err(refusal));
-            }
-        }
-    })
-}
-
-/// Returns the current revisions of `keys`, or `None` if a key's expiry is in doubt. A nonzero `settled_ms` is a time
-/// that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
-///
-/// # Errors
-/// Returns storage faults.
-pub(super) fn preconditions(
-    replica: &Replica,
-    keys: &[Bytes],
-    settled_ms: u64,
-) -> Result<Option<Vec<Precondition>>, Fault> {
-    read_at_present(replica, false, settled_ms, |time| {
-        let look = |key: &Bytes| {
-            replica.engine().read(key, time.settled_ms, |stored| {
-                let is_known = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
-                is_known.then(|| Precondition { key: key.clone(), revision: stored.map(|stored| stored.revision) })
-            })
-        };
-        keys.iter().map(look).collect()
-    })
-}
-
 /// Runs a range read on a blocking thread, against a cut pinned between two batches. The cut is up to date unless
 /// `is_stale` is set.
-pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
+pub(super) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
     let (context, command) = (Rc::clone(context), Arc::new(command));
     Box::pin(async move {
         let replica = &context.server.replica;
@@ -164,10 +119,10 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
                 Err(_) => return OperationResult::Close,
             };
             // Do not hold a cut while waiting for a permit, and do not take a permit before reaching a quorum.
-            let places = Arc::clone(&context.server.range_reads);
-            let Some(place) = awaited.take().or_else(|| Arc::clone(&places).try_acquire_owned().ok()) else {
+            let permits = Arc::clone(&context.server.range_reads);
+            let Some(permit) = awaited.take().or_else(|| Arc::clone(&permits).try_acquire_owned().ok()) else {
                 drop(cut);
-                awaited = places.acquire_owned().await.ok();
+                awaited = permits.acquire_owned().await.ok();
                 continue;
             };
             // A retry uses the cut's time; by the clock, more keys could expire on every attempt.
@@ -177,14 +132,14 @@ pub(super) fn read_at_pin(context: &Rc<ThreadContext>, command: Command, shape: 
                 settled_ms: if uses_local_clock(replica, is_stale) { now_ms } else { cut.time_ms() },
             };
             let command = Arc::clone(&command);
-            match tokio::task::spawn_blocking(move || (cut.read_local(&command, time).transpose(), place)).await {
-                Ok((Some(result), _)) => return OperationResult::Reply(result, shape),
+            match run_blocking(move || (cut.read_local(&command, time).transpose(), permit)).await {
+                Ok((Some(result), _)) => return OperationResult::LocalRead(result, shape),
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
             }
             // Any read through the log advances the ordered time to the present, and an empty one blocks nothing.
             if let Err(refusal) =
-                context.proxy.read_in_order(Command::ReadMany { keys: Vec::new() }, &Mailbox::default()).await
+                context.proxy.read_through_log(Command::ReadMany { keys: Vec::new() }, &Mailbox::default()).await
             {
                 return OperationResult::Refused(refusal);
             }
@@ -196,32 +151,32 @@ async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, 
     if is_stale || replica.is_current() {
         let (sender, pinned) = oneshot::channel();
         match replica.keeps_clients_waiting() {
-            Some(duration) => drop(sender.send(Err(StallErrors::of(duration).untouched))),
+            Some(duration) => drop(sender.send(Err(StallErrors::of(duration).refused))),
             None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
         }
-        unless_stalled(replica, pinned, |it| it.untouched).await
+        unless_stalled(replica, pinned, |it| it.refused).await
     } else {
         // Pin inside the barrier's callback, because commands may execute out of order afterwards.
         let pins = Arc::clone(&replica);
-        when_current(replica, ReadSet::Everything, false, move || pins.pin_here()).await
+        read_barrier(replica, ReadSet::Everything, false, move || pins.pin_here()).await
     }
 }
 
 /// Reads keys through the replicated log.
-pub(super) fn read_in_order(
+pub(super) fn read_through_log(
     context: &Rc<ThreadContext>,
-    of: &Rc<Mailbox>,
+    mailbox: &Rc<Mailbox>,
     command: Command,
     shape: Shape,
 ) -> Operation {
-    let (proxy, of) = (Rc::clone(&context.proxy), Rc::clone(of));
-    Box::pin(async move { OperationResult::Ordered(proxy.read_in_order(command, &of).await, shape) })
+    let (proxy, mailbox) = (Rc::clone(&context.proxy), Rc::clone(mailbox));
+    Box::pin(async move { OperationResult::LoggedRead(proxy.read_through_log(command, &mailbox).await, shape) })
 }
 
 /// Waits for the whole state before submitting a transaction that reads all of it. Waiting in the replicated log would
 /// block all later commands.
-pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
-    let whole = when_current(Arc::clone(replica), ReadSet::Everything, false, || ());
+pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
+    let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, || ());
     Box::pin(async move {
         match whole.await {
             Ok(Ok(())) => OperationResult::Submit(command, shape),
@@ -233,50 +188,51 @@ pub(super) fn submit_when_whole(replica: &Arc<Replica>, command: Command, shape:
 
 /// Counts the keys between two batches. Counting segment by segment at other times could observe half of a command.
 pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Operation {
-    let there = Arc::clone(replica);
-    let count = move || Reply::Integer(i64::try_from(there.engine().key_count()).unwrap_or(i64::MAX));
-    let counted = when_current(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
+    let counted_replica = Arc::clone(replica);
+    let count = move || Reply::Integer(i64::try_from(counted_replica.engine().key_count()).unwrap_or(i64::MAX));
+    let counted = read_barrier(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {
         match counted.await {
-            Ok(Ok(count)) => OperationResult::Reply(Ok(count), shape),
+            Ok(Ok(count)) => OperationResult::LocalRead(Ok(count), shape),
             Ok(Err(refusal)) => OperationResult::Refused(refusal),
             Err(_) => OperationResult::Close,
         }
     })
 }
 
-/// Takes a checkpoint.
-pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
-    let (sender, done) = oneshot::channel();
-    replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
-    let done = unless_stalled(Arc::clone(replica), done, |it| it.untouched.to_string());
-    Box::pin(async move {
-        match done.await {
-            Ok(Ok(_)) => OperationResult::Frame(Frame::OK),
-            Ok(Err(what)) => OperationResult::Frame(Frame::error(format!("ERR the checkpoint failed: {what}"))),
-            Err(_) => OperationResult::Close,
-        }
-    })
+/// Runs `work` on a thread of Tokio's blocking pool. Fails if it panics, or without running it if no thread can start.
+pub(super) fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, String>> {
+    // If the pool is empty and cannot start a thread, Tokio panics but keeps the task for a later thread. The task
+    // therefore receives its work only after it has been spawned.
+    let (sender, receiver) = std::sync::mpsc::channel::<Box<dyn FnOnce() -> T + Send>>();
+    let spawn = AssertUnwindSafe(|| tokio::task::spawn_blocking(move || receiver.recv().map(|work| work())));
+    let task = catch_unwind(spawn).inspect(|_| drop(sender.send(Box::new(work))));
+    async move {
+        let task =
+            task.map_err(|_| "the server cannot start a thread; check ulimit -u, or TasksMax in a systemd unit")?;
+        task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
 }
 
-/// Changes the members of the cluster.
-pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
-    let (sender, done) = oneshot::channel();
-    replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
-    let done = unless_stalled(Arc::clone(replica), done, |it| it.unknown);
-    Box::pin(async move {
-        match done.await {
-            Ok(Ok(())) => OperationResult::Frame(Frame::OK),
-            Ok(Err(error)) => OperationResult::Frame(Frame::error(super::write_error_text(&error))),
-            Err(_) => OperationResult::Close,
-        }
-    })
-}
+#[cfg(test)]
+mod tests {
+    use super::run_blocking;
+    use std::sync::Arc;
 
-/// Replies with `frame` after `duration`.
-pub(super) fn after(duration: std::time::Duration, frame: Frame) -> Operation {
-    Box::pin(async move {
-        tokio::time::sleep(duration).await;
-        OperationResult::Frame(frame)
-    })
+    #[test]
+    fn blocking_work_fails_and_is_dropped_if_no_thread_can_start() {
+        let run = |stack_size| {
+            let runtime = tokio::runtime::Builder::new_current_thread().thread_stack_size(stack_size).build().unwrap();
+            let permit = Arc::new(7);
+            let captured = Arc::clone(&permit);
+            let result = runtime.block_on(async { run_blocking(move || *captured).await });
+            assert_eq!(Arc::strong_count(&permit), 1, "the work must not stay queued");
+            result
+        };
+        assert_eq!(run(1 << 20), Ok(7));
+        // No address space has room for this stack. Unlike RLIMIT_NPROC, that also stops root.
+        assert!(run(1 << 60).unwrap_err().contains("cannot start a thread"));
+    }
 }

@@ -18,9 +18,9 @@ pub(super) struct ActiveConnections {
 impl ActiveConnections {
     /// Records activity on a connection; a pipeline counts once. A read ends the two-connection streak, because it
     /// should not wait for the other connection's write to reach the disk.
-    pub(super) fn note(&mut self, connection: u64, waits_for_write: bool) {
+    pub(super) fn record(&mut self, connection: u64, waits_for_write: bool) {
         let [last, one_before] = self.last;
-        let next = |streak: u32, goes_on| if goes_on { streak.saturating_add(1) } else { 0 };
+        let next = |streak: u32, continues| if continues { streak.saturating_add(1) } else { 0 };
         self.streaks = [
             next(self.streaks[0], connection == last),
             next(self.streaks[1], waits_for_write && (connection == last || connection == one_before)),
@@ -31,7 +31,7 @@ impl ActiveConnections {
     }
 
     /// Returns how many commands the IO thread may execute inline without delaying other connections.
-    pub(super) fn commands_at_once(&self) -> usize {
+    pub(super) fn inline_limit(&self) -> usize {
         match self.streaks {
             [one, _] if one >= STREAK => COMMANDS_OF_ONE,
             [_, two] if two >= STREAK => COMMANDS_OF_TWO,
@@ -51,8 +51,8 @@ mod tests {
     /// Each item is a connection ID and whether it writes.
     fn after_all(asked: impl IntoIterator<Item = (u64, bool)>) -> usize {
         let mut active_connections = ActiveConnections::default();
-        asked.into_iter().for_each(|(connection, writes)| active_connections.note(connection, writes));
-        active_connections.commands_at_once()
+        asked.into_iter().for_each(|(connection, writes)| active_connections.record(connection, writes));
+        active_connections.inline_limit()
     }
 
     #[test]

@@ -1,15 +1,15 @@
 //! Reads of connections with no write in flight: batched behind one read barrier and executed when it releases them.
 //!
 //! ```text
-//! submit_read --> connection's queue --one unit at a time--> read batch (`ReadBatch`) --> passes --> mailbox
+//! submit_read --> connection's queue --one unit at a time--> read batch (`ReadBatch`) --> released --> mailbox
 //! ```
 //!
 //! Consecutive reads of a connection form a *unit*, which is treated as one read of all their keys. The replica may
 //! execute out of order or in parallel, so one key can be newer than another. A unit sees a single state, and the next
 //! unit is issued only after it is answered. Reads on a connection are therefore monotonic.
 
-use super::at_once::{AtOnce, UnitReplies};
-use super::{Delivery, Mailbox, Outcome, Proxy, at_once};
+use super::reply_memory::{InlineReads, UnitReplies};
+use super::{Delivery, Mailbox, Outcome, Proxy, reply_memory};
 use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
 use skink_engine::error::Fault;
 use skink_engine::evaluate::ReadTime;
@@ -35,7 +35,7 @@ pub fn uses_local_clock(replica: &Replica, is_stale: bool) -> bool {
 
 /// Runs `read` at the current time. `None`, from `read` or from this function, means that a key's expiry is in doubt.
 /// `settled_ms` is an ordered time that the log had reached before the read was issued.
-pub fn read_at_present<T>(
+pub fn read_at_current_time<T>(
     replica: &Replica,
     is_stale: bool,
     settled_ms: u64,
@@ -54,7 +54,7 @@ struct PendingRead {
     command: Command,
     touches: ReadSet,
     /// The position of its reply in the mailbox.
-    place: u64,
+    position: u64,
     /// Bytes charged to its connection.
     bytes: usize,
     /// Whether the local state may serve it without consulting other replicas.
@@ -66,7 +66,7 @@ struct PendingRead {
 pub(super) struct ReadQueue {
     pending: RefCell<VecDeque<PendingRead>>,
     /// Number of issued reads whose replies have not been taken.
-    in_flight_totals: Cell<usize>,
+    in_flight: Cell<usize>,
     /// Whether the connection is listed for the next flush.
     is_listed: Cell<bool>,
 }
@@ -74,7 +74,7 @@ pub(super) struct ReadQueue {
 impl ReadQueue {
     /// Records that the reply to a read was taken.
     pub(super) fn taken(&self) {
-        self.in_flight_totals.set(self.in_flight_totals.get().saturating_sub(1));
+        self.in_flight.set(self.in_flight.get().saturating_sub(1));
     }
 
     /// Returns whether the local state may serve the next unit without consulting other replicas.
@@ -91,7 +91,7 @@ impl ReadQueue {
         let (is_present, is_standalone) = (first.is_present, is_wide(first));
         let joins = |read: &&PendingRead| !is_standalone && !is_wide(read) && read.is_present == is_present;
         let count = 1 + pending.iter().skip(1).take(MAX_UNIT - 1).take_while(joins).count();
-        self.in_flight_totals.set(self.in_flight_totals.get() + count);
+        self.in_flight.set(self.in_flight.get() + count);
         pending.drain(..count).collect()
     }
 }
@@ -103,12 +103,12 @@ struct WaitingUnit {
 }
 
 /// The units of one read batch.
-struct Asked {
+struct IssuedBatch {
     /// An entry becomes `None` once its unit is released.
     units: Vec<Option<WaitingUnit>>,
     waiting: usize,
     /// Whether the replica has acknowledged the batch, which allows issuing another.
-    is_known: bool,
+    is_acknowledged: bool,
 }
 
 /// The reads of an IO thread's connections.
@@ -117,36 +117,36 @@ pub(super) struct Reads {
     /// Connections with reads ready to be issued.
     listed: Vec<Rc<Mailbox>>,
     /// Units to retry.
-    again: Vec<(Rc<Mailbox>, Vec<PendingRead>)>,
+    retries: Vec<(Rc<Mailbox>, Vec<PendingRead>)>,
     /// Read batches in flight, by number.
-    asked: BTreeMap<u64, Asked>,
-    last_question: u64,
+    issued: BTreeMap<u64, IssuedBatch>,
+    last_batch: u64,
     /// Number of read batches not yet acknowledged.
-    unknown: usize,
+    unacknowledged: usize,
 }
 
 impl Reads {
     /// Refuses all issued reads and the next unit of each listed connection. Returns the bytes charged for them.
     pub(super) fn refuse(&mut self, refusal: &Refusal) -> usize {
-        self.unknown = 0;
+        self.unacknowledged = 0;
         let mut freed = 0;
         let listed = self.listed.drain(..).map(|owner| {
             owner.reads.is_listed.set(false);
             let unit = owner.reads.next_unit();
             (owner, unit)
         });
-        for (owner, unit) in listed.chain(self.again.drain(..)) {
-            for PendingRead { place, bytes, .. } in unit {
+        for (owner, unit) in listed.chain(self.retries.drain(..)) {
+            for PendingRead { position, bytes, .. } in unit {
                 freed += bytes;
-                owner.fill(place, Delivery::Pass(Err(refusal.clone())));
+                owner.fill(position, Delivery::ReadReady(Err(refusal.clone())));
             }
         }
         for WaitingUnit { owner, reads } in
-            std::mem::take(&mut self.asked).into_values().flat_map(|it| it.units).flatten()
+            std::mem::take(&mut self.issued).into_values().flat_map(|it| it.units).flatten()
         {
-            for (place, bytes) in reads {
+            for (position, bytes) in reads {
                 freed += bytes;
-                owner.fill(place, Delivery::Pass(Err(refusal.clone())));
+                owner.fill(position, Delivery::ReadReady(Err(refusal.clone())));
             }
         }
         freed
@@ -158,7 +158,7 @@ impl Reads {
 struct Units {
     waiting: Vec<Option<WaitingUnit>>,
     touches: Vec<ReadSet>,
-    at_once: Vec<AtOnce>,
+    inline: Vec<InlineReads>,
 }
 
 impl Units {
@@ -171,31 +171,31 @@ impl Units {
                 ReadSet::Keys(more) => keys.extend(more),
                 ReadSet::Everything => touches = Some(ReadSet::Everything),
             }
-            reads.push((read.place, read.bytes));
-            commands.push((read.command, read.place));
+            reads.push((read.position, read.bytes));
+            commands.push((read.command, read.position));
         }
         if reads.len() > 1 {
             keys.sort_unstable();
             keys.dedup();
         }
         self.touches.push(touches.unwrap_or(ReadSet::Keys(keys)));
-        self.at_once.push(AtOnce { commands, taker: Arc::clone(&owner.taker) });
+        self.inline.push(InlineReads { commands, account: Arc::clone(&owner.account) });
         self.waiting.push(Some(WaitingUnit { owner, reads }));
     }
 }
 
 impl Proxy {
-    /// Queues a read of a connection with no write in flight; the mailbox later receives a pass for it. `bytes` is its
+    /// Queues a read of a connection with no write in flight; the mailbox later reports that it is ready. `bytes` is its
     /// size. `is_present` means that the local state may serve it without consulting other replicas.
     pub fn submit_read(&self, command: &Command, bytes: usize, is_present: bool, mailbox: &Rc<Mailbox>) {
         let pending = self.pending_read(command, bytes, is_present, mailbox.reserve());
         mailbox.reads.pending.borrow_mut().push_back(pending);
-        self.continue_reading(mailbox);
+        self.schedule_reads(mailbox);
     }
 
     /// Executes a read through the replicated log, which advances the ordered time to the present. That time is
-    /// recorded in `of`, for which no other read may be issued until this one returns.
-    pub async fn read_in_order(&self, command: Command, of: &Mailbox) -> Result<Reply, Refusal> {
+    /// recorded in `owner`, for which no other read may be issued until this one returns.
+    pub async fn read_through_log(&self, command: Command, owner: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
         let (mailbox, mut bytes) = (Rc::<Mailbox>::default(), command.size());
         command.answered_keys(&mut |key| bytes = bytes.saturating_add(self.replica.engine().value_len(key)));
@@ -204,13 +204,13 @@ impl Proxy {
         let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
         // The log ignores the time of a badly skewed clock, so cap it at the ordered time.
         let settled_ms = now_ms.min(self.replica.order_time_ms());
-        result.map_err(WriteError::for_read).inspect(|_| of.taker.settled_ms.store(settled_ms, Ordering::Relaxed))
+        result.map_err(WriteError::for_read).inspect(|_| owner.account.settled_ms.store(settled_ms, Ordering::Relaxed))
     }
 
     /// Lists a connection's next reads for the flush, if its earlier ones are answered.
-    pub fn continue_reading(&self, mailbox: &Rc<Mailbox>) {
+    pub fn schedule_reads(&self, mailbox: &Rc<Mailbox>) {
         let queue = &mailbox.reads;
-        if queue.in_flight_totals.get() > 0 || queue.is_listed.get() || queue.pending.borrow().is_empty() {
+        if queue.in_flight.get() > 0 || queue.is_listed.get() || queue.pending.borrow().is_empty() {
             return;
         }
         queue.is_listed.set(true);
@@ -222,25 +222,26 @@ impl Proxy {
     }
 
     /// Reissues the leading reads that are marked for retry. `reads` yields all pending reads of the connection.
-    pub fn ask_again<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize, bool)>, mailbox: &Rc<Mailbox>) {
-        let reads = reads.take(mailbox.take_again()).zip(mailbox.taken()..);
-        let pending = |((command, bytes, is_present), place)| self.pending_read(command, bytes, is_present, place);
+    pub fn retry_reads<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize, bool)>, mailbox: &Rc<Mailbox>) {
+        let reads = reads.take(mailbox.take_retries()).zip(mailbox.taken()..);
+        let pending =
+            |((command, bytes, is_present), position)| self.pending_read(command, bytes, is_present, position);
         let unit = reads.map(pending).collect();
-        self.state.borrow_mut().reads.again.push((Rc::clone(mailbox), unit));
+        self.state.borrow_mut().reads.retries.push((Rc::clone(mailbox), unit));
         self.has_pending.notify_one();
     }
 
     /// Drops the unissued reads of a closed connection.
-    pub fn leave(&self, mailbox: &Mailbox) {
+    pub fn cancel_reads(&self, mailbox: &Mailbox) {
         let bytes: usize = mailbox.reads.pending.borrow_mut().drain(..).map(|read| read.bytes).sum();
         self.state.borrow_mut().bytes -= bytes;
     }
 
-    fn pending_read(&self, command: &Command, bytes: usize, is_present: bool, place: u64) -> PendingRead {
+    fn pending_read(&self, command: &Command, bytes: usize, is_present: bool, position: u64) -> PendingRead {
         self.state.borrow_mut().bytes += bytes;
         let engine = self.replica.engine();
         let touches = ReadSet::of(command, |key| engine.hash(key));
-        PendingRead { command: command.clone(), touches, place, bytes, is_present }
+        PendingRead { command: command.clone(), touches, position, bytes, is_present }
     }
 
     /// Issues the queued reads.
@@ -248,9 +249,9 @@ impl Proxy {
         let reads = &mut self.state.borrow_mut().reads;
         let (mut current, mut present) = (Units::default(), Units::default());
         // Reads that need no other replica are exempt from the limit on read batches.
-        let is_open = reads.unknown < MAX_READ_BATCHES;
+        let is_open = reads.unacknowledged < MAX_READ_BATCHES;
         let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.is_present);
-        for (owner, unit) in reads.again.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
+        for (owner, unit) in reads.retries.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
             let units = if are_present(&unit) { &mut present } else { &mut current };
             units.add(owner, unit);
         }
@@ -265,76 +266,76 @@ impl Proxy {
         }
         for (units, is_present) in [(current, false), (present, true)] {
             if !units.waiting.is_empty() {
-                self.ask(reads, units, is_present);
+                self.issue(reads, units, is_present);
             }
         }
     }
 
-    fn ask(&self, reads: &mut Reads, units: Units, is_present: bool) {
-        let Units { waiting: units, touches, at_once } = units;
-        reads.last_question += 1;
-        let number = reads.last_question;
+    fn issue(&self, reads: &mut Reads, units: Units, is_present: bool) {
+        let Units { waiting: units, touches, inline } = units;
+        reads.last_batch += 1;
+        let number = reads.last_batch;
         let waiting = units.len();
-        reads.asked.insert(number, Asked { units, waiting, is_known: is_present });
-        reads.unknown += usize::from(!is_present);
+        reads.issued.insert(number, IssuedBatch { units, waiting, is_acknowledged: is_present });
+        reads.unacknowledged += usize::from(!is_present);
         let (outcomes, held) = (self.outcomes.clone(), Arc::clone(&self.held));
         let replica = Arc::downgrade(&self.replica);
-        let tell = move |passes: ReadyReads, result| {
+        let tell = move |ready: ReadyReads, result| {
             let replies = match (&result, replica.upgrade()) {
                 (Ok(ReadView::Now), Some(replica)) => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = is_present && replica.is_clustered();
-                    at_once::execute(&at_once, &passes, &held, |command, settled_ms| {
-                        read_at_present(&replica, is_stale, settled_ms, |time| {
+                    reply_memory::execute(&inline, &ready, &held, |command, settled_ms| {
+                        read_at_current_time(&replica, is_stale, settled_ms, |time| {
                             replica.engine().read_local(command, time)
                         })
                     })
                 }
                 _ => Vec::new(),
             };
-            let _ = outcomes.send(Outcome::Reads(number, passes, result, replies));
+            let _ = outcomes.send(Outcome::Reads(number, ready, result, replies));
         };
         self.replica.when_current(ReadBatch { touches, is_present, tell: Arc::new(tell) });
     }
 
-    /// Delivers passes, or results, for the reads that the replica has released.
-    pub(super) fn pass(
+    /// Delivers `ReadReady`, or results, for the reads that the replica has released.
+    pub(super) fn release_reads(
         &self,
         number: u64,
-        passes: ReadyReads,
+        ready: ReadyReads,
         result: &Result<ReadView, Refusal>,
         replies: Vec<UnitReplies>,
     ) {
         let state = &mut *self.state.borrow_mut();
-        let Some(asked) = state.reads.asked.get_mut(&number) else { return };
-        if !std::mem::replace(&mut asked.is_known, true) {
-            state.reads.unknown -= 1;
+        let Some(issued) = state.reads.issued.get_mut(&number) else { return };
+        if !std::mem::replace(&mut issued.is_acknowledged, true) {
+            state.reads.unacknowledged -= 1;
         }
-        let mut passing: Vec<(WaitingUnit, UnitReplies)> = Vec::new();
+        let mut released: Vec<(WaitingUnit, UnitReplies)> = Vec::new();
         for (unit, replies) in replies {
-            let waiting = asked.units.get_mut(unit).and_then(Option::take);
-            passing.extend(waiting.map(|waiting| (waiting, (unit, replies))));
+            let waiting = issued.units.get_mut(unit).and_then(Option::take);
+            released.extend(waiting.map(|waiting| (waiting, (unit, replies))));
         }
-        let rest: &mut dyn Iterator<Item = WaitingUnit> = match passes {
-            ReadyReads::Rest => &mut asked.units.iter_mut().filter_map(Option::take),
-            ReadyReads::Some(units) => &mut units.into_iter().filter_map(|unit| asked.units.get_mut(unit)?.take()),
+        let rest: &mut dyn Iterator<Item = WaitingUnit> = match ready {
+            ReadyReads::Rest => &mut issued.units.iter_mut().filter_map(Option::take),
+            ReadyReads::Some(units) => &mut units.into_iter().filter_map(|unit| issued.units.get_mut(unit)?.take()),
         };
-        passing.extend(rest.map(|waiting| (waiting, (0, Vec::new()))));
-        asked.waiting -= passing.len();
-        if asked.waiting == 0 {
-            state.reads.asked.remove(&number);
+        released.extend(rest.map(|waiting| (waiting, (0, Vec::new()))));
+        issued.waiting -= released.len();
+        if issued.waiting == 0 {
+            state.reads.issued.remove(&number);
         }
-        for (WaitingUnit { owner, reads }, (_, replies)) in passing {
+        for (WaitingUnit { owner, reads }, (_, replies)) in released {
             let mut replies = replies.into_iter();
-            for (place, bytes) in reads {
+            for (position, bytes) in reads {
                 state.bytes -= bytes;
                 let delivery = match (replies.next(), result) {
                     (Some((reply, held)), _) => Delivery::Read(reply, held),
                     // The callback skipped this read because there was no memory for its reply.
-                    (None, Ok(ReadView::Now)) => Delivery::Again,
-                    (None, result) => Delivery::Pass(result.clone()),
+                    (None, Ok(ReadView::Now)) => Delivery::Retry,
+                    (None, result) => Delivery::ReadReady(result.clone()),
                 };
-                owner.fill(place, delivery);
+                owner.fill(position, delivery);
             }
         }
     }

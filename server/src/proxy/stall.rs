@@ -8,7 +8,7 @@ use skink_replication::batch::{Refusal, WriteError};
 use std::time::{Duration, Instant};
 
 /// Interval between stall checks.
-pub const LOOK: Duration = Duration::from_millis(250);
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
 /// first.
 const GRACE: Duration = Duration::from_secs(5);
@@ -16,18 +16,18 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The errors for the clients of a stalled replica.
 pub struct StallErrors {
     /// For a request that may still be executed.
-    pub unknown: WriteError,
+    pub uncertain: WriteError,
     /// For a request that was not executed.
-    pub untouched: Refusal,
+    pub refused: Refusal,
 }
 
 impl StallErrors {
     /// Returns the errors for a stall of this duration.
     pub fn of(duration: Duration) -> StallErrors {
         let why = format!("this replica has been stalled for {} s; its disk may be unresponsive", duration.as_secs());
-        let untouched = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
-        let unknown = WriteError::Uncertain(why);
-        StallErrors { unknown, untouched }
+        let refused = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
+        let uncertain = WriteError::Uncertain(why);
+        StallErrors { uncertain, refused }
     }
 }
 
@@ -40,16 +40,16 @@ impl State {
         let mut count = 0;
         // The batches keep their slots, so that timeouts do not increase the load on the replica.
         for batch in self.in_flight.values_mut().filter(|batch| is_overdue(batch.until)) {
-            for (owner, place) in batch.owners.drain(..) {
-                owner.fill(place, Delivery::Reply(Err(WriteError::Uncertain(why())), None));
+            for (owner, position) in batch.owners.drain(..) {
+                owner.fill(position, Delivery::Reply(Err(WriteError::Uncertain(why())), None));
                 count += 1;
             }
         }
         while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.since)) {
             self.bytes -= pending.bytes;
             self.pending_bytes -= pending.bytes;
-            let untouched = Refusal::CatchingUp(format!("{}; the request was not executed", why()));
-            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.into()), None));
+            let refused = Refusal::CatchingUp(format!("{}; the request was not executed", why()));
+            pending.owner.fill(pending.position, Delivery::Reply(Err(refused.into()), None));
             count += 1;
         }
         count
@@ -68,22 +68,22 @@ impl Proxy {
     /// Fails all pending requests if the replica has been stalled for longer than clients should wait.
     pub(super) fn fail_if_stalled(&self) {
         let Some(duration) = self.replica.keeps_clients_waiting() else { return };
-        let StallErrors { unknown, untouched } = StallErrors::of(duration);
+        let StallErrors { uncertain, refused } = StallErrors::of(duration);
         let state = &mut *self.state.borrow_mut();
         for InFlight { owners, bytes, .. } in std::mem::take(&mut state.in_flight).into_values() {
             state.bytes -= bytes;
             self.commands.refuse(owners.len());
-            for (owner, place) in owners {
-                owner.fill(place, Delivery::Reply(Err(unknown.clone()), None));
+            for (owner, position) in owners {
+                owner.fill(position, Delivery::Reply(Err(uncertain.clone()), None));
             }
         }
         self.commands.refuse(state.pending.len());
         state.pending_bytes = 0;
         for pending in state.pending.drain(..) {
             state.bytes -= pending.bytes;
-            pending.owner.fill(pending.place, Delivery::Reply(Err(untouched.clone().into()), None));
+            pending.owner.fill(pending.position, Delivery::Reply(Err(refused.clone().into()), None));
         }
-        state.bytes -= state.reads.refuse(&untouched);
+        state.bytes -= state.reads.refuse(&refused);
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
             state.pending.push_back(Pending {
                 local,
                 owner: Rc::clone(&mailbox),
-                place: mailbox.reserve(),
+                position: mailbox.reserve(),
                 bytes: 7,
                 since,
             });

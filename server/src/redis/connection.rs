@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::FAST.and(Flags::LOADING);
 const BEFORE_AUTH: Flags = ANY_TIME.and(Flags::NO_AUTH);
-const BEFORE_AUTH_AT_ONCE: Flags = BEFORE_AUTH.and(Flags::NOT_QUEUED);
+const BEFORE_AUTH_NOT_QUEUED: Flags = BEFORE_AUTH.and(Flags::NOT_QUEUED);
 const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "connection";
 
@@ -28,10 +28,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     ),
     CommandSpec::new("auth", -2, BEFORE_AUTH, NONE, GROUP, "Authenticates the connection.", auth),
     CommandSpec::new("select", 2, ANY_TIME, NONE, GROUP, "Selects the database; only 0 exists.", select),
-    CommandSpec::new("quit", -1, BEFORE_AUTH_AT_ONCE, NONE, GROUP, "Closes the connection.", |_| {
+    CommandSpec::new("quit", -1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Closes the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Quit))
     }),
-    CommandSpec::new("reset", 1, BEFORE_AUTH_AT_ONCE, NONE, GROUP, "Resets the connection.", |_| {
+    CommandSpec::new("reset", 1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Resets the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Reset))
     }),
     CommandSpec::new("readonly", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),

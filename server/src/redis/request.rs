@@ -123,7 +123,7 @@ pub enum ConnectionRequest {
 
 impl ConnectionRequest {
     /// Returns the reply if it is the same for every client at any time and the request has no side effect.
-    pub fn fixed_answer(&self) -> Option<Frame> {
+    pub fn constant_reply(&self) -> Option<Frame> {
         Some(match self {
             ConnectionRequest::Ping(None) => Frame::simple("PONG"),
             ConnectionRequest::Ping(Some(text)) | ConnectionRequest::Echo(text) => Frame::bulk(text.clone()),

@@ -5,7 +5,7 @@
 
 use super::arguments::ArgumentReader;
 use super::{
-    Request, RequestError, administration, connection, error, expiry, keys, membership, parts, records, transactions,
+    Request, RequestError, administration, connection, error, expiry, keys, membership, records, strings, transactions,
     values,
 };
 use crate::resp::Arguments;
@@ -200,7 +200,7 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
 
 static FAMILIES: [&[CommandSpec]; 9] = [
     values::COMMANDS,
-    parts::COMMANDS,
+    strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
     records::COMMANDS,

@@ -1,8 +1,8 @@
 //! Tests across all command families: request parsing, reply encoding, and their consistency.
 
-mod meaning;
 mod replies;
 mod requests;
+mod semantics;
 mod table;
 
 use crate::resp::Arguments;

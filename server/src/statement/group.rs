@@ -38,7 +38,7 @@ pub enum GroupProblem {
 }
 
 /// An open transaction.
-struct Begun {
+struct OpenTransaction {
     index: usize,
     commands: Vec<Command>,
     kinds: Vec<StatementKind>,
@@ -52,11 +52,11 @@ struct Begun {
 /// Returns the first misplaced statement. For an unterminated transaction, that is its `BEGIN`.
 pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
     let mut grouped = Vec::with_capacity(statements.len());
-    let mut begun: Option<Begun> = None;
+    let mut begun: Option<OpenTransaction> = None;
     for (index, statement) in statements.into_iter().enumerate() {
         let refuse = |problem| Err(GroupError { index, problem });
         begun = match (begun, statement) {
-            (None, Statement::Begin) => Some(Begun { index, commands: Vec::new(), kinds: Vec::new() }),
+            (None, Statement::Begin) => Some(OpenTransaction { index, commands: Vec::new(), kinds: Vec::new() }),
             (None, Statement::Commit) => return refuse(GroupProblem::CommitWithoutBegin),
             (None, Statement::Rollback) => return refuse(GroupProblem::RollbackWithoutBegin),
             (None, statement) => {
@@ -88,7 +88,7 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
         };
     }
     match begun {
-        Some(Begun { index, .. }) => Err(GroupError { index, problem: GroupProblem::BeginWithoutCommit }),
+        Some(OpenTransaction { index, .. }) => Err(GroupError { index, problem: GroupProblem::BeginWithoutCommit }),
         None => Ok(grouped),
     }
 }

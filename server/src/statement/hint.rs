@@ -32,7 +32,7 @@ const SYNONYMS: &[(&str, &str)] = &[
 const MAX_WORD_LEN: usize = 16;
 
 /// Returns the expected keyword that `word` was most likely meant to be.
-pub(super) fn meant<'k>(word: &[u8], expected: &[&'k str]) -> Option<&'k str> {
+pub(super) fn suggest<'k>(word: &[u8], expected: &[&'k str]) -> Option<&'k str> {
     let word = std::str::from_utf8(word).ok().filter(|word| word.len() <= MAX_WORD_LEN)?.to_ascii_uppercase();
     let synonym = SYNONYMS.iter().find(|(other, _)| *other == word).map(|(_, keyword)| *keyword);
     if let Some(keyword) = expected.iter().find(|keyword| Some(**keyword) == synonym) {
@@ -69,7 +69,7 @@ fn distance(a: &[u8], b: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{distance, meant};
+    use super::{distance, suggest};
 
     #[test]
     fn distance_counts_edits() {
@@ -82,10 +82,10 @@ mod tests {
 
     #[test]
     fn suggests_only_close_expected_keywords() {
-        assert_eq!(meant(b"delet", &["CREATE", "DELETE"]), Some("DELETE"));
-        assert_eq!(meant(b"select", &["CREATE", "READ"]), Some("READ"));
-        assert_eq!(meant(b"select", &["EXPIRE"]), None);
-        assert_eq!(meant(b"of", &["IF", "a key"]), Some("IF"));
-        assert_eq!(meant(b"banana", &["CREATE", "READ"]), None);
+        assert_eq!(suggest(b"delet", &["CREATE", "DELETE"]), Some("DELETE"));
+        assert_eq!(suggest(b"select", &["CREATE", "READ"]), Some("READ"));
+        assert_eq!(suggest(b"select", &["EXPIRE"]), None);
+        assert_eq!(suggest(b"of", &["IF", "a key"]), Some("IF"));
+        assert_eq!(suggest(b"banana", &["CREATE", "READ"]), None);
     }
 }

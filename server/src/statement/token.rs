@@ -160,7 +160,7 @@ impl<'a> Tokens<'a> {
         let failure = Failure::new(offset, format!("expected {}, but found {}", listed(&expected), described(&token)));
         let wants_text = expected.iter().any(|what| what.ends_with("in single quotes"));
         let bare = match token {
-            Token::Word(word) => match hint::meant(word, &expected) {
+            Token::Word(word) => match hint::suggest(word, &expected) {
                 Some(keyword) => return failure.hint(format!("did you mean {keyword}?")),
                 None => word,
             },

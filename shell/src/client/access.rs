@@ -1,6 +1,6 @@
 //! Client authentication and verification of the server's TLS certificate.
 
-use crate::settings::secret::{self, SecretError};
+use crate::secret::{self, SecretError};
 use clap::Args;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -59,7 +59,7 @@ impl Access {
     }
 
     /// Returns the `HELLO` request that opens a connection.
-    pub(super) fn greeting(&self) -> Vec<&[u8]> {
+    pub(super) fn hello_request(&self) -> Vec<&[u8]> {
         match &self.password {
             None => vec![b"HELLO", b"3"],
             Some(password) => vec![b"HELLO", b"3", b"AUTH", b"default", password.reveal()],
@@ -163,7 +163,7 @@ mod tests {
         let path = folder.path().join("passwords");
         std::fs::write(&path, "\n the first password \nthe second password\n").unwrap();
         let access = Access::read(&AccessArguments { password_file: Some(path.clone()), tls_ca: None }).unwrap();
-        assert_eq!(access.greeting().last(), Some(&b"the first password".as_slice()));
+        assert_eq!(access.hello_request().last(), Some(&b"the first password".as_slice()));
         assert!(!format!("{access:?}").contains("the first"));
         let error = Access::read(&AccessArguments { password_file: None, tls_ca: Some(path) }).unwrap_err();
         assert!(error.to_string().contains("contains no certificate"), "{error}");

@@ -2,10 +2,10 @@
 
 use super::address::PeerAddress;
 use super::file::FileError;
-use super::secret::{self, SecretError};
 use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
 use crate::client::DEFAULT_ADDRESS;
+use crate::secret::{self, SecretError};
 use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;

@@ -20,7 +20,7 @@ use thiserror::Error;
 /// Maximum file size, in bytes.
 const MAX_LEN: u64 = 1 << 20;
 /// The settings of the `[cluster]` section, which users often put at the top level by mistake.
-const OF_CLUSTER: [&str; 5] = ["replica", "members", "peer_listen", "secret_file", "request_timeout_ms"];
+const CLUSTER_SETTINGS: [&str; 5] = ["replica", "members", "peer_listen", "secret_file", "request_timeout_ms"];
 /// Minimum Jaro-Winkler similarity (0 to 1) for suggesting a name.
 const SIMILARITY: f64 = 0.8;
 
@@ -101,10 +101,10 @@ fn hint(message: &str) -> Option<String> {
     let mut names = names.split('`').skip(1).step_by(2);
     let unknown = names.next()?.replace('-', "_").to_ascii_lowercase();
     let expected: Vec<&str> = names.collect();
-    if OF_CLUSTER.contains(&unknown.as_str()) && !expected.contains(&"members") {
+    if CLUSTER_SETTINGS.contains(&unknown.as_str()) && !expected.contains(&"members") {
         return Some(format!("`{unknown}` belongs in the section [cluster]"));
     }
-    if !OF_CLUSTER.contains(&unknown.as_str()) && expected.contains(&"members") && is_of_server(&unknown) {
+    if !CLUSTER_SETTINGS.contains(&unknown.as_str()) && expected.contains(&"members") && is_top_level(&unknown) {
         return Some(format!("`{unknown}` belongs at the top, before the first section"));
     }
     let similarity = |name: &str| strsim::jaro_winkler(&unknown, name);
@@ -113,7 +113,7 @@ fn hint(message: &str) -> Option<String> {
 }
 
 /// Returns whether `name` is a top-level setting, by checking that it does not parse as an unknown field.
-fn is_of_server(name: &str) -> bool {
+fn is_top_level(name: &str) -> bool {
     match toml::from_str::<Settings>(&format!("{name} = []")) {
         Ok(_) => true,
         Err(error) => !error.message().starts_with("unknown field"),

@@ -10,11 +10,11 @@ use thiserror::Error;
 
 /// An integer from `MIN` to `MAX`, inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Within<const MIN: u32, const MAX: u32>(u32);
+pub struct Bounded<const MIN: u32, const MAX: u32>(u32);
 
-impl<const MIN: u32, const MAX: u32> Within<MIN, MAX> {
+impl<const MIN: u32, const MAX: u32> Bounded<MIN, MAX> {
     fn new(number: u64) -> Option<Self> {
-        u32::try_from(number).ok().filter(|number| (MIN..=MAX).contains(number)).map(Within)
+        u32::try_from(number).ok().filter(|number| (MIN..=MAX).contains(number)).map(Bounded)
     }
 
     /// Returns the number.
@@ -26,37 +26,37 @@ impl<const MIN: u32, const MAX: u32> Within<MIN, MAX> {
 /// The error for input that is not an integer in range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("expected a whole number from {min} to {max}")]
-pub struct NotWithin {
+pub struct OutOfRange {
     min: u32,
     max: u32,
 }
 
-impl<const MIN: u32, const MAX: u32> FromStr for Within<MIN, MAX> {
-    type Err = NotWithin;
+impl<const MIN: u32, const MAX: u32> FromStr for Bounded<MIN, MAX> {
+    type Err = OutOfRange;
 
-    fn from_str(text: &str) -> Result<Self, NotWithin> {
-        text.parse().ok().and_then(Within::new).ok_or(NotWithin { min: MIN, max: MAX })
+    fn from_str(text: &str) -> Result<Self, OutOfRange> {
+        text.parse().ok().and_then(Bounded::new).ok_or(OutOfRange { min: MIN, max: MAX })
     }
 }
 
-impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> {
+impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Bounded<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Number<const MIN: u32, const MAX: u32>;
 
         impl<const MIN: u32, const MAX: u32> Visitor<'_> for Number<MIN, MAX> {
-            type Value = Within<MIN, MAX>;
+            type Value = Bounded<MIN, MAX>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "a whole number from {MIN} to {MAX}, without quotes")
             }
 
             fn visit_i64<E: Error>(self, number: i64) -> Result<Self::Value, E> {
-                let found = u64::try_from(number).ok().and_then(Within::new);
+                let found = u64::try_from(number).ok().and_then(Bounded::new);
                 found.ok_or_else(|| E::invalid_value(Unexpected::Signed(number), &self))
             }
 
             fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
-                Within::new(number).ok_or_else(|| E::invalid_value(Unexpected::Unsigned(number), &self))
+                Bounded::new(number).ok_or_else(|| E::invalid_value(Unexpected::Unsigned(number), &self))
             }
         }
 
@@ -103,16 +103,16 @@ impl TryFrom<String> for ListenAddress {
 
 #[cfg(test)]
 mod tests {
-    use super::{ListenAddress, NotAnAddress, Within};
+    use super::{Bounded, ListenAddress, NotAnAddress};
 
     #[test]
     fn numbers_are_range_checked() {
-        let parsed = |text: &str| text.parse::<Within<2, 10>>().map(Within::get).ok();
+        let parsed = |text: &str| text.parse::<Bounded<2, 10>>().map(Bounded::get).ok();
         assert_eq!([parsed("2"), parsed("10")], [Some(2), Some(10)]);
         for text in ["1", "11", "-3", "4294967298", "two", ""] {
             assert_eq!(parsed(text), None, "{text}");
         }
-        let error = "0".parse::<Within<1, 4096>>().unwrap_err();
+        let error = "0".parse::<Bounded<1, 4096>>().unwrap_err();
         assert_eq!(error.to_string(), "expected a whole number from 1 to 4096");
     }
 

@@ -31,7 +31,7 @@ pub fn run(session: &mut Session, whose: &str, out: &mut dyn Write) -> Result<Ex
         // The file does not exist on the first run.
         let _ = editor.load_history(history);
     }
-    let outcome = converse(session, &mut editor, out);
+    let outcome = run_session(session, &mut editor, out);
     if let Some(history) = &history
         && let Err(error) = save(&mut editor, history)
     {
@@ -40,7 +40,7 @@ pub fn run(session: &mut Session, whose: &str, out: &mut dyn Write) -> Result<Ex
     outcome
 }
 
-fn converse(
+fn run_session(
     session: &mut Session,
     editor: &mut Editor<StatementHelper, FileHistory>,
     out: &mut dyn Write,

@@ -11,7 +11,6 @@ mod redis;
 mod table;
 mod view;
 
-pub use cell::harmless;
 pub use redis::{reply_json, reply_of_command};
 pub use view::{View, views};
 

@@ -2,10 +2,11 @@
 
 use super::ShellError;
 use super::dot::{self, DotCommand, HELP};
-use super::render::{Mode, View, harmless, reply_json, reply_of_command, views, write_view};
+use super::render::{Mode, View, reply_json, reply_of_command, views, write_view};
 use super::split::{Unit, ambiguity};
 use super::transaction::{self, Admission, Transaction};
 use crate::client::{Access, Client, ClientError, Reply, Timeouts};
+use crate::sanitize::sanitize;
 use bytes::Bytes;
 use skink_server::redis::table;
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
@@ -65,7 +66,7 @@ impl Session {
 
     /// Ends the input, failing if a transaction is still open.
     pub fn end(&self) -> Outcome {
-        match self.transaction.is_begun() {
+        match self.transaction.is_open() {
             true => failed("ERR MULTI without EXEC; the transaction was not executed"),
             false => Outcome::Done,
         }
@@ -80,9 +81,9 @@ impl Session {
         let outcome = match unit {
             Unit::Statement(text) => self.statement(text, out)?,
             Unit::Command(line) => match words(line) {
-                Err(problem) => failed(&meant_as_statement(line).unwrap_or(problem)),
-                Ok(words) if is_farewell(&words) => Outcome::Quit,
-                Ok(words) if is_cry_for_help(&words) => {
+                Err(problem) => failed(&statement_syntax_error(line).unwrap_or(problem)),
+                Ok(words) if is_quit(&words) => Outcome::Quit,
+                Ok(words) if is_help(&words) => {
                     out.write_all(HELP.as_bytes()).map_err(ShellError::Output)?;
                     Outcome::Done
                 }
@@ -91,7 +92,7 @@ impl Session {
             Unit::Dot(line) => return self.dot(line, out),
         };
         if self.settings.timing && outcome != Outcome::Quit {
-            writeln!(out, "{}", took(started.elapsed())).map_err(ShellError::Output)?;
+            writeln!(out, "{}", format_elapsed(started.elapsed())).map_err(ShellError::Output)?;
         }
         out.flush().map_err(ShellError::Output)?;
         Ok(outcome)
@@ -104,7 +105,7 @@ impl Session {
         let parsed =
             parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() });
         if let Reply::Error(error) = &reply {
-            return Ok(failed(&with_place(error, parsed)));
+            return Ok(failed(&with_location(error, parsed)));
         }
         let statements: Vec<Statement> = parsed.unwrap_or_default();
         let mut outcome = Outcome::Done;
@@ -121,7 +122,7 @@ impl Session {
         let arguments: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let reply = self.request(&arguments)?;
         let written = match &reply {
-            Reply::Error(error) => return Ok(failed(meant_as_statement(line).as_ref().unwrap_or(error))),
+            Reply::Error(error) => return Ok(failed(statement_syntax_error(line).as_ref().unwrap_or(error))),
             reply if self.settings.mode == Mode::Json => writeln!(out, "{}", reply_json(reply)),
             reply => reply_of_command(&arguments, reply, self.settings.in_terminal, out),
         };
@@ -149,7 +150,7 @@ impl Session {
             Admission::Done => return Ok(Reply::Status("OK".into())),
             Admission::Refused(why) => return Ok(Reply::Error(why.into())),
         }
-        let reply = self.send(arguments).inspect_err(|_| self.transaction.broken(name))?;
+        let reply = self.send(arguments).inspect_err(|_| self.transaction.on_disconnect(name))?;
         self.transaction.answered(name, &reply);
         if name.eq_ignore_ascii_case(b"RESET") {
             // RESET clears authentication, so reconnect to authenticate again.
@@ -183,12 +184,12 @@ impl Session {
 /// Prints a server or input error on stderr.
 fn failed(error: &str) -> Outcome {
     // If stderr is closed, there is nowhere to report that.
-    let _ = writeln!(io::stderr(), "{}", harmless(error));
+    let _ = writeln!(io::stderr(), "{}", sanitize(error));
     Outcome::Failed
 }
 
 /// Adds the source line and caret to a server error, if the local parser found the same error.
-fn with_place(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> String {
+fn with_location(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> String {
     match parsed {
         Err(place) if error.contains('\n') || !error.contains(&place.message) => error.to_string(),
         Err(place) => {
@@ -212,7 +213,7 @@ fn words(line: &[u8]) -> Result<Arguments, String> {
 }
 
 /// Returns a syntax error if the line looks like a statement with a misspelled or SQL keyword, rather than a command.
-fn meant_as_statement(line: &[u8]) -> Option<String> {
+fn statement_syntax_error(line: &[u8]) -> Option<String> {
     let first = line.split(|byte| !byte.is_ascii_alphanumeric()).find(|word| !word.is_empty())?;
     // Redis's SELECT takes only one argument.
     let is_query = first.eq_ignore_ascii_case(b"SELECT") && line.split(u8::is_ascii_whitespace).count() > 2;
@@ -224,17 +225,17 @@ fn meant_as_statement(line: &[u8]) -> Option<String> {
 }
 
 /// Returns whether the input is `HELP` or `?`, which act like `.help`.
-fn is_cry_for_help(words: &Arguments) -> bool {
+fn is_help(words: &Arguments) -> bool {
     words.len() == 1 && words.iter().any(|word| word.eq_ignore_ascii_case(b"HELP") || word.as_ref() == b"?")
 }
 
 /// Returns whether the input is `QUIT` or `EXIT`.
-fn is_farewell(words: &Arguments) -> bool {
+fn is_quit(words: &Arguments) -> bool {
     words.len() == 1
         && words.iter().any(|word| word.eq_ignore_ascii_case(b"QUIT") || word.eq_ignore_ascii_case(b"EXIT"))
 }
 
-fn took(elapsed: Duration) -> String {
+fn format_elapsed(elapsed: Duration) -> String {
     match elapsed.as_secs_f64() {
         seconds if seconds < 1.0 => format!("{:.1} ms", seconds * 1_000.0),
         seconds => format!("{seconds:.2} s"),
@@ -248,7 +249,7 @@ fn now_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{is_farewell, meant_as_statement, took, with_place, words};
+    use super::{format_elapsed, is_quit, statement_syntax_error, with_location, words};
     use skink_server::statement::{Limits, parse_script};
     use std::time::Duration;
 
@@ -264,18 +265,18 @@ mod tests {
         assert!(typed("GET 'k").is_err());
         assert!(typed("").is_err());
         assert_eq!(typed(&format!("SET k {}", "v".repeat(70_000))).unwrap()[2].len(), 70_000);
-        assert!(is_farewell(&words(b"exit").unwrap()));
-        assert!(!is_farewell(&words(b"QUIT now").unwrap()));
+        assert!(is_quit(&words(b"exit").unwrap()));
+        assert!(!is_quit(&words(b"QUIT now").unwrap()));
     }
 
     #[test]
     fn misspelled_statement_gets_suggestion() {
         for (line, meant) in [("CRATE 'a'='b'", "CREATE"), ("SELECT * FROM x", "READ"), ("UPDAT 'a' = 'b'", "UPDATE")] {
-            let error = meant_as_statement(line.as_bytes()).unwrap();
+            let error = statement_syntax_error(line.as_bytes()).unwrap();
             assert!(error.starts_with("SYNTAX ") && error.contains(&format!("did you mean {meant}?")), "{error}");
         }
         for line in ["GET 'a", "SET a", "SELECT 5", "NONSENSE 1", ""] {
-            assert_eq!(meant_as_statement(line.as_bytes()), None, "{line}");
+            assert_eq!(statement_syntax_error(line.as_bytes()), None, "{line}");
         }
     }
 
@@ -284,16 +285,16 @@ mod tests {
         let text = b"READ user:1;";
         let error = parse_script(text, Limits::default()).unwrap_err();
         let flat = format!("SYNTAX {}", error.to_string().replace('\n', " | "));
-        let shown = with_place(&flat, parse_script(text, Limits::default()));
+        let shown = with_location(&flat, parse_script(text, Limits::default()));
         assert!(shown.starts_with("SYNTAX expected") && shown.contains("\nLINE 1: READ user:1;\n"), "{shown}");
         let other = "READONLY the disk is full";
-        assert_eq!(with_place(other, parse_script(text, Limits::default())), other);
-        assert_eq!(with_place(other, parse_script(b"COUNT", Limits::default())), other);
+        assert_eq!(with_location(other, parse_script(text, Limits::default())), other);
+        assert_eq!(with_location(other, parse_script(b"COUNT", Limits::default())), other);
     }
 
     #[test]
     fn times_are_readable() {
-        assert_eq!(took(Duration::from_micros(1250)), "1.2 ms");
-        assert_eq!(took(Duration::from_millis(2500)), "2.50 s");
+        assert_eq!(format_elapsed(Duration::from_micros(1250)), "1.2 ms");
+        assert_eq!(format_elapsed(Duration::from_millis(2500)), "2.50 s");
     }
 }

@@ -6,7 +6,7 @@ use crate::client::Reply;
 /// The transaction state of the shell's connection.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Transaction {
-    is_begun: bool,
+    is_open: bool,
     is_watching: bool,
     /// The state was lost with the connection, and the user has not discarded it yet.
     is_lost: bool,
@@ -29,8 +29,8 @@ fn is(name: &[u8], names: &[&str]) -> bool {
 
 impl Transaction {
     /// Returns whether a `MULTI` is, or may be, waiting for its `EXEC`.
-    pub fn is_begun(self) -> bool {
-        self.is_begun
+    pub fn is_open(self) -> bool {
+        self.is_open
     }
 
     /// Decides how to handle the command `name`.
@@ -38,7 +38,7 @@ impl Transaction {
         if !self.is_lost {
             return Admission::Send;
         }
-        if is(name, &["DISCARD", "RESET"]) || is(name, &["UNWATCH"]) && !self.is_begun {
+        if is(name, &["DISCARD", "RESET"]) || is(name, &["UNWATCH"]) && !self.is_open {
             *self = Transaction::default();
             return Admission::Done;
         }
@@ -50,22 +50,22 @@ impl Transaction {
     /// Updates the state after a reply to the command `name`.
     pub fn answered(&mut self, name: &[u8], reply: &Reply) {
         let is_ok = matches!(reply, Reply::Status(text) if text == "OK");
-        if is(name, &["RESET"]) || self.is_begun && (is(name, &["EXEC"]) || is(name, &["DISCARD"]) && is_ok) {
+        if is(name, &["RESET"]) || self.is_open && (is(name, &["EXEC"]) || is(name, &["DISCARD"]) && is_ok) {
             *self = Transaction::default();
         } else if is_ok {
-            self.is_begun |= is(name, &["MULTI"]);
+            self.is_open |= is(name, &["MULTI"]);
             self.is_watching = (self.is_watching || is(name, &["WATCH"])) && !is(name, &["UNWATCH"]);
         }
     }
 
     /// Updates the state after the connection failed during the command `name`.
-    pub fn broken(&mut self, name: &[u8]) {
-        if self.is_begun && is(name, &["EXEC", "DISCARD"]) {
+    pub fn on_disconnect(&mut self, name: &[u8]) {
+        if self.is_open && is(name, &["EXEC", "DISCARD"]) {
             *self = Transaction::default();
         } else {
             // The following input also assumes that a failed MULTI or WATCH took effect.
-            self.is_begun |= is(name, &["MULTI"]);
-            self.is_lost = self.is_begun || self.is_watching || is(name, &["WATCH"]);
+            self.is_open |= is(name, &["MULTI"]);
+            self.is_lost = self.is_open || self.is_watching || is(name, &["WATCH"]);
         }
     }
 }
@@ -101,7 +101,7 @@ mod tests {
     fn after(answered: &[&str], broken: &str) -> Transaction {
         let mut transaction = Transaction::default();
         answered.iter().for_each(|name| transaction.answered(name.as_bytes(), &Reply::Status("OK".into())));
-        transaction.broken(broken.as_bytes());
+        transaction.on_disconnect(broken.as_bytes());
         transaction
     }
 

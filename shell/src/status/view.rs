@@ -1,6 +1,6 @@
 //! Formats the status as a table, or as machine-readable lines.
 
-use super::Look;
+use super::Snapshot;
 use super::alarms::AlarmRow;
 use crate::replicas::ReplicaRow;
 use crate::table::{self, Column};
@@ -31,42 +31,42 @@ fn cells(row: &ReplicaRow) -> [String; 8] {
 }
 
 /// Formats a table of the replicas, followed by recoveries, alarms and a summary line.
-pub(super) fn table(look: &Look) -> String {
-    let mut text = table::table(COLUMNS, look.replicas.iter().map(cells));
-    for (address, recovery) in &look.recoveries {
+pub(super) fn table(snapshot: &Snapshot) -> String {
+    let mut text = table::table(COLUMNS, snapshot.replicas.iter().map(cells));
+    for (address, recovery) in &snapshot.recoveries {
         let _ = writeln!(text, "{address} is {}", recovery.progress().join("\n    "));
     }
-    for AlarmRow { replica, name, detail, action } in &look.alarms {
+    for AlarmRow { replica, name, detail, action } in &snapshot.alarms {
         let _ = writeln!(text, "alarm {name} on replica {replica}: {detail}\n    to fix it, {action}");
     }
-    let _ = writeln!(text, "{}", summary(look));
+    let _ = writeln!(text, "{}", summary(snapshot));
     text
 }
 
 /// Formats one line of `name=value` fields per replica, recovering server and alarm.
-pub(super) fn lines(look: &Look) -> String {
+pub(super) fn lines(snapshot: &Snapshot) -> String {
     let mut text = String::new();
-    for row in &look.replicas {
+    for row in &snapshot.replicas {
         let fields = cells(row).into_iter().zip(COLUMNS).map(|(text, column)| {
             // Spaces separate fields.
             format!("{}={}", column.name(), text.replace(' ', "-"))
         });
         let _ = writeln!(text, "{}", fields.collect::<Vec<String>>().join(" "));
     }
-    for (address, recovery) in &look.recoveries {
+    for (address, recovery) in &snapshot.recoveries {
         let _ = writeln!(text, "recovering={address} {}", recovery.fields());
     }
-    for alarm in &look.alarms {
+    for alarm in &snapshot.alarms {
         let _ = writeln!(text, "alarm={} replica={}", alarm.name, alarm.replica);
     }
     text
 }
 
-fn summary(look: &Look) -> String {
-    let (serving, all) = (look.replicas.iter().filter(|row| row.is_serving()).count(), look.replicas.len());
+fn summary(snapshot: &Snapshot) -> String {
+    let (serving, all) = (snapshot.replicas.iter().filter(|row| row.is_serving()).count(), snapshot.replicas.len());
     let replicas = if all == 1 { "replica" } else { "replicas" };
     let verb = if serving == 1 { "is serving" } else { "are serving" };
-    format!("{serving} of {all} {replicas} {verb}, according to {}", look.address)
+    format!("{serving} of {all} {replicas} {verb}, according to {}", snapshot.address)
 }
 
 #[cfg(test)]
@@ -74,13 +74,13 @@ mod tests {
     use super::{lines, table};
     use crate::recovery::tests::recovery;
     use crate::replicas::tests::replica;
-    use crate::status::Look;
+    use crate::status::Snapshot;
 
-    fn look() -> Look {
+    fn snapshot() -> Snapshot {
         let mut behind = replica(3, "follower", "catching up", 1200);
         (behind.executed, behind.lag) = (900, 334);
         let replicas = vec![replica(1, "follower", "serving", 1234), replica(2, "leader", "serving", 1234), behind];
-        Look { address: "127.0.0.1:7379".to_string(), replicas, alarms: Vec::new(), recoveries: Vec::new() }
+        Snapshot { address: "127.0.0.1:7379".to_string(), replicas, alarms: Vec::new(), recoveries: Vec::new() }
     }
 
     #[test]
@@ -95,8 +95,8 @@ mod tests {
 └─────────┴──────────┴─────────┴──────────┴─────────┴────────────┴─────┴─────────────┘
 2 of 3 replicas are serving, according to 127.0.0.1:7379
 ";
-        assert_eq!(table(&look()), expected);
-        let single = Look { replicas: vec![replica(1, "single", "serving", 0)], ..look() };
+        assert_eq!(table(&snapshot()), expected);
+        let single = Snapshot { replicas: vec![replica(1, "single", "serving", 0)], ..snapshot() };
         assert!(table(&single).ends_with("\n1 of 1 replica is serving, according to 127.0.0.1:7379\n"));
     }
 
@@ -104,11 +104,11 @@ mod tests {
     fn recovering_replica_shows_progress() {
         let rows = [("state", "catching up"), ("mode", "on-demand"), ("old_batches", "1200"), ("left_batches", "300")];
         let recoveries = vec![("127.0.0.1:7373".to_string(), recovery(&rows).unwrap())];
-        let look = Look { recoveries, ..look() };
-        let text = table(&look);
+        let snapshot = Snapshot { recoveries, ..snapshot() };
+        let text = table(&snapshot);
         assert!(text.contains("\n127.0.0.1:7373 is catching up via on-demand; 0 requests waiting"), "{text}");
         assert!(text.contains("\n    300 of 1,200 old batches left"), "{text}");
-        let text = lines(&look);
+        let text = lines(&snapshot);
         let line = text.lines().last().unwrap();
         assert!(
             line.starts_with("recovering=127.0.0.1:7373 state=catching-up mode=on-demand old_batches=1200 left"),
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn line_fields_are_space_separated() {
-        let text = lines(&look());
+        let text = lines(&snapshot());
         let last = text.lines().last().unwrap();
         let expected =
             "replica=3 role=follower decided=1200 executed=900 durable=1200 checkpoint=0 lag=334 state=catching-up";

@@ -240,7 +240,7 @@ fn parses_connection_and_server_commands() {
         assert_eq!(parse(arguments(line)), Ok(Request::Connection(request)), "{line}");
     }
     let answer = |line| match parse(arguments(line)) {
-        Ok(Request::Connection(request)) => request.fixed_answer(),
+        Ok(Request::Connection(request)) => request.constant_reply(),
         other => panic!("{line}: {other:?}"),
     };
     assert_eq!(answer("SELECT 0"), Some(Frame::OK));

@@ -119,14 +119,9 @@ fn time_left(at_ms: i64, now_ms: u64) -> String {
     }
 }
 
-/// Sanitizes untrusted text for a terminal by replacing every unprintable character except newline.
-pub fn harmless(text: &str) -> String {
-    text.chars().map(|shown| if shown == '\n' || is_printable(shown) { shown } else { '\u{fffd}' }).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Cell, harmless, json_string, time_left};
+    use super::{Cell, json_string, time_left};
 
     fn text(bytes: &[u8]) -> String {
         Cell::Bytes(bytes.to_vec()).to_text(None, 0)
@@ -170,10 +165,5 @@ mod tests {
         for (left_ms, expected) in cases {
             assert_eq!(time_left(1_000_000 + left_ms, 1_000_000), expected);
         }
-    }
-
-    #[test]
-    fn control_characters_are_sanitized() {
-        assert_eq!(harmless("a\n\u{1b}[31mb\r"), "a\n\u{fffd}[31mb\u{fffd}");
     }
 }

@@ -1,7 +1,8 @@
 //! Prints replies to Redis commands as redis-cli does: formatted in a terminal, raw otherwise.
 
-use super::cell::{Cell, harmless, json_string};
+use super::cell::{Cell, json_string};
 use crate::client::Reply;
+use crate::sanitize::sanitize;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
@@ -62,7 +63,7 @@ fn is_page(arguments: &[impl AsRef<[u8]>]) -> bool {
 }
 
 fn page(text: &[u8]) -> String {
-    harmless(&String::from_utf8_lossy(text).replace("\r\n", "\n")).trim_end().to_string()
+    sanitize(&String::from_utf8_lossy(text).replace("\r\n", "\n")).trim_end().to_string()
 }
 
 /// Formats a reply for a terminal: one value per line, with nested values numbered and indented.
@@ -74,14 +75,14 @@ pub fn tree(reply: &Reply) -> String {
 
 fn write_tree(reply: &Reply, indent: usize, text: &mut String) {
     match reply {
-        Reply::Status(status) => line(text, &harmless(status)),
-        Reply::Error(error) => line(text, &format!("(error) {}", harmless(error))),
+        Reply::Status(status) => line(text, &sanitize(status)),
+        Reply::Error(error) => line(text, &format!("(error) {}", sanitize(error))),
         Reply::Integer(number) => line(text, &format!("(integer) {number}")),
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) => line(text, &quoted(bytes)),
         Reply::Null => line(text, "(nil)"),
         Reply::Boolean(value) => line(text, &format!("({value})")),
         Reply::Double(number) => line(text, &format!("(double) {number}")),
-        Reply::BigNumber(number) => line(text, &format!("(big number) {}", harmless(number))),
+        Reply::BigNumber(number) => line(text, &format!("(big number) {}", sanitize(number))),
         Reply::Array(values) if values.is_empty() => line(text, "(empty array)"),
         Reply::Set(values) if values.is_empty() => line(text, "(empty set)"),
         Reply::Push(values) if values.is_empty() => line(text, "(empty push)"),

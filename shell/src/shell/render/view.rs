@@ -2,9 +2,10 @@
 //!
 //! A reply of an unexpected shape, as from a newer server, is shown as it is and never dropped.
 
-use super::cell::{Cell, harmless};
+use super::cell::Cell;
 use super::redis;
 use crate::client::Reply;
+use crate::sanitize::sanitize;
 use skink_server::statement::{Statement, StatementKind};
 
 /// The displayable result of one statement.
@@ -50,7 +51,7 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
             vec![View::Grid(pairs_grid(&pairs.collect::<Vec<_>>()))]
         }
         ([Statement::Explain(_)], Reply::Array(lines)) if let Some(lines) = texts(lines) => {
-            vec![View::Message(super::cell::harmless(&lines.join("\n")))]
+            vec![View::Message(sanitize(&lines.join("\n")))]
         }
         (_, reply) => vec![view(None, reply)],
     }
@@ -59,7 +60,7 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
 fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     match (kind, reply) {
         (_, Reply::Error(text)) => View::Error(text.clone()),
-        (_, Reply::Status(text)) => View::Message(harmless(text)),
+        (_, Reply::Status(text)) => View::Message(sanitize(text)),
         (Some(StatementKind::Read | StatementKind::ReadMany | StatementKind::ReadWhere), Reply::Array(rows))
             if rows.iter().all(|row| record(row).is_some()) =>
         {
@@ -77,7 +78,7 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
         }
         (_, Reply::Bulk(text) | Reply::Verbatim(text)) => {
             let text = String::from_utf8_lossy(text);
-            View::Message(super::cell::harmless(text.trim_end()))
+            View::Message(sanitize(text.trim_end()))
         }
         (_, reply) => View::Message(redis::tree(reply).trim_end().to_string()),
     }
@@ -106,7 +107,7 @@ fn record(reply: &Reply) -> Option<Vec<Cell>> {
 fn shown_grid(rows: &[Reply]) -> Option<Grid> {
     let (names, rows) = rows.split_first()?;
     let Reply::Array(names) = names else { return None };
-    let columns: Vec<String> = texts(names)?.iter().map(|name| harmless(name)).collect();
+    let columns: Vec<String> = texts(names)?.iter().map(|name| sanitize(name)).collect();
     let row = |row: &Reply| match row {
         Reply::Array(cells) if cells.len() == columns.len() => Some(cells.iter().map(cell).collect()),
         _ => None,

@@ -6,9 +6,9 @@
 //! | `/ready` | 200 while this replica serves requests, otherwise 503 |
 //! | `/live` | 200 while the process is running |
 
-use crate::information;
-use crate::io_thread::ServerContext;
-use crate::metrics;
+use crate::context::ServerContext;
+use crate::observability::info;
+use crate::observability::metrics;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::CONTENT_TYPE;
@@ -39,39 +39,39 @@ const PAUSE: Duration = Duration::from_millis(50);
 type Server = Arc<OnceLock<Arc<ServerContext>>>;
 
 /// The thread that serves the HTTP endpoint.
-pub(crate) struct Monitor {
+pub(crate) struct HttpServer {
     server: Server,
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
 
-impl Monitor {
+impl HttpServer {
     /// Starts serving. The replica need not have started yet.
     ///
     /// # Errors
     /// Binding the address or spawning the thread fails.
-    pub(crate) fn open(address: SocketAddr) -> io::Result<Monitor> {
+    pub(crate) fn open(address: SocketAddr) -> io::Result<HttpServer> {
         let listener = TcpListener::bind(address)?;
-        rustix::net::listen(&listener, crate::server::BACKLOG)?;
+        rustix::net::listen(&listener, crate::net::BACKLOG)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
         let (stop, stopped) = oneshot::channel();
         let server = Server::default();
-        let told = Arc::clone(&server);
+        let shared = Arc::clone(&server);
         let serve = move || {
             let local = tokio::task::LocalSet::new();
-            if let Err(error) = local.block_on(&runtime, serve(listener, told, stopped)) {
+            if let Err(error) = local.block_on(&runtime, serve(listener, shared, stopped)) {
                 tracing::error!(%error, "metrics endpoint failed");
             }
         };
         let thread = std::thread::Builder::new().name("skink-metrics".into()).spawn(serve)?;
         tracing::info!("metrics on http://{address}/metrics");
-        Ok(Monitor { server, stop, thread })
+        Ok(HttpServer { server, stop, thread })
     }
 
     /// Attaches the started server, so that its metrics and readiness are reported.
-    pub(crate) fn tell(&self, server: &Arc<ServerContext>) {
+    pub(crate) fn attach(&self, server: &Arc<ServerContext>) {
         self.server.get_or_init(|| Arc::clone(server));
     }
 
@@ -131,8 +131,8 @@ fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> R
         ("/ready" | "/metrics", None) => {
             (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; see its log\n".to_string())
         }
-        ("/ready", Some(server)) if information::is_ready(server) => (StatusCode::OK, "ready\n".to_string()),
-        ("/ready", Some(server)) if information::is_corrupt(server) => {
+        ("/ready", Some(server)) if info::is_ready(server) => (StatusCode::OK, "ready\n".to_string()),
+        ("/ready", Some(server)) if info::is_corrupt(server) => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {}\n", Alarm::Corruption.summary()))
         }
         ("/ready", Some(server)) => {

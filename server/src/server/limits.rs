@@ -1,7 +1,8 @@
 //! Limits of the process on open files and memory, checked at the start. The engine checks those on mappings and file sizes.
 
 use crate::config::ServerConfig;
-use crate::{admission, http};
+use crate::net::admission;
+use crate::observability::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skink_engine::error::Fault;
 

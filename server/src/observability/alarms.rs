@@ -1,8 +1,8 @@
 //! The alarms that the server detects itself (connection limit, certificate expiry), and the rows of `SHOW ALARMS`.
 
-use crate::admission::ConnectionCounts;
-use crate::encryption::NotAfter;
-use crate::io_thread::ServerContext;
+use crate::context::ServerContext;
+use crate::net::admission::ConnectionCounts;
+use crate::net::tls::NotAfter;
 use skink_replication::alarm::{Alarm, Alarms};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
@@ -28,9 +28,9 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
             )
         };
         alarms.update(Alarm::ConnectionLimit, is_at_limit.then(detail));
-        if let Some(encryption) = &server.encryption {
+        if let Some(tls) = &server.tls {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            check_certificate(alarms, encryption.not_after(), now);
+            check_certificate(alarms, tls.not_after(), now);
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

@@ -1,5 +1,5 @@
-//! Reads executed inside the read barrier's callback, because the state is ahead of in-order execution. Their replies
-//! are buffered until clients take them, so their memory is bounded.
+//! Memory limits for replies that are buffered until their clients take them. A read produces such a reply if it must
+//! execute inside the read barrier's callback, because the state is ahead of in-order execution.
 //!
 //! ```text
 //! ready reads --within budget--> executed, charged ----> mailbox -> client (charge released)
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Maximum bytes of replies produced in one callback, during which the replica is blocked.
-const MAX_TURN_BYTES: usize = 16 << 20;
+const MAX_CALLBACK_BYTES: usize = 16 << 20;
 /// Replies up to this many bytes are not charged, because their number per connection is bounded.
 const SHORT_REPLY: usize = 1 << 10;
 /// Size in bytes above which a reply counts as large.
@@ -28,7 +28,7 @@ const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
 
 /// A connection's reply accounting, shared with the thread that executes its reads.
 #[derive(Debug, Default)]
-pub(super) struct Taker {
+pub(super) struct ReplyAccount {
     /// Number of replies that the connection has taken.
     pub(super) taken: AtomicU64,
     /// Bytes charged for its buffered replies.
@@ -39,82 +39,82 @@ pub(super) struct Taker {
 }
 
 /// Consecutive reads of one connection that may have to execute inside the callback.
-pub(super) struct AtOnce {
+pub(super) struct InlineReads {
     /// Each read with its reply's position in the mailbox.
     pub(super) commands: SmallVec<[(Command, u64); 1]>,
-    pub(super) taker: Arc<Taker>,
+    pub(super) account: Arc<ReplyAccount>,
 }
 
 /// The memory charged for a buffered reply; released on drop.
 #[derive(Debug)]
-pub struct Held {
-    taker: Arc<Taker>,
+pub struct Charge {
+    account: Arc<ReplyAccount>,
     thread: Arc<AtomicUsize>,
     bytes: usize,
 }
 
-impl Held {
-    pub(super) fn new(taker: &Arc<Taker>, thread: &Arc<AtomicUsize>, bytes: usize) -> Held {
-        let (taker, thread) = (Arc::clone(taker), Arc::clone(thread));
-        taker.bytes.fetch_add(bytes, Ordering::Relaxed);
+impl Charge {
+    pub(super) fn new(account: &Arc<ReplyAccount>, thread: &Arc<AtomicUsize>, bytes: usize) -> Charge {
+        let (account, thread) = (Arc::clone(account), Arc::clone(thread));
+        account.bytes.fetch_add(bytes, Ordering::Relaxed);
         thread.fetch_add(bytes, Ordering::Relaxed);
-        Held { taker, thread, bytes }
+        Charge { account, thread, bytes }
     }
 }
 
-impl Drop for Held {
+impl Drop for Charge {
     fn drop(&mut self) {
-        self.taker.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.account.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.thread.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 /// Wraps a command's reply for the mailbox and charges it, or drops it if too much memory is held by unread replies.
-pub(super) fn delivery(reply: Reply, taker: &Arc<Taker>, thread: &Arc<AtomicUsize>) -> Delivery {
+pub(super) fn delivery(reply: Reply, account: &Arc<ReplyAccount>, thread: &Arc<AtomicUsize>) -> Delivery {
     let bytes = reply.size();
     if bytes <= SHORT_REPLY {
         return Delivery::Reply(Ok(reply), None);
     }
-    let takes_much = bytes > LONG_REPLY || taker.bytes.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES;
+    let takes_much = bytes > LONG_REPLY || account.bytes.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES;
     match takes_much && thread.load(Ordering::Relaxed) >= MAX_HELD_BYTES {
         true => Delivery::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None),
-        false => Delivery::Reply(Ok(reply), Some(Held::new(taker, thread, bytes))),
+        false => Delivery::Reply(Ok(reply), Some(Charge::new(account, thread, bytes))),
     }
 }
 
 /// A unit's index in its read batch, and the results of its leading reads.
-pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Held)>);
+pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Charge)>);
 
 /// Executes the ready reads that fit the memory budget. After skipping a read it skips the rest of that connection,
 /// whose results would otherwise be older than an earlier reply. `thread` counts the bytes of all connections of the IO
 /// thread.
 pub(super) fn execute(
-    units: &[AtOnce],
-    passes: &ReadyReads,
+    units: &[InlineReads],
+    ready: &ReadyReads,
     thread: &Arc<AtomicUsize>,
     mut execute: impl FnMut(&Command, u64) -> Result<Option<Reply>, Fault>,
 ) -> Vec<UnitReplies> {
-    let passing: &mut dyn Iterator<Item = usize> = match passes {
+    let passing: &mut dyn Iterator<Item = usize> = match ready {
         ReadyReads::Rest => &mut (0..units.len()),
         ReadyReads::Some(numbers) => &mut numbers.iter().copied(),
     };
     let (mut outcomes, mut made) = (Vec::new(), 0);
     for number in passing {
-        let Some(AtOnce { commands, taker }) = units.get(number) else { continue };
-        let has_room = |place: u64| {
-            taker.taken.load(Ordering::Relaxed) == place
-                || taker.bytes.load(Ordering::Relaxed) < MAX_CONNECTION_BYTES
+        let Some(InlineReads { commands, account }) = units.get(number) else { continue };
+        let has_room = |position: u64| {
+            account.taken.load(Ordering::Relaxed) == position
+                || account.bytes.load(Ordering::Relaxed) < MAX_CONNECTION_BYTES
                     && thread.load(Ordering::Relaxed) < MAX_THREAD_BYTES
         };
         let mut replies = Vec::new();
-        for (command, place) in commands {
-            if made >= MAX_TURN_BYTES || !has_room(*place) {
+        for (command, position) in commands {
+            if made >= MAX_CALLBACK_BYTES || !has_room(*position) {
                 break;
             }
-            let reply = execute(command, taker.settled_ms.load(Ordering::Relaxed));
+            let reply = execute(command, account.settled_ms.load(Ordering::Relaxed));
             let bytes = if let Ok(Some(reply)) = &reply { reply.size() } else { 0 };
             made += bytes;
-            replies.push((reply, Held::new(taker, thread, bytes)));
+            replies.push((reply, Charge::new(account, thread, bytes)));
         }
         if !replies.is_empty() {
             outcomes.push((number, replies));
@@ -126,7 +126,8 @@ pub(super) fn execute(
 #[cfg(test)]
 mod tests {
     use super::{
-        AtOnce, Delivery, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES, MAX_TURN_BYTES, Taker, UnitReplies,
+        Delivery, InlineReads, MAX_CALLBACK_BYTES, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES,
+        ReplyAccount, UnitReplies,
     };
     use skink_engine::command::{Command, Reply};
     use skink_replication::node::ReadyReads;
@@ -135,25 +136,26 @@ mod tests {
 
     const LEN: usize = 1 << 20;
 
-    fn unit(taker: &Arc<Taker>, places: std::ops::Range<u64>) -> AtOnce {
-        let read = |place| (Command::Read { key: "k".into() }, place);
-        AtOnce { commands: places.map(read).collect(), taker: Arc::clone(taker) }
+    fn unit(account: &Arc<ReplyAccount>, positions: std::ops::Range<u64>) -> InlineReads {
+        let read = |position| (Command::Read { key: "k".into() }, position);
+        InlineReads { commands: positions.map(read).collect(), account: Arc::clone(account) }
     }
 
     /// Executes the reads with replies of 1 MiB each.
-    fn execute(units: &[AtOnce], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
+    fn execute(units: &[InlineReads], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
         super::execute(units, &ReadyReads::Rest, thread, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
     }
 
     #[test]
     fn connection_is_bounded_and_makes_progress() {
-        let (taker, thread) = (Arc::<Taker>::default(), Arc::default());
+        let (account, thread) = (Arc::<ReplyAccount>::default(), Arc::default());
         let mut waiting = Vec::new();
-        let mut ask = |places, taken| {
+        let mut ask = |positions, taken| {
             // The client takes the first ones.
             waiting.drain(..taken);
-            taker.taken.fetch_add(taken as u64, Ordering::Relaxed);
-            let replies: Vec<_> = execute(&[unit(&taker, places)], &thread).into_iter().flat_map(|it| it.1).collect();
+            account.taken.fetch_add(taken as u64, Ordering::Relaxed);
+            let replies: Vec<_> =
+                execute(&[unit(&account, positions)], &thread).into_iter().flat_map(|it| it.1).collect();
             let count = replies.len();
             waiting.extend(replies);
             count
@@ -166,17 +168,17 @@ mod tests {
         assert_eq!(ask(6..2048, 4), 4, "all were taken");
         assert!(thread.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES);
         drop(waiting);
-        assert_eq!((thread.load(Ordering::Relaxed), taker.bytes.load(Ordering::Relaxed)), (0, 0));
+        assert_eq!((thread.load(Ordering::Relaxed), account.bytes.load(Ordering::Relaxed)), (0, 0));
     }
 
     /// This can happen when a value grows between a pipeline's arrival and its execution.
     #[test]
     fn unread_replies_are_bounded_without_hurting_readers() {
         let (value, thread) = (bytes::Bytes::from(vec![0; LEN / 2]), Arc::default());
-        let deliver = |taker: &Arc<Taker>| super::delivery(Reply::Bytes(value.clone()), taker, &thread);
+        let deliver = |account: &Arc<ReplyAccount>| super::delivery(Reply::Bytes(value.clone()), account, &thread);
         let is_kept = |delivery: &Delivery| matches!(delivery, Delivery::Reply(Ok(Reply::Bytes(_)), _));
-        let takers: Vec<Arc<Taker>> = (0..40).map(|_| Arc::default()).collect();
-        let waiting: Vec<Delivery> = takers.iter().flat_map(|taker| (0..2000).map(|_| deliver(taker))).collect();
+        let accounts: Vec<Arc<ReplyAccount>> = (0..40).map(|_| Arc::default()).collect();
+        let waiting: Vec<Delivery> = accounts.iter().flat_map(|account| (0..2000).map(|_| deliver(account))).collect();
         let kept = waiting.iter().filter(|delivery| is_kept(delivery)).count() * value.len();
         assert!((MAX_HELD_BYTES..MAX_HELD_BYTES + 40 * MAX_CONNECTION_BYTES).contains(&kept), "{kept}");
         assert!(thread.load(Ordering::Relaxed) >= kept, "no more is read from sockets");
@@ -187,19 +189,19 @@ mod tests {
 
     #[test]
     fn next_read_executes_despite_full_budget() {
-        let (taker, thread) = (Arc::<Taker>::default(), Arc::new(AtomicUsize::new(MAX_THREAD_BYTES)));
-        assert_eq!(execute(&[unit(&taker, 0..5)], &thread)[0].1.len(), 1);
-        assert!(execute(&[unit(&taker, 1..5)], &thread).is_empty());
+        let (account, thread) = (Arc::<ReplyAccount>::default(), Arc::new(AtomicUsize::new(MAX_THREAD_BYTES)));
+        assert_eq!(execute(&[unit(&account, 0..5)], &thread)[0].1.len(), 1);
+        assert!(execute(&[unit(&account, 1..5)], &thread).is_empty());
     }
 
     #[test]
     fn many_connections_share_budget_and_make_progress() {
         let thread: Arc<AtomicUsize> = Arc::default();
-        let all: Vec<AtOnce> = (0..200).map(|_| unit(&Arc::default(), 0..4)).collect();
+        let all: Vec<InlineReads> = (0..200).map(|_| unit(&Arc::default(), 0..4)).collect();
         let turn = execute(&all, &thread);
         assert_eq!(
             turn.iter().map(|(_, replies)| replies.len()).sum::<usize>(),
-            MAX_TURN_BYTES / LEN,
+            MAX_CALLBACK_BYTES / LEN,
             "one callback produces a bounded amount"
         );
         drop(turn);

@@ -4,12 +4,12 @@
 //! Like the cluster secret, they are stored in plain text rather than as slow hashes. A user who can read the file can
 //! also read the data, and a slow check would let unauthenticated clients delay everyone else.
 
-use crate::auth_throttle::AuthThrottle;
+use crate::auth::throttle::AuthThrottle;
 use crate::hot_reload::HotReloaded;
 use crate::log_limiter::LogLimiter;
+use crate::net::origin::Origin;
 use crate::redis::{Credentials, WRONG_PASSWORD};
 use crate::resp::Frame;
-use crate::source::Source;
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -67,7 +67,7 @@ pub(crate) struct Passwords {
     file: HotReloaded<Lines, PasswordError>,
     /// Number of failed authentication attempts.
     refused: AtomicU64,
-    told: LogLimiter,
+    log_limiter: LogLimiter,
     throttle: AuthThrottle,
 }
 
@@ -90,7 +90,7 @@ impl Passwords {
         Ok(Passwords {
             file,
             refused: AtomicU64::new(0),
-            told: LogLimiter::default(),
+            log_limiter: LogLimiter::default(),
             throttle: AuthThrottle::new(Instant::now()),
         })
     }
@@ -106,8 +106,8 @@ impl Passwords {
     }
 
     /// Records the outcome of an authentication attempt, and returns how long its reply must be delayed.
-    pub(crate) fn reply_delay(&self, source: Source, succeeded: bool) -> Duration {
-        self.throttle.record(source, succeeded, Instant::now())
+    pub(crate) fn reply_delay(&self, origin: Origin, succeeded: bool) -> Duration {
+        self.throttle.record(origin, succeeded, Instant::now())
     }
 
     fn accept(&self, password: &[u8]) -> bool {
@@ -118,7 +118,7 @@ impl Passwords {
 
     fn refuse(&self, client: Option<IpAddr>) {
         let refused = 1 + self.refused.fetch_add(1, Ordering::Relaxed);
-        if self.told.may_log() {
+        if self.log_limiter.may_log() {
             let client = client.map_or_else(|| "a client".to_string(), |address| address.to_string());
             tracing::warn!(refused, "{client} sent a wrong password");
         }

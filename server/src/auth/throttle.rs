@@ -1,12 +1,12 @@
-//! Throttling of password guesses, per source address (the generic cell rate algorithm).
+//! Throttling of password guesses, per origin (the generic cell rate algorithm).
 //!
-//! Each wrong password adds [`INTERVAL`] to its source's debt, which drains in real time. While the debt exceeds [`BURST`], the reply
-//! to every attempt from that source is delayed by the excess. Correct passwords wait as long as wrong ones: otherwise a guesser would
+//! Each wrong password adds [`INTERVAL`] to its origin's debt, which drains in real time. While the debt exceeds [`BURST`], the reply
+//! to every attempt from that origin is delayed by the excess. Correct passwords wait as long as wrong ones: otherwise a guesser would
 //! take silence for a failure and reconnect at once. The delay is capped at [`MAX_DELAY`] and no attempt is rejected unchecked, so a
-//! guesser cannot lock out a client at the same address. A source therefore gets 10 answers a second, or one per connection and
+//! guesser cannot lock out a client at the same address. An origin therefore gets 10 answers a second, or one per connection and
 //! `MAX_DELAY` if that is more.
 
-use crate::source::Source;
+use crate::net::origin::Origin;
 use parking_lot::Mutex;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -34,8 +34,8 @@ impl AuthThrottle {
     }
 
     /// Records an attempt, and returns how long its reply must be delayed. The delay does not depend on this attempt's outcome.
-    pub(crate) fn record(&self, source: Source, succeeded: bool, now: Instant) -> Duration {
-        let bucket = self.hasher.hash_one(source) as usize % BUCKETS;
+    pub(crate) fn record(&self, origin: Origin, succeeded: bool, now: Instant) -> Duration {
+        let bucket = self.hasher.hash_one(origin) as usize % BUCKETS;
         let Some(drained_at) = self.drained_at.get(bucket) else { unreachable!("the index is below BUCKETS") };
         let mut drained_at = drained_at.lock();
         let debt = drained_at.saturating_duration_since(now);
@@ -48,18 +48,18 @@ impl AuthThrottle {
 
 #[cfg(test)]
 mod tests {
-    use super::{AuthThrottle, BURST, Duration, INTERVAL, Instant, MAX_DELAY, Source};
+    use super::{AuthThrottle, BURST, Duration, INTERVAL, Instant, MAX_DELAY, Origin};
 
     #[test]
     fn delay_grows_with_failures_up_to_a_cap_and_drains() {
         let now = Instant::now();
         let throttle = AuthThrottle::new(now);
-        let source = |last: u8| Source::of([10, 0, 0, last].into());
-        let delays: Vec<Duration> = (0..1000).map(|_| throttle.record(source(0), false, now)).collect();
+        let origin = |last: u8| Origin::of([10, 0, 0, last].into());
+        let delays: Vec<Duration> = (0..1000).map(|_| throttle.record(origin(0), false, now)).collect();
         assert_eq!([delays[10], delays[11], delays[999]], [Duration::ZERO, INTERVAL, MAX_DELAY]);
-        assert_eq!(throttle.record(source(0), true, now), MAX_DELAY);
-        assert!((1..10).any(|other| throttle.record(source(other), true, now).is_zero()));
+        assert_eq!(throttle.record(origin(0), true, now), MAX_DELAY);
+        assert!((1..10).any(|other| throttle.record(origin(other), true, now).is_zero()));
         let later = now + BURST + MAX_DELAY;
-        assert!((0..1000).all(|_| throttle.record(source(0), true, later).is_zero()));
+        assert!((0..1000).all(|_| throttle.record(origin(0), true, later).is_zero()));
     }
 }

@@ -6,7 +6,7 @@
 //!                 from another machine ---> error and close if there is a certificate; else Plain
 //! ```
 
-use crate::io_thread::ServerContext;
+use super::tls::Tls;
 use bytes::{Buf, BytesMut};
 use std::io;
 use std::net::IpAddr;
@@ -38,7 +38,7 @@ pub(crate) struct Socket {
     /// The client's IP address.
     pub(crate) client: Option<IpAddr>,
     /// Whether sent data is still buffered and needs a flush.
-    holds_back: bool,
+    needs_flush: bool,
 }
 
 impl Socket {
@@ -46,26 +46,30 @@ impl Socket {
     ///
     /// # Errors
     /// The client disconnects first, the handshake fails, or the client does not use TLS where it is required.
-    pub(crate) async fn open(socket: std::net::TcpStream, server: &ServerContext) -> io::Result<Socket> {
+    pub(crate) async fn open(
+        socket: std::net::TcpStream,
+        tls: Option<&Tls>,
+        requires_auth: bool,
+    ) -> io::Result<Socket> {
         let client = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
         // A local client that connects by host name has the machine's own address, not a loopback one.
         let own = socket.local_addr().ok().map(|address| address.ip().to_canonical());
         let is_local = client.is_some_and(|client| client.is_loopback() || Some(client) == own);
         let socket = TcpStream::from_std(socket)?;
-        let mut plain = Socket { stream: Stream::Plain(socket), client, holds_back: false };
-        let (Some(encryption), Stream::Plain(socket)) = (&server.encryption, &plain.stream) else { return Ok(plain) };
+        let mut plain = Socket { stream: Stream::Plain(socket), client, needs_flush: false };
+        let (Some(tls), Stream::Plain(socket)) = (tls, &plain.stream) else { return Ok(plain) };
         let mut first = [0];
         let begins = socket.peek(&mut first);
-        let may_be_silent = is_local && server.passwords.is_none();
+        let may_be_silent = is_local && !requires_auth;
         let begun = if may_be_silent { begins.await } else { tokio::time::timeout(HANDSHAKE_TIME, begins).await? };
         if begun? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if first == [HANDSHAKE] {
             let Stream::Plain(socket) = plain.stream else { unreachable!("it is not encrypted yet") };
-            let handshake = TlsAcceptor::from(encryption.get()).accept(socket);
+            let handshake = TlsAcceptor::from(tls.get()).accept(socket);
             let stream = tokio::time::timeout(HANDSHAKE_TIME, handshake).await??;
-            return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), client, holds_back: false });
+            return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), client, needs_flush: false });
         }
         if is_local {
             return Ok(plain);
@@ -86,21 +90,21 @@ impl Socket {
                 Poll::Pending => break,
             }
             has_moved = true;
-            self.holds_back = matches!(self.stream, Stream::Encrypted(_));
+            self.needs_flush = matches!(self.stream, Stream::Encrypted(_));
         }
-        if self.holds_back
+        if self.needs_flush
             && bytes.is_empty()
             && let Poll::Ready(result) = Pin::new(&mut *self).poll_flush(context)
         {
             result?;
-            (self.holds_back, has_moved) = (false, true);
+            (self.needs_flush, has_moved) = (false, true);
         }
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Returns whether buffered data must still be flushed by [`Socket::poll_send`].
-    pub(crate) fn holds_back(&self) -> bool {
-        self.holds_back
+    pub(crate) fn needs_flush(&self) -> bool {
+        self.needs_flush
     }
 
     /// Closes the connection, with a TLS close notification if it is encrypted.

@@ -5,7 +5,7 @@ mod replication;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
-use crate::io_thread::ServerContext;
+use crate::context::ServerContext;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
@@ -270,7 +270,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         ShowTopic::Status => pairs(sections(server).into_iter().flat_map(|(_, fields)| fields).collect()),
         ShowTopic::Config => pairs(settings(server)),
         ShowTopic::Replicas => replication::rows(&replica.status()),
-        ShowTopic::Alarms => crate::alarms::rows(replica),
+        ShowTopic::Alarms => crate::observability::alarms::rows(replica),
         ShowTopic::Recovery => {
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! The limit on client connections.
 //!
 //! Every connection holds a [`Slot`]. When all slots are taken, a new connection evicts one that has not authenticated: the oldest one
-//! of the source that has the most. It is refused only if all connections are authenticated, as they always are without passwords.
+//! of the origin that has the most. It is refused only if all connections are authenticated, as they always are without passwords.
 
-use crate::source::Source;
+use crate::net::origin::Origin;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -39,29 +39,29 @@ pub(crate) struct Admission {
 struct State {
     counts: ConnectionCounts,
     last_id: u64,
-    /// Unauthenticated connections by source and id, with the signal that evicts each.
-    unauthenticated: HashMap<Source, BTreeMap<u64, Arc<Notify>>>,
+    /// Unauthenticated connections by origin and id, with the signal that evicts each.
+    unauthenticated: HashMap<Origin, BTreeMap<u64, Arc<Notify>>>,
     /// Ids of evicted connections that are still open.
     closing: Vec<u64>,
 }
 
 impl State {
-    fn remove_unauthenticated(&mut self, source: Source, id: u64) -> Option<Arc<Notify>> {
-        let connections = self.unauthenticated.get_mut(&source)?;
+    fn remove_unauthenticated(&mut self, origin: Origin, id: u64) -> Option<Arc<Notify>> {
+        let connections = self.unauthenticated.get_mut(&origin)?;
         let signal = connections.remove(&id);
         if connections.is_empty() {
-            self.unauthenticated.remove(&source);
+            self.unauthenticated.remove(&origin);
         }
         signal
     }
 
     /// Frees a slot; `None` if all connections are authenticated.
     fn evict(&mut self) -> Option<()> {
-        let oldest = self.unauthenticated.iter().filter_map(|(source, connections)| {
-            connections.first_key_value().map(|(id, _)| (connections.len(), *id, *source))
+        let oldest = self.unauthenticated.iter().filter_map(|(origin, connections)| {
+            connections.first_key_value().map(|(id, _)| (connections.len(), *id, *origin))
         });
-        let (_, id, source) = oldest.max_by_key(|(count, id, _)| (*count, std::cmp::Reverse(*id)))?;
-        self.remove_unauthenticated(source, id)?.notify_one();
+        let (_, id, origin) = oldest.max_by_key(|(count, id, _)| (*count, std::cmp::Reverse(*id)))?;
+        self.remove_unauthenticated(origin, id)?.notify_one();
         self.closing.push(id);
         self.counts.open -= 1;
         self.counts.evicted += 1;
@@ -79,7 +79,7 @@ impl Admission {
     }
 
     /// Finds a slot for a new connection; `None` if it must be refused. May block, so IO threads must not call it.
-    pub(crate) fn admit(self: &Arc<Self>, source: Source) -> Option<Slot> {
+    pub(crate) fn admit(self: &Arc<Self>, origin: Origin) -> Option<Slot> {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         let mut state = self.state.lock();
         let is_backlogged = |state: &mut State| state.closing.len() >= MAX_CLOSING;
@@ -90,7 +90,7 @@ impl Admission {
         }
         state.counts.open += 1;
         state.last_id += 1;
-        let slot = Slot { admission: Arc::clone(self), id: state.last_id, source, evicted: Arc::default() };
+        let slot = Slot { admission: Arc::clone(self), id: state.last_id, origin, evicted: Arc::default() };
         drop(state);
         slot.mark_unauthenticated();
         Some(slot)
@@ -102,25 +102,25 @@ impl Admission {
 pub(crate) struct Slot {
     admission: Arc<Admission>,
     id: u64,
-    source: Source,
+    origin: Origin,
     evicted: Arc<Notify>,
 }
 
 impl Slot {
-    pub(crate) fn source(&self) -> Source {
-        self.source
+    pub(crate) fn origin(&self) -> Origin {
+        self.origin
     }
 
     /// Protects the connection from eviction.
     pub(crate) fn mark_authenticated(&self) {
-        self.admission.state.lock().remove_unauthenticated(self.source, self.id);
+        self.admission.state.lock().remove_unauthenticated(self.origin, self.id);
     }
 
     /// Exposes the connection to eviction, if the server has passwords.
     pub(crate) fn mark_unauthenticated(&self) {
         let mut state = self.admission.state.lock();
         if self.admission.requires_authentication && !state.closing.contains(&self.id) {
-            state.unauthenticated.entry(self.source).or_default().insert(self.id, Arc::clone(&self.evicted));
+            state.unauthenticated.entry(self.origin).or_default().insert(self.id, Arc::clone(&self.evicted));
         }
     }
 
@@ -133,7 +133,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
-        state.remove_unauthenticated(self.source, self.id);
+        state.remove_unauthenticated(self.origin, self.id);
         match state.closing.iter().position(|id| *id == self.id) {
             Some(index) => {
                 state.closing.swap_remove(index);
@@ -146,11 +146,11 @@ impl Drop for Slot {
 
 #[cfg(test)]
 mod tests {
-    use super::{Admission, ConnectionCounts, MAX_CLOSING, Slot, Source};
+    use super::{Admission, ConnectionCounts, MAX_CLOSING, Origin, Slot};
     use std::task::{Context, Waker};
 
-    fn source(last: u8) -> Source {
-        Source::of([10, 0, 0, last].into())
+    fn origin(last: u8) -> Origin {
+        Origin::of([10, 0, 0, last].into())
     }
 
     fn is_evicted(slot: &Slot) -> bool {
@@ -158,14 +158,14 @@ mod tests {
     }
 
     #[test]
-    fn evicts_oldest_unauthenticated_connection_of_busiest_source() {
+    fn evicts_oldest_unauthenticated_connection_of_busiest_origin() {
         let admission = Admission::new(4, true);
-        let slots = [1, 2, 2, 2].map(|last| admission.admit(source(last)).unwrap());
+        let slots = [1, 2, 2, 2].map(|last| admission.admit(origin(last)).unwrap());
         slots[1].mark_authenticated();
-        let newest = admission.admit(source(3)).unwrap();
+        let newest = admission.admit(origin(3)).unwrap();
         assert_eq!(slots.each_ref().map(is_evicted), [false, false, true, false]);
         slots.iter().chain([&newest]).for_each(Slot::mark_authenticated);
-        assert!(admission.admit(source(3)).is_none());
+        assert!(admission.admit(origin(3)).is_none());
         drop(slots);
         assert_eq!(admission.counts(), ConnectionCounts { open: 1, refused: 1, evicted: 1 });
     }
@@ -173,9 +173,9 @@ mod tests {
     #[test]
     fn evicted_connections_that_stay_open_are_bounded() {
         let admission = Admission::new(1, true);
-        let mut slots: Vec<Slot> = std::iter::from_fn(|| admission.admit(source(1))).collect();
+        let mut slots: Vec<Slot> = std::iter::from_fn(|| admission.admit(origin(1))).collect();
         assert_eq!(slots.len(), 1 + MAX_CLOSING);
         slots.remove(0);
-        assert!(admission.admit(source(1)).is_some());
+        assert!(admission.admit(origin(1)).is_some());
     }
 }

@@ -57,15 +57,15 @@ struct Loaded {
 
 /// The current TLS configuration, reloaded when its files change.
 #[derive(Debug)]
-pub(crate) struct Encryption(HotReloaded<Loaded, CertificateError>);
+pub(crate) struct Tls(HotReloaded<Loaded, CertificateError>);
 
-impl Encryption {
+impl Tls {
     /// Reads the certificate.
     ///
     /// # Errors
     /// The certificate or key is unreadable or invalid.
-    pub(crate) fn open(files: Certificate) -> Result<Encryption, CertificateError> {
-        HotReloaded::open(vec![files.chain, files.key], read).map(Encryption)
+    pub(crate) fn open(files: Certificate) -> Result<Tls, CertificateError> {
+        HotReloaded::open(vec![files.chain, files.key], read).map(Tls)
     }
 
     /// Returns the configuration to use for a new connection.
@@ -119,29 +119,23 @@ fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Certificate, CertificateError, Encryption};
+    use super::{Certificate, CertificateError, Tls};
     use crate::hot_reload::replace;
 
     #[test]
     fn certificate_requires_matching_key() {
         let folder = tempfile::tempdir().unwrap();
         let files = Certificate { chain: folder.path().join("chain"), key: folder.path().join("key") };
-        assert!(matches!(
-            Encryption::open(files.clone()),
-            Err(CertificateError::Unreadable { what: "certificate", .. })
-        ));
+        assert!(matches!(Tls::open(files.clone()), Err(CertificateError::Unreadable { what: "certificate", .. })));
         let made = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
         let other = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
         replace(&files.chain, &made.cert.pem());
         replace(&files.key, &made.cert.pem());
-        assert!(matches!(
-            Encryption::open(files.clone()),
-            Err(CertificateError::Unreadable { what: "private key", .. })
-        ));
+        assert!(matches!(Tls::open(files.clone()), Err(CertificateError::Unreadable { what: "private key", .. })));
         replace(&files.key, &other.signing_key.serialize_pem());
-        assert!(matches!(Encryption::open(files.clone()), Err(CertificateError::Unusable { .. })));
+        assert!(matches!(Tls::open(files.clone()), Err(CertificateError::Unusable { .. })));
         replace(&files.key, &made.signing_key.serialize_pem());
-        let encryption = Encryption::open(files.clone()).unwrap();
+        let encryption = Tls::open(files.clone()).unwrap();
         // The certificate is replaced before its key. The old pair stays in use until both match.
         let before = encryption.get();
         replace(&files.chain, &other.cert.pem());

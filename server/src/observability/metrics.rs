@@ -1,37 +1,13 @@
 //! Metrics in the Prometheus text format (version 0.0.4).
 
-use crate::information;
-use crate::io_thread::ServerContext;
+use crate::context::ServerContext;
+use crate::observability::info;
+use crate::proxy::metrics::Histogram;
 use skink_replication::alarm::Alarm;
 use skink_replication::status::{Condition, Role};
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Upper bounds of the histogram buckets, in microseconds.
-const BUCKETS: [u64; 16] = [
-    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
-    5_000_000, 10_000_000,
-];
-
-/// A latency histogram.
-#[derive(Debug, Default)]
-pub(crate) struct Histogram {
-    /// Non-cumulative count per bucket. The last bucket is unbounded.
-    buckets: [AtomicU64; BUCKETS.len() + 1],
-    sum_us: AtomicU64,
-}
-
-impl Histogram {
-    /// Records `count` observations of `duration`.
-    pub(crate) fn note(&self, duration: Duration, count: u64) {
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        if let Some(bucket) = self.buckets.get(BUCKETS.partition_point(|end| *end < us)) {
-            bucket.fetch_add(count, Ordering::Relaxed);
-        }
-        self.sum_us.fetch_add(us.saturating_mul(count), Ordering::Relaxed);
-    }
-}
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A metrics page being written.
 #[derive(Default)]
@@ -57,28 +33,13 @@ impl Page {
     fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.head(name, "histogram", help);
         let mut count = 0;
-        let ends = BUCKETS.iter().map(|us| seconds(*us).to_string()).chain(["+Inf".to_string()]);
-        for (end, bucket) in ends.zip(&histogram.buckets) {
-            count += bucket.load(Ordering::Relaxed);
+        for (bound_us, observations) in histogram.buckets() {
+            let end = bound_us.map_or_else(|| "+Inf".to_string(), |us| seconds(us).to_string());
+            count += observations;
             let _ = writeln!(self.0, "{name}_bucket{{le=\"{end}\"}} {count}");
         }
-        let sum = seconds(histogram.sum_us.load(Ordering::Relaxed));
+        let sum = seconds(histogram.sum_us());
         let _ = writeln!(self.0, "{name}_sum {sum}\n{name}_count {count}");
-    }
-}
-
-/// Metrics for commands that go through the replicated log.
-#[derive(Debug, Default)]
-pub(crate) struct Commands {
-    /// Client latency of executed commands.
-    pub(crate) times: Histogram,
-    refused: AtomicU64,
-}
-
-impl Commands {
-    /// Counts commands that were answered with a server error. Some of them may still execute.
-    pub(crate) fn refuse(&self, count: usize) {
-        self.refused.fetch_add(count as u64, Ordering::Relaxed);
     }
 }
 
@@ -103,7 +64,7 @@ fn health(page: &mut Page, server: &ServerContext) {
     for alarm in Alarm::ALL {
         let _ = writeln!(page.0, "skink_alarm{{name=\"{alarm}\"}} {}", u8::from(active.contains(alarm)));
     }
-    if let Some(not_after) = server.encryption.as_ref().and_then(|encryption| encryption.not_after()) {
+    if let Some(not_after) = server.tls.as_ref().and_then(|tls| tls.not_after()) {
         let help = "When the first certificate of the TLS chain expires, in seconds since 1970.";
         page.gauge("skink_certificate_expiry_timestamp_seconds", help, not_after.unix_duration().as_secs());
     }
@@ -113,7 +74,7 @@ fn health(page: &mut Page, server: &ServerContext) {
 
 fn clients(page: &mut Page, server: &ServerContext) {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let ready = u8::from(information::is_ready(server));
+    let ready = u8::from(info::is_ready(server));
     page.gauge("skink_ready", "1 while this replica serves requests.", ready);
     let connections = server.admission.counts();
     page.gauge("skink_clients", "Open client connections.", connections.open);
@@ -129,7 +90,7 @@ fn clients(page: &mut Page, server: &ServerContext) {
     page.counter("skink_wrong_passwords_total", "Wrong passwords that clients sent.", refused);
     page.counter("skink_requests_total", "Client requests received.", count(&server.requests));
     let help = "Client latency of commands that go through the replicated log, excluding refused ones.";
-    page.histogram("skink_command_seconds", help, &server.commands.times);
+    page.histogram("skink_command_seconds", help, &server.commands.latency);
     let help = "Commands refused, for example for lack of a quorum or of disk space.";
     page.counter("skink_commands_refused_total", help, count(&server.commands.refused));
 }
@@ -137,7 +98,7 @@ fn clients(page: &mut Page, server: &ServerContext) {
 fn cluster(page: &mut Page, server: &ServerContext) {
     let status = server.replica.status();
     page.head("skink_info", "gauge", "The Skink version and the replica ID.");
-    let version = information::SKINK_VERSION;
+    let version = info::SKINK_VERSION;
     let _ = writeln!(page.0, "skink_info{{version=\"{version}\",replica=\"{}\"}} 1", status.own);
     let own = status.own();
     let is_up_to_date = own.is_some_and(|own| own.condition == Condition::Serving);
@@ -198,7 +159,7 @@ fn state(page: &mut Page, server: &ServerContext) {
     if let Ok(free) = engine.environment().disk.free_bytes(&server.config.data) {
         page.gauge("skink_disk_free_bytes", "Free space on the data directory's file system.", free);
     }
-    let memory = information::resident_memory();
+    let memory = info::resident_memory();
     page.gauge("skink_memory_bytes", "Resident memory, without mapped files.", memory.0);
     page.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", memory.1);
     let started = SystemTime::now() - server.started.elapsed();
@@ -214,9 +175,9 @@ mod tests {
     #[test]
     fn histogram_buckets_are_cumulative_and_inclusive() {
         let histogram = Histogram::default();
-        histogram.note(Duration::from_micros(100), 3);
-        histogram.note(Duration::from_micros(101), 1);
-        histogram.note(Duration::from_secs(60), 2);
+        histogram.record(Duration::from_micros(100), 3);
+        histogram.record(Duration::from_micros(101), 1);
+        histogram.record(Duration::from_secs(60), 2);
         let mut page = Page::default();
         page.histogram("h", "Help.", &histogram);
         let lines: Vec<&str> = page.0.lines().collect();

@@ -1,15 +1,19 @@
-//! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE`.
+//! Administration requests that wait for the replica: checkpoints, backups, membership changes and `WAIT`.
 //!
-//! Each runs on a blocking thread from start to end, so it finishes and is logged even if the client disconnects.
+//! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE` run on a blocking thread from start to end, so they finish
+//! and are logged even if the client disconnects.
 
-use super::operation::{Operation, OperationResult};
-use crate::backup_dir;
-use crate::io_thread::ServerContext;
-use crate::proxy::stall::{LOOK, StallErrors};
+use super::operation::{Operation, OperationResult, run_blocking, unless_stalled};
+use super::output::write_error_text;
+use super::pipeline::Pipeline;
+use crate::config::backup_dir;
+use crate::context::ServerContext;
+use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::resp::Frame;
 use crate::statement::Literal;
 use skink_engine::engine::MAX_HOLD;
 use skink_engine::error::Fault;
+use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
@@ -17,7 +21,51 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+/// Maximum timeout of `WAIT`, in milliseconds.
+const MAX_WAIT_MS: u64 = 60_000;
+
+/// Handles `WAIT`. Every acknowledged write is durable on a quorum. Nothing more is tracked, so a request for more
+/// replicas waits for its timeout.
+pub(super) fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, timeout_ms: u64) {
+    let others = (replica.status().replicas.len() / 2) as i64;
+    if replicas <= others || timeout_ms == 0 {
+        return pipeline.reply(|writer| writer.integer(others));
+    }
+    pipeline.start(Box::pin(async move {
+        tokio::time::sleep(Duration::from_millis(timeout_ms.min(MAX_WAIT_MS))).await;
+        OperationResult::Frame(Frame::Integer(others))
+    }));
+}
+
+/// Takes a checkpoint.
+pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
+    let (sender, done) = oneshot::channel();
+    replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
+    let done = unless_stalled(Arc::clone(replica), done, |it| it.refused.to_string());
+    Box::pin(async move {
+        match done.await {
+            Ok(Ok(_)) => OperationResult::Frame(Frame::OK),
+            Ok(Err(what)) => OperationResult::Frame(Frame::error(format!("ERR the checkpoint failed: {what}"))),
+            Err(_) => OperationResult::Close,
+        }
+    })
+}
+
+/// Changes the members of the cluster.
+pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
+    let (sender, done) = oneshot::channel();
+    replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
+    let done = unless_stalled(Arc::clone(replica), done, |it| it.uncertain);
+    Box::pin(async move {
+        match done.await {
+            Ok(Ok(())) => OperationResult::Frame(Frame::OK),
+            Ok(Err(error)) => OperationResult::Frame(Frame::error(write_error_text(&error))),
+            Err(_) => OperationResult::Close,
+        }
+    })
+}
 
 /// Takes a checkpoint and copies it to a new folder below the backup directory, once few enough other backups are running.
 pub(super) fn backup(server: &Arc<ServerContext>, client: Option<IpAddr>, target: PathBuf) -> Operation {
@@ -94,9 +142,9 @@ fn run(
     work: impl FnOnce(&ServerContext, &str) -> Result<Frame, String> + Send + 'static,
 ) -> Operation {
     let (server, client) = (Arc::clone(server), client.map_or_else(|| "unknown".into(), |client| client.to_string()));
-    let done = tokio::task::spawn_blocking(move || work(&server, &client));
+    let done = run_blocking(move || work(&server, &client));
     Box::pin(async move {
-        let result = done.await.unwrap_or_else(|error| Err(error.to_string()));
+        let result = done.await.unwrap_or_else(Err);
         OperationResult::Frame(result.unwrap_or_else(|error| Frame::error(format!("ERR {failure}: {error}"))))
     })
 }
@@ -106,13 +154,13 @@ fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
     let (sender, done) = mpsc::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
     loop {
-        match done.recv_timeout(LOOK) {
+        match done.recv_timeout(CHECK_INTERVAL) {
             Ok(result) => return result.map(drop).map_err(Fault::Refused),
             Err(RecvTimeoutError::Disconnected) => return Err(Fault::Refused("the server is stopping".into())),
             Err(RecvTimeoutError::Timeout) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
-            return Err(Fault::Refused(StallErrors::of(duration).untouched.to_string()));
+            return Err(Fault::Refused(StallErrors::of(duration).refused.to_string()));
         }
     }
 }

@@ -82,7 +82,7 @@ impl fmt::Debug for Line {
 pub fn read(path: &Path) -> Result<Secret, SecretError> {
     let text = read_text(path)?;
     let secret = text.trim_ascii();
-    match is_fitting(secret) {
+    match has_valid_length(secret) {
         true => Ok(Secret { bytes: secret.to_vec(), open_mode: open_mode(path) }),
         false => Err(SecretError::WrongLength { path: path.to_path_buf(), len: secret.len() }),
     }
@@ -95,7 +95,7 @@ pub fn read(path: &Path) -> Result<Secret, SecretError> {
 pub fn read_line(path: &Path) -> Result<Line, SecretError> {
     let text = read_text(path)?;
     let line = text.trim_ascii().split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii();
-    match is_fitting(line) {
+    match has_valid_length(line) {
         true => Ok(Line(line.to_vec())),
         false => Err(SecretError::NoPassword { path: path.to_path_buf(), len: line.len() }),
     }
@@ -114,7 +114,7 @@ fn read_text(path: &Path) -> Result<Vec<u8>, SecretError> {
     Ok(text)
 }
 
-fn is_fitting(secret: &[u8]) -> bool {
+fn has_valid_length(secret: &[u8]) -> bool {
     (MIN_LEN..=MAX_LEN).contains(&secret.len())
 }
 

@@ -54,11 +54,11 @@ fn installation(report: &RecoveryReport) -> Option<Duration> {
 
 /// Returns the number of installed keys and the total number of keys.
 pub(super) fn keys(report: Option<&RecoveryReport>, engine: &Engine) -> (u64, u64) {
-    report.and_then(coming_keys).unwrap_or_else(|| (engine.installed_key_count(), engine.key_count()))
+    report.and_then(handoff_keys).unwrap_or_else(|| (engine.installed_key_count(), engine.key_count()))
 }
 
 /// During a hand-off, returns the number of keys received and an estimate of the total, assuming uniform hashing.
-fn coming_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
+fn handoff_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
     let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|it| !it.is_done)?;
     Some((keys, keys.saturating_mul(all) / here.max(1)))
 }
@@ -196,7 +196,7 @@ mod tests {
             (Some("1"), Some("3"), Some("70"))
         );
         assert_eq!((value("handoff_bytes_per_second"), value("fallback")), (Some("5000"), Some("")));
-        assert_eq!(super::coming_keys(&report), Some((90, 7680)));
+        assert_eq!(super::handoff_keys(&report), Some((90, 7680)));
         let info = info(&report, &Statistics::default(), (90, 7680));
         assert!(info.contains(&("recovery_left_batches", "300".to_string())));
         assert!(info.contains(&("recovery_keys_installed", "90".to_string())));

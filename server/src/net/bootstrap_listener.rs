@@ -1,7 +1,7 @@
 //! The bootstrap listener. A replica with an empty data directory waits for the other cluster members before it can
 //! serve; clients that connect during that time get an error instead of hanging.
 
-use crate::socket::HANDSHAKE;
+use crate::net::socket::HANDSHAKE;
 use parking_lot::{Condvar, Mutex};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -10,49 +10,49 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// How long clients are left waiting first, so that a quick start serves them instead of rejecting them.
-const HEAD_START: Duration = Duration::from_millis(500);
+const GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Interval at which the listener is polled.
-const STEP: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for reading a client's request and writing the reply.
 const TIMEOUT: Duration = Duration::from_millis(200);
 const ANSWER: &[u8] = b"-CLUSTERDOWN this replica is waiting for the other members of its cluster (see its log); the \
     request was not executed, try again later\r\n";
 
 #[derive(Default)]
-struct Door {
-    is_closed: Mutex<bool>,
-    closes: Condvar,
+struct StopSignal {
+    is_set: Mutex<bool>,
+    changed: Condvar,
 }
 
-impl Door {
-    /// Waits up to `time` for the door to close, and returns whether it is closed.
+impl StopSignal {
+    /// Waits up to `time` for the signal, and returns whether it is set.
     fn wait(&self, time: Duration) -> bool {
-        let mut is_closed = self.is_closed.lock();
-        if !*is_closed && time > Duration::ZERO {
-            self.closes.wait_for(&mut is_closed, time);
+        let mut is_set = self.is_set.lock();
+        if !*is_set && time > Duration::ZERO {
+            self.changed.wait_for(&mut is_set, time);
         }
-        *is_closed
+        *is_set
     }
 }
 
 /// A thread that rejects clients with an error until it is closed.
 pub(crate) struct BootstrapListener {
-    door: Arc<Door>,
+    stop: Arc<StopSignal>,
     thread: JoinHandle<()>,
 }
 
 impl BootstrapListener {
     pub(crate) fn open(listener: &TcpListener) -> io::Result<BootstrapListener> {
-        let (listener, door) = (listener.try_clone()?, Arc::new(Door::default()));
-        let theirs = Arc::clone(&door);
+        let (listener, stop) = (listener.try_clone()?, Arc::new(StopSignal::default()));
+        let shared = Arc::clone(&stop);
         let builder = std::thread::Builder::new().name("skink-reception".into());
-        Ok(BootstrapListener { door, thread: builder.spawn(move || receive(&listener, &theirs))? })
+        Ok(BootstrapListener { stop, thread: builder.spawn(move || reject_clients(&listener, &shared))? })
     }
 
     /// Stops rejecting clients, so that the server can accept them.
     pub(crate) fn close(self) {
-        *self.door.is_closed.lock() = true;
-        self.door.closes.notify_all();
+        *self.stop.is_set.lock() = true;
+        self.stop.changed.notify_all();
         // Let the reply in progress finish.
         if self.thread.join().is_err() {
             tracing::error!("bootstrap listener thread panicked");
@@ -60,20 +60,20 @@ impl BootstrapListener {
     }
 }
 
-fn receive(listener: &TcpListener, door: &Door) {
+fn reject_clients(listener: &TcpListener, stop: &StopSignal) {
     // The non-blocking flag is shared with the server's descriptor, so it is restored below.
-    if door.wait(HEAD_START) || listener.set_nonblocking(true).is_err() {
+    if stop.wait(GRACE_PERIOD) || listener.set_nonblocking(true).is_err() {
         return;
     }
     // Handle one client at a time, so that startup waits for at most one.
     let mut pause = Duration::ZERO;
-    while !door.wait(pause) {
+    while !stop.wait(pause) {
         pause = match listener.accept() {
             Ok((client, _)) => {
                 let _ = answer(client);
                 Duration::ZERO
             }
-            Err(_) => STEP,
+            Err(_) => POLL_INTERVAL,
         };
     }
     let _ = listener.set_nonblocking(false);

@@ -1,0 +1,339 @@
+//! Request dispatch: checks each request, then queues it in a transaction or passes it to its handler.
+
+use super::input::OUT_OF_REQUEST_MEMORY;
+use super::operation::OperationResult;
+use super::output::refusal_text;
+use super::router::Router;
+use super::script::{self, Script};
+use super::session::{Database, Session};
+use super::{Connection, admin};
+use crate::observability::info;
+use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, catalog};
+use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use crate::statement::Statement;
+use bytes::Bytes;
+use skink_engine::command::Access;
+use skink_replication::batch::WriteError;
+use std::fmt::Display;
+use std::sync::atomic::Ordering;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
+    AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same \
+    time";
+
+impl Connection {
+    /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
+    pub(super) fn dispatch(&mut self, mut arguments: Arguments) {
+        self.context.server.requests.fetch_add(1, Ordering::Relaxed);
+        let spec = match redis::find(&arguments) {
+            Ok(spec) => spec,
+            Err(error) => return self.reject_unknown(&error),
+        };
+        if let Err(error) = self.auth.authorize(spec).and_then(|()| self.session.check_database(spec)) {
+            return self.reject(error);
+        }
+        if self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED) {
+            // Copy, so that queued arguments do not pin the whole input buffer.
+            arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
+            let request = self.parse(spec, arguments);
+            return self.queue(request);
+        }
+        match self.parse(spec, arguments) {
+            Ok(request) => self.execute(request),
+            Err(error) => self.pipeline.error(error),
+        }
+    }
+
+    fn parse(&mut self, spec: &'static CommandSpec, arguments: Arguments) -> Result<Request, RequestError> {
+        let request = spec.parse(arguments);
+        if request.is_err() && spec.name == "select" {
+            self.session.select(Database::Invalid);
+        }
+        request
+    }
+
+    /// Replies with an error and aborts any open transaction.
+    fn reject(&mut self, error: impl Display) {
+        self.transaction.abort();
+        self.pipeline.error(error);
+    }
+
+    /// Rejects an unknown command or a wrong argument count.
+    fn reject_unknown(&mut self, error: &RequestError) {
+        if *error != RequestError::WrongArity("exec") {
+            return self.reject(error);
+        }
+        // A client that has sent EXEC considers the transaction finished.
+        self.transaction.discard(&mut self.watches);
+        let text = error.to_string();
+        let reason = text.trim_start_matches("ERR ");
+        self.pipeline.error(format_args!("EXECABORT Transaction discarded because of: {reason}"));
+    }
+
+    /// Handles a request between `MULTI` and `EXEC`.
+    fn queue(&mut self, request: Result<Request, RequestError>) {
+        let server = &self.context.server;
+        let result = match request {
+            Ok(Request::Connection(ConnectionRequest::Select(database))) if database != 0 => {
+                return self.select(database);
+            }
+            Ok(Request::Connection(ConnectionRequest::Select(_))) if self.session.database() == Database::Invalid => {
+                return self.reject(RequestError::SelectInTransaction);
+            }
+            // Only an authenticated client can be inside MULTI, and a failed AUTH does not change that.
+            Ok(Request::Connection(ConnectionRequest::Auth(credentials))) => {
+                self.transaction.queue_reply(server, self.auth.authenticate(&credentials, &mut self.input))
+            }
+            request => self.transaction.queue(server, request),
+        };
+        match result {
+            Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
+            Err(error) => self.reject(error),
+        }
+    }
+
+    /// Executes a request that has passed all checks. A deferred request comes here a second time.
+    pub(super) fn execute(&mut self, request: Request) {
+        match request {
+            Request::Execute { command, shape } => self.router().execute(command, shape),
+            Request::Connection(request) => self.execute_local(request),
+        }
+    }
+
+    pub(super) fn router(&mut self) -> Router<'_> {
+        let wants_stale = self.session.stale_reads();
+        Router { context: &self.context, pipeline: &mut self.pipeline, watches: &self.watches, wants_stale }
+    }
+
+    /// Executes a request about the connection or the server.
+    fn execute_local(&mut self, request: ConnectionRequest) {
+        use ConnectionRequest as R;
+        let (server, pipeline) = (&self.context.server, &mut self.pipeline);
+        match request {
+            // Operations cannot overtake earlier requests, and RESET must not change the protocol of their replies.
+            R::Checkpoint | R::Hold(_) | R::Release | R::ChangeMembers(_) | R::Wait { .. } | R::Reset
+                if !pipeline.is_drained() =>
+            {
+                pipeline.defer(Request::Connection(request));
+            }
+
+            R::Auth(credentials) => pipeline.frame(&self.auth.authenticate(&credentials, &mut self.input)),
+            R::Hello(hello) => self.hello(hello),
+            R::Select(database) => self.select(database),
+            R::Reset => self.reset(),
+            R::Quit => {
+                pipeline.ok();
+                self.close();
+            }
+            R::ClientId => pipeline.reply(|writer| writer.integer(self.session.id() as i64)),
+            R::ClientGetName => {
+                let name = self.session.name();
+                pipeline.reply(|writer| writer.optional_bulk((!name.is_empty()).then_some(name)));
+            }
+            R::ClientSetName(name) => {
+                self.session.set_name(&name);
+                pipeline.ok();
+            }
+            R::ClientStaleReads(stale_reads) => {
+                self.session.set_stale_reads(stale_reads);
+                pipeline.ok();
+            }
+
+            R::Multi => self.transaction.begin(pipeline),
+            R::Exec => {
+                if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline) {
+                    self.router().execute(command, shape);
+                }
+            }
+            // Outside a transaction, DISCARD leaves watched keys watched.
+            R::Discard if !self.transaction.is_open() => pipeline.error("ERR DISCARD without MULTI"),
+            R::Discard => {
+                self.transaction.discard(&mut self.watches);
+                pipeline.ok();
+            }
+            R::Watch(_) if self.transaction.is_open() => pipeline.error("ERR WATCH inside MULTI is not allowed"),
+            R::Watch(keys) => self.watches.watch(&self.context, pipeline, &keys),
+            R::Unwatch => {
+                self.watches.clear();
+                pipeline.ok();
+            }
+
+            R::Statement { text, rows } => self.execute_statements(text, rows),
+
+            R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
+            R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),
+            R::Release => pipeline.start(admin::release(server, self.socket.client)),
+            R::ChangeMembers(change) => pipeline.start(admin::change_members(&server.replica, change)),
+            R::Wait { replicas, timeout_ms } => admin::wait(&server.replica, pipeline, replicas, timeout_ms),
+            R::BackgroundSave => match server.save_in_background() {
+                true => pipeline.reply(|writer| writer.simple("Background saving started")),
+                false => pipeline.error("ERR Background save already in progress"),
+            },
+
+            R::Command(query) => pipeline.frame(&catalog::reply(&query)),
+            R::Help(spec) => pipeline.frame(&catalog::help(spec)),
+            R::ConfigGet(patterns) => pipeline.frame(&info::config(server, &patterns)),
+            R::Info(sections) => pipeline.reply(|writer| writer.bulk(info::info(server, &sections).as_bytes())),
+            R::LastSave => pipeline.reply(|writer| writer.integer(info::last_save(server) as i64)),
+            R::Role => pipeline.frame(&info::role()),
+            R::Time => {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
+                pipeline.reply(|writer| write_strings(writer, &parts));
+            }
+            R::Ping(_)
+            | R::Echo(_)
+            | R::Accepted
+            | R::ClientSetInfo { .. }
+            | R::SlowLogGet(_)
+            | R::SlowLogLen
+            | R::SlowLogReset
+            | R::LatencyLatest
+            | R::LatencyReset => pipeline.frame(&request.constant_reply().expect("these replies are constant")),
+        }
+    }
+
+    fn select(&mut self, database: i32) {
+        self.session.select(if database == 0 { Database::Default } else { Database::Invalid });
+        if database == 0 { self.pipeline.ok() } else { self.reject(RequestError::NoSuchDatabase) }
+    }
+
+    /// Handles `RESET`: restores the state of a new connection, keeping the client ID.
+    fn reset(&mut self) {
+        self.auth.reset(&mut self.input);
+        self.session = Session::new(self.session.id());
+        self.transaction.discard(&mut self.watches);
+        self.pipeline.reply(|writer| writer.simple("RESET"));
+        self.pipeline.output_mut().set_version(ProtocolVersion::default());
+    }
+
+    fn hello(&mut self, hello: Hello) {
+        let reply = hello.auth.map_or(Frame::OK, |credentials| self.auth.authenticate(&credentials, &mut self.input));
+        if reply != Frame::OK {
+            return self.pipeline.frame(&reply);
+        }
+        if let Some(error) = hello.error {
+            return self.pipeline.error(error);
+        }
+        if !self.auth.is_authenticated() {
+            return self.pipeline.error(HELLO_NEEDS_AUTH);
+        }
+        if let Some(name) = hello.name {
+            self.session.set_name(&name);
+        }
+        let current = self.pipeline.output().version();
+        let version = hello.version.unwrap_or(current);
+        // Pending replies must use the old protocol version, so wait for them before switching.
+        if version != current && !self.pipeline.is_drained() {
+            let hello = Hello { version: Some(version), ..Hello::default() };
+            return self.pipeline.defer(Request::Connection(ConnectionRequest::Hello(hello)));
+        }
+        self.pipeline.output_mut().set_version(version);
+        self.pipeline.reply(|writer| {
+            writer.map(7);
+            writer.bulk(b"server");
+            writer.bulk(b"redis");
+            writer.bulk(b"version");
+            writer.bulk(info::REDIS_VERSION.as_bytes());
+            writer.bulk(b"proto");
+            writer.integer(version.number());
+            writer.bulk(b"id");
+            writer.integer(self.session.id() as i64);
+            writer.bulk(b"mode");
+            writer.bulk(b"standalone");
+            writer.bulk(b"role");
+            writer.bulk(info::REDIS_ROLE.as_bytes());
+            writer.bulk(b"modules");
+            writer.array(0);
+        });
+    }
+
+    /// Handles `STATEMENT`.
+    fn execute_statements(&mut self, text: Bytes, rows: bool) {
+        let statements = match script::parse(&text, self.context.server.max_value_len(), &self.watches) {
+            Ok(statements) => statements,
+            Err(error) => return self.pipeline.error(error),
+        };
+        match <[Statement; 1]>::try_from(statements) {
+            Ok([statement]) => {
+                // A deferred command would lose `is_stale`, so a stale read waits here.
+                let can_queue = matches!(&statement, Statement::Command { command, is_stale: false, .. }
+                    if !command.is_over_ranges());
+                match can_queue || self.pipeline.is_drained() {
+                    true => self.execute_statement(statement, rows),
+                    false => self.pipeline.defer(Request::Connection(ConnectionRequest::Statement { text, rows })),
+                }
+            }
+            Err(statements) => {
+                if !self.input.charge(self.retained_bytes().map(|bytes| bytes + script::estimate_bytes(&statements))) {
+                    return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
+                }
+                self.pipeline.reply(|writer| writer.array(statements.len()));
+                self.script = Script::new(statements, rows);
+            }
+        }
+    }
+
+    fn execute_statement(&mut self, statement: Statement, rows: bool) {
+        match statement {
+            Statement::Command { command, kind, is_stale } => {
+                let (shape, mut router) = (script::shape_of(&kind, &command, rows), self.router());
+                router.wants_stale |= is_stale;
+                router.execute(command, shape);
+            }
+            Statement::Explain(inner) => {
+                let Statement::Command { command, is_stale, .. } = *inner else {
+                    return self.pipeline.error("ERR only statements on keys can be explained");
+                };
+                let mut router = self.router();
+                router.wants_stale |= is_stale;
+                let lines = info::explain(&router.context.server, &command, router.may_read_stale());
+                self.pipeline.reply(|writer| write_strings(writer, &lines));
+            }
+            Statement::Show(topic) => {
+                let table = info::show(&self.context.server, topic);
+                self.pipeline.reply(|writer| {
+                    writer.array(table.len());
+                    table.iter().for_each(|row| write_strings(writer, row));
+                });
+            }
+            Statement::Checkpoint => self.execute_local(ConnectionRequest::Checkpoint),
+            Statement::Hold(timeout) => self.execute_local(ConnectionRequest::Hold(timeout)),
+            Statement::Release => self.execute_local(ConnectionRequest::Release),
+            Statement::Backup { folder } => {
+                self.pipeline.start(admin::backup(&self.context.server, self.socket.client, folder));
+            }
+            Statement::Rollback => self.pipeline.reply(|writer| writer.simple("ROLLBACK")),
+            Statement::Begin | Statement::Commit => {
+                self.pipeline.error("ERR BEGIN and COMMIT must be sent in the same request");
+            }
+        }
+    }
+
+    /// Answers or continues the request whose operation has finished.
+    pub(super) fn finish_operation(&mut self, result: OperationResult) {
+        let (replica, pipeline) = (&self.context.server.replica, &mut self.pipeline);
+        match result {
+            OperationResult::LocalRead(result, shape) => pipeline.output_mut().write_read(replica, result, &shape),
+            OperationResult::LoggedRead(result, shape) => {
+                pipeline.output_mut().write_logged(replica, result.map_err(WriteError::from), &shape, Access::Read);
+            }
+            OperationResult::Frame(frame) => pipeline.frame(&frame),
+            OperationResult::Submit(command, shape) => pipeline.submit(command, shape, Access::Read),
+            OperationResult::Retry(command, shape) => self.router().execute(command, shape),
+            OperationResult::WatchedKeyAppeared(command, shape) => {
+                self.watches.invalidate();
+                self.router().execute(command, shape);
+            }
+            OperationResult::Watch(result) => self.watches.finish(pipeline, result),
+            OperationResult::Refused(refusal) => pipeline.error(refusal_text(&refusal)),
+            OperationResult::Close => self.close(),
+        }
+    }
+}
+
+fn write_strings(writer: &mut ReplyWriter<'_>, strings: &[String]) {
+    writer.array(strings.len());
+    strings.iter().for_each(|string| writer.bulk(string.as_bytes()));
+}

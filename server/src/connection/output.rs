@@ -1,0 +1,233 @@
+//! A connection's output buffer, the error replies for failed commands, and the limits on unread replies.
+
+use crate::net::socket::Socket;
+use crate::redis::{Shape, encode_reply};
+use crate::resp::{ProtocolVersion, ReplyWriter};
+use bytes::BytesMut;
+use skink_engine::command::{Access, CommandError, Reply};
+use skink_engine::error::Fault;
+use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::runtime::Replica;
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+/// Bytes of unread replies at which the server stops reading from a client, unless the shared budget has capacity.
+pub(super) const MAX_OUTPUT: usize = 1 << 20;
+/// Budget in bytes for outputs above `MAX_OUTPUT`, shared by an IO thread's connections. Many clients send a whole
+/// pipeline before reading any reply, and would deadlock if the server stopped reading.
+const OUTPUT_BUDGET: usize = 128 << 20;
+/// Hard limit on the same bytes, including a newly produced large reply. Beyond it that reply becomes an error, because
+/// other clients may never read theirs.
+const HARD_LIMIT: usize = 4 * OUTPUT_BUDGET;
+/// A buffer larger than this is freed when it is empty.
+const SMALL_OUTPUT: usize = 64 << 10;
+
+/// The error that replaces a large read reply.
+const OUT_OF_REPLY_MEMORY: &str =
+    "ERR out of reply memory: other clients have not read their large replies yet; try again later";
+/// The error that replaces the large reply of a command that may have written.
+const REPLY_LOST: &str = "UNCERTAIN the write was executed, but its reply was dropped: too much memory is held by \
+    large replies that clients have not read yet";
+
+/// The reply memory of one IO thread's connections.
+#[derive(Default)]
+pub(super) struct OutputBudget {
+    used: Cell<usize>,
+    /// Connections that wait for `used` to fall.
+    waiters: RefCell<Vec<Waker>>,
+}
+
+/// Encoded replies that have not been sent yet.
+pub(super) struct Output {
+    buffer: BytesMut,
+    version: ProtocolVersion,
+    budget: Rc<OutputBudget>,
+    /// Bytes charged to `budget`.
+    charged: usize,
+    /// Whether there was no room when the connection last yielded.
+    was_full: bool,
+}
+
+impl Output {
+    pub(super) fn new(budget: Rc<OutputBudget>) -> Output {
+        Output { buffer: BytesMut::new(), version: ProtocolVersion::default(), budget, charged: 0, was_full: false }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.buffer.truncate(len);
+    }
+
+    pub(super) fn version(&self) -> ProtocolVersion {
+        self.version
+    }
+
+    pub(super) fn set_version(&mut self, version: ProtocolVersion) {
+        self.version = version;
+    }
+
+    pub(super) fn writer(&mut self) -> ReplyWriter<'_> {
+        ReplyWriter::new(&mut self.buffer, self.version)
+    }
+
+    pub(super) fn write_encoded(&mut self, reply: &[u8]) {
+        self.buffer.extend_from_slice(reply);
+    }
+
+    pub(super) fn encode(&mut self, reply: &Reply, shape: &Shape) {
+        encode_reply(reply, shape, self.version, &mut self.buffer);
+    }
+
+    /// Writes the reply to a local read, which bypassed the replicated log.
+    pub(super) fn write_read(&mut self, replica: &Replica, result: Result<Reply, Fault>, shape: &Shape) {
+        let start = self.len();
+        let result = result.map(|reply| self.encode(&reply, shape));
+        self.finish_read(replica, start, result.err());
+    }
+
+    /// Completes a local read that either failed or has written its reply at offset `start`.
+    pub(super) fn finish_read(&mut self, replica: &Replica, start: usize, fault: Option<Fault>) {
+        if let Some(fault) = fault {
+            self.writer().error(report_fault(replica, &fault));
+        }
+        self.enforce_hard_limit(start, OUT_OF_REPLY_MEMORY);
+    }
+
+    /// Writes the reply to a command that went through the replicated log.
+    pub(super) fn write_logged(
+        &mut self,
+        replica: &Replica,
+        result: Result<Reply, WriteError>,
+        shape: &Shape,
+        access: Access,
+    ) {
+        let reply_lost = if access == Access::Write { REPLY_LOST } else { OUT_OF_REPLY_MEMORY };
+        let error = match result {
+            Ok(Reply::Failed(CommandError::Damaged(damage))) => {
+                report_fault(replica, &Fault::corrupt(&damage.path, damage.offset, damage.what))
+            }
+            Ok(Reply::Failed(CommandError::ReplyLost)) => reply_lost.to_owned(),
+            Ok(reply) => {
+                let start = self.len();
+                self.encode(&reply, shape);
+                return self.enforce_hard_limit(start, reply_lost);
+            }
+            Err(error) if access == Access::Write => write_error_text(&error),
+            Err(error) => refusal_text(&error.for_read()),
+        };
+        self.writer().error(error);
+    }
+
+    /// Replaces the reply at offset `start` with `error` if it exceeds the memory limit.
+    fn enforce_hard_limit(&mut self, start: usize, error: &str) {
+        let others = self.charged_to_others();
+        if self.len() > start + MAX_OUTPUT && others > 0 && others + self.len() > HARD_LIMIT {
+            // Copy, so that the reply's memory is freed.
+            self.buffer = BytesMut::from(&self.buffer[..start]);
+            self.writer().error(error);
+        }
+    }
+
+    /// Sends as much as possible. Returns `Ready` if there was progress.
+    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<()>> {
+        socket.poll_send(cx, &mut self.buffer)
+    }
+
+    /// Frees the buffer if it is large and empty.
+    pub(super) fn shrink(&mut self) {
+        if self.buffer.is_empty() && self.buffer.capacity() > SMALL_OUTPUT {
+            self.buffer = BytesMut::new();
+            self.update_charge();
+        }
+    }
+
+    fn charged_to_others(&self) -> usize {
+        self.budget.used.get() - self.charged
+    }
+
+    /// Returns whether the connection's or the thread's budget allows more unread replies.
+    pub(super) fn has_room(&self) -> bool {
+        self.len() < MAX_OUTPUT || self.charged_to_others() + self.len().max(self.charged) < OUTPUT_BUDGET
+    }
+
+    /// Call before yielding, so that [`Output::take_regained_room`] detects memory that is freed in the meantime.
+    pub(super) fn note_if_full(&mut self) {
+        self.was_full = !self.has_room();
+    }
+
+    /// If there is no room, arranges a wake-up for when another connection frees reply memory.
+    pub(super) fn wake_when_freed(&mut self, cx: &Context<'_>) {
+        self.note_if_full();
+        if self.was_full {
+            self.budget.waiters.borrow_mut().push(cx.waker().clone());
+        }
+    }
+
+    /// Returns whether there is room now but was none when the connection yielded.
+    pub(super) fn take_regained_room(&mut self) -> bool {
+        std::mem::take(&mut self.was_full) && self.has_room()
+    }
+
+    /// Charges an output above `MAX_OUTPUT` to the thread's budget. Bytes already sent still count, because they share
+    /// the allocation.
+    pub(super) fn update_charge(&mut self) {
+        let charge = if self.len() > MAX_OUTPUT { self.len().max(self.charged) } else { 0 };
+        if charge == self.charged {
+            return;
+        }
+        if charge == 0 {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        self.budget.used.set(self.charged_to_others() + charge);
+        if charge < std::mem::replace(&mut self.charged, charge) {
+            self.budget.waiters.take().into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        self.buffer.clear();
+        self.update_charge();
+    }
+}
+
+/// Reports a failed read to the replica or the log, and returns the error reply. The file and offset in it help the
+/// administrator and reveal nothing secret.
+pub(super) fn report_fault(replica: &Replica, fault: &Fault) -> String {
+    match fault {
+        Fault::Full { .. } => format!("DISKFULL {fault}"),
+        Fault::Corrupt { .. } => {
+            replica.on_corruption(fault);
+            format!("DAMAGED {fault}")
+        }
+        _ => {
+            tracing::error!(%fault, "a read failed");
+            format!("ERR {fault}")
+        }
+    }
+}
+
+/// The error reply for a request that was not executed. Client libraries retry some of these codes by themselves.
+pub(super) fn refusal_text(refusal: &Refusal) -> String {
+    let code = match refusal {
+        Refusal::DiskFull(_) => "DISKFULL",
+        Refusal::NoMajority(_) => "CLUSTERDOWN",
+        Refusal::CatchingUp(_) => "TRYAGAIN",
+        Refusal::Rejected(_) | Refusal::ShuttingDown => "ERR",
+    };
+    format!("{code} {refusal}")
+}
+
+/// The error reply for a write. Its first word is `UNCERTAIN` if the write may take effect, and only then.
+pub(super) fn write_error_text(error: &WriteError) -> String {
+    match error {
+        WriteError::Refused(refusal) => refusal_text(refusal),
+        WriteError::Uncertain(_) => format!("UNCERTAIN {error}"),
+    }
+}

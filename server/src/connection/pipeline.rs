@@ -1,0 +1,353 @@
+//! A connection's unanswered requests, and the order of their replies.
+//!
+//! Commands take effect and are answered in the order they were sent. A request is answered immediately, waits in the
+//! queue for the proxy, or runs as an [`Operation`]. A request that depends on earlier ones being answered is deferred
+//! until the queue is empty.
+
+use super::ThreadContext;
+use super::operation::{self, Operation, OperationResult};
+use super::output::{MAX_OUTPUT, Output, refusal_text};
+use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, read_at_current_time};
+use crate::redis::{Request, Shape};
+use crate::resp::{Frame, ReplyWriter};
+use bytes::{Bytes, BytesMut};
+use skink_engine::command::{Access, Command, MAX_KEY_LEN, MAX_REPLY_LEN, MAX_REWRITTEN_LEN};
+use skink_engine::position::Instance;
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+/// Number of unanswered requests at which the server stops reading from a connection.
+const MAX_QUEUE_LEN: usize = 2048;
+
+/// An unanswered request.
+enum Entry {
+    /// A command in the replicated log, with the approximate bytes of request and reply.
+    Logged { shape: Shape, bytes: usize, access: Access },
+    /// A read that executes when the mailbox reports that it is ready.
+    Read { command: Command, shape: Shape, bytes: usize, freshness: Freshness },
+    /// An encoded reply that is queued behind an unanswered request.
+    Encoded(Bytes),
+}
+
+/// How recent the state must be for a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Freshness {
+    /// Must include all acknowledged writes, which requires a round trip to the other replicas.
+    ReadIndex,
+    /// Must include all acknowledged writes, which this replica's state always does.
+    Local,
+    /// May be stale.
+    Stale,
+}
+
+/// The outcome of a local read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LocalRead {
+    /// The reply was written. For a single-key read that found a value, holds the instance that wrote it.
+    Answered(Option<Instance>),
+    /// The read found a key that has expired by the local clock but not by the ordered time.
+    ExpiryInDoubt,
+}
+
+/// Bytes by which writes may have grown values since the queue was last empty.
+#[derive(Default)]
+struct Growth {
+    total: u64,
+    /// The largest growth by a single write.
+    largest: u64,
+}
+
+/// The requests of a connection, from their start until their replies are sent.
+pub(super) struct Pipeline {
+    context: Rc<ThreadContext>,
+    mailbox: Rc<Mailbox>,
+    queue: VecDeque<Entry>,
+    /// Number of `Entry::Logged` in `queue`.
+    logged: usize,
+    /// Total bytes of the entries in `queue`.
+    queued_bytes: usize,
+    growth: Growth,
+    /// While an operation runs, no request starts and no queued request is answered.
+    operation: Option<Operation>,
+    /// The next request, if it must wait until `queue` is empty.
+    deferred: Option<Request>,
+    output: Output,
+}
+
+impl Pipeline {
+    pub(super) fn new(context: Rc<ThreadContext>) -> Pipeline {
+        Pipeline {
+            mailbox: Rc::default(),
+            queue: VecDeque::new(),
+            logged: 0,
+            queued_bytes: 0,
+            growth: Growth::default(),
+            operation: None,
+            deferred: None,
+            output: Output::new(Rc::clone(&context.output_budget)),
+            context,
+        }
+    }
+
+    pub(super) fn output(&self) -> &Output {
+        &self.output
+    }
+
+    /// Returns the output buffer. Writing to it bypasses the queue; a new request uses [`Pipeline::reply`] instead.
+    pub(super) fn output_mut(&mut self) -> &mut Output {
+        &mut self.output
+    }
+
+    pub(super) fn mailbox(&self) -> &Rc<Mailbox> {
+        &self.mailbox
+    }
+
+    /// Returns whether the queue is empty.
+    pub(super) fn is_drained(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Returns whether every started request is answered and its reply is sent.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_drained() && self.operation.is_none() && self.output.len() == 0
+    }
+
+    /// Returns whether a command that goes through the replicated log is unanswered.
+    pub(super) fn has_logged_commands(&self) -> bool {
+        self.logged > 0
+    }
+
+    /// Returns whether another request may start.
+    pub(super) fn can_accept(&self) -> bool {
+        let can_queue = self.is_drained()
+            || self.deferred.is_none()
+                && self.queue.len() < MAX_QUEUE_LEN
+                && self.queued_bytes < MAX_CONNECTION_BYTES
+                && self.context.proxy.bytes() < MAX_THREAD_BYTES;
+        can_queue && self.can_answer()
+    }
+
+    fn can_answer(&self) -> bool {
+        self.operation.is_none() && self.output.has_room()
+    }
+
+    /// Keeps `request`, and so blocks later ones, until the queue is empty.
+    pub(super) fn defer(&mut self, request: Request) {
+        self.deferred = Some(request);
+    }
+
+    pub(super) fn take_deferred(&mut self) -> Option<Request> {
+        self.deferred.take()
+    }
+
+    /// Starts an operation. Its reply precedes those of all queued requests, so the queue is normally empty.
+    pub(super) fn start(&mut self, operation: Operation) {
+        self.operation = Some(operation);
+    }
+
+    /// Writes a reply, or queues it behind earlier unanswered requests.
+    pub(super) fn reply(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+        if self.is_drained() {
+            write(&mut self.output.writer());
+        } else {
+            let mut bytes = BytesMut::new();
+            write(&mut ReplyWriter::new(&mut bytes, self.output.version()));
+            self.queued_bytes += bytes.len();
+            self.queue.push_back(Entry::Encoded(bytes.freeze()));
+        }
+    }
+
+    pub(super) fn ok(&mut self) {
+        self.reply(|writer| writer.ok());
+    }
+
+    pub(super) fn error(&mut self, error: impl Display) {
+        self.reply(|writer| writer.error(error));
+    }
+
+    pub(super) fn frame(&mut self, frame: &Frame) {
+        self.reply(|writer| frame.write(writer));
+    }
+
+    /// Sends a command through the proxy and the replicated log, behind the connection's earlier ones.
+    pub(super) fn submit(&mut self, command: Command, shape: Shape, access: Access) {
+        let bytes = self.estimate_bytes(&command);
+        let growth = command.growth();
+        self.growth.total = self.growth.total.saturating_add(growth);
+        self.growth.largest = self.growth.largest.max(growth);
+        self.queued_bytes += bytes;
+        self.logged += 1;
+        self.queue.push_back(Entry::Logged { shape, bytes, access });
+        self.context.proxy.submit(command, access == Access::Write, bytes, &self.mailbox);
+    }
+
+    /// Estimates the bytes of a command, of what it makes each replica write, and of its reply. The last two can far
+    /// exceed the first, and depend on how pending writes grow the values.
+    fn estimate_bytes(&self, command: &Command) -> usize {
+        let engine = self.context.server.replica.engine();
+        let [total, largest] = [self.growth.total, self.growth.largest].map(|it| it.try_into().unwrap_or(usize::MAX));
+        let len_of = |key: &[u8]| engine.value_len(key).max(largest);
+        let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
+        let mut reply = 0_usize;
+        command.answered_keys(&mut |key| reply = reply.saturating_add(engine.value_len(key)).saturating_add(total));
+        command.size().saturating_add(rewritten).saturating_add(reply.min(MAX_REPLY_LEN))
+    }
+
+    /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.
+    pub(super) fn submit_read(&mut self, command: Command, shape: Shape, freshness: Freshness) {
+        let bytes = command.size();
+        self.queued_bytes += bytes;
+        self.context.proxy.submit_read(&command, bytes, freshness != Freshness::ReadIndex, &self.mailbox);
+        self.queue.push_back(Entry::Read { command, shape, bytes, freshness });
+    }
+
+    /// Serves a read from the local state, without a barrier. The queue must be empty. Returns `false`, having written
+    /// nothing, if the read may have seen the partial results of running workers.
+    pub(super) fn try_read(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> bool {
+        let (start, before) = (self.output.len(), self.context.server.replica.turns().map(|turns| turns.look()));
+        let LocalRead::Answered(newest) = self.read_local(command, shape, freshness) else {
+            self.read_through_log(command.clone(), shape.clone());
+            return true;
+        };
+        let turns = self.context.server.replica.turns();
+        let is_consistent = turns.zip(before).is_none_or(|(turns, before)| turns.is_whole(before, newest));
+        if !is_consistent {
+            self.output.truncate(start);
+        }
+        is_consistent
+    }
+
+    fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
+        let (replica, output) = (&self.context.server.replica, &mut self.output);
+        let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
+        let result =
+            read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (command, shape) {
+                // GET copies the value from the segment straight into the output.
+                (Command::Read { key }, Shape::Value) if key.len() <= MAX_KEY_LEN => {
+                    engine.read(key, time.settled_ms, |stored| {
+                        if stored.is_some_and(|stored| time.doubts(&stored)) {
+                            return None;
+                        }
+                        output.writer().optional_bulk(stored.map(|stored| stored.value));
+                        Some(stored.map(|stored| stored.revision.instance()))
+                    })
+                }
+                _ => Ok(engine.read_local(command, time)?.map(|reply| {
+                    output.encode(&reply, shape);
+                    None
+                })),
+            });
+        let (outcome, fault) = match result {
+            Ok(answer) => (answer.map_or(LocalRead::ExpiryInDoubt, LocalRead::Answered), None),
+            Err(fault) => (LocalRead::Answered(None), Some(fault)),
+        };
+        output.finish_read(replica, start, fault);
+        outcome
+    }
+
+    /// Sends the oldest unanswered read through the log, because it found a key that has just expired. Only the log can
+    /// decide whether an in-flight write still sees that key. Later reads must not see an older state, so they are
+    /// reissued afterwards.
+    fn read_through_log(&mut self, command: Command, shape: Shape) {
+        self.mailbox.invalidate_reads();
+        self.start(operation::read_through_log(&self.context, &self.mailbox, command, shape));
+    }
+
+    /// Moves replies from the mailbox to the output, in request order and within the output limits.
+    pub(super) fn collect_replies(&mut self) {
+        let end = self.output.len() + MAX_OUTPUT;
+        while self.output.len() < end && self.can_answer() && self.answer_oldest() {}
+        if self.is_drained() {
+            self.growth = Growth::default();
+        }
+        self.output.update_charge();
+        if self.can_answer() {
+            self.context.proxy.schedule_reads(&self.mailbox);
+        } else {
+            self.mailbox.release_views();
+        }
+    }
+
+    /// Answers the request at the head of the queue. Returns `false` if there is none or its result has not arrived.
+    fn answer_oldest(&mut self) -> bool {
+        let (bytes, delivery) = match self.queue.front() {
+            None => return false,
+            Some(Entry::Encoded(reply)) => (reply.len(), None),
+            Some(Entry::Logged { bytes, .. } | Entry::Read { bytes, .. }) => match self.mailbox.take() {
+                None => return false,
+                Some(Delivery::Retry) => {
+                    self.retry_reads();
+                    return false;
+                }
+                delivery => (*bytes, delivery),
+            },
+        };
+        let replica = &self.context.server.replica;
+        match (self.queue.pop_front(), delivery) {
+            (Some(Entry::Encoded(reply)), _) => self.output.write_encoded(&reply),
+            (Some(Entry::Logged { shape, access, .. }), Some(Delivery::Reply(result, _charge))) => {
+                self.output.write_logged(replica, result, &shape, access);
+                self.logged -= 1;
+            }
+            (Some(Entry::Read { command, shape, freshness, .. }), Some(Delivery::ReadReady(Ok(_view)))) => {
+                if self.read_local(&command, &shape, freshness) == LocalRead::ExpiryInDoubt {
+                    self.read_through_log(command, shape);
+                }
+            }
+            (Some(Entry::Read { command, shape, .. }), Some(Delivery::Read(result, _charge))) => {
+                match result.transpose() {
+                    Some(result) => self.output.write_read(replica, result, &shape),
+                    None => self.read_through_log(command, shape),
+                }
+            }
+            (Some(Entry::Read { .. }), Some(Delivery::ReadReady(Err(refusal)))) => {
+                self.output.writer().error(refusal_text(&refusal));
+            }
+            _ => unreachable!("deliveries arrive in request order"),
+        }
+        self.queued_bytes -= bytes;
+        true
+    }
+
+    fn retry_reads(&self) {
+        let reads = self.queue.iter().filter_map(|entry| match entry {
+            Entry::Read { command, bytes, freshness, .. } => {
+                Some((command, *bytes, *freshness != Freshness::ReadIndex))
+            }
+            _ => None,
+        });
+        self.context.proxy.retry_reads(reads, &self.mailbox);
+    }
+
+    /// Returns `Ready` when the pipeline can advance, with the operation's result if it has finished.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<OperationResult>> {
+        // Other connections may have freed or used reply memory in the meantime.
+        let (has_room, mut is_ready) = (self.output.has_room(), self.output.take_regained_room());
+        if !has_room {
+            // Register for wake-ups so that views delivered later are released too.
+            self.mailbox.listen(cx);
+            self.mailbox.release_views();
+        }
+        if let Some(operation) = &mut self.operation {
+            if let Poll::Ready(result) = operation.as_mut().poll(cx) {
+                self.operation = None;
+                return Poll::Ready(Some(result));
+            }
+        } else if has_room {
+            is_ready |= match self.queue.front() {
+                None => false,
+                Some(Entry::Encoded(_)) => true,
+                Some(_) => self.mailbox.poll(cx).is_ready(),
+            };
+        }
+        if is_ready { Poll::Ready(None) } else { Poll::Pending }
+    }
+}
+
+impl Drop for Pipeline {
+    fn drop(&mut self) {
+        self.context.proxy.cancel_reads(&self.mailbox);
+    }
+}

@@ -1,0 +1,143 @@
+//! Chooses how a command on keys executes.
+//!
+//! | Command | Path |
+//! | --- | --- |
+//! | Write, or a read behind an unanswered write | The replicated log |
+//! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
+//! | Range read or count | An operation, once earlier requests are answered |
+
+use super::output::refusal_text;
+use super::pipeline::{Freshness, Pipeline};
+use super::watch::{self, Watches};
+use super::{ThreadContext, operation};
+use crate::redis::{Request, Shape};
+use skink_engine::command::{Access, Command, CommandError, Footprint, MAX_KEYS_PER_COMMAND};
+use skink_replication::alarm::Alarm;
+use skink_replication::runtime::Replica;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+/// Maximum number of range commands in a transaction. Every replica blocks on them and buffers their results.
+const MAX_RANGE_COMMANDS: usize = 32;
+
+/// What routing one command borrows from its connection.
+pub(super) struct Router<'a> {
+    pub(super) context: &'a Rc<ThreadContext>,
+    pub(super) pipeline: &'a mut Pipeline,
+    pub(super) watches: &'a Watches,
+    /// Whether the client asked for a stale read.
+    pub(super) wants_stale: bool,
+}
+
+impl Router<'_> {
+    pub(super) fn execute(&mut self, command: Command, shape: Shape) {
+        if let Command::Transaction(transaction) = &command
+            && transaction.commands.iter().filter(|command| command.is_over_ranges()).count() > MAX_RANGE_COMMANDS
+        {
+            return self.pipeline.error(format_args!(
+                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE and COUNT; nothing was \
+                 executed"
+            ));
+        }
+        if command.is_read_only() { self.read(command, shape) } else { self.write(command, shape) }
+    }
+
+    fn write(&mut self, command: Command, shape: Shape) {
+        if !command.is_flat() {
+            return self.pipeline.error("ERR transactions cannot be nested");
+        }
+        if !self.pipeline.has_logged_commands() && !self.pipeline.is_drained() {
+            // Earlier reads that are still pending must not see this write.
+            return self.defer(command, shape);
+        }
+        let replica = &self.context.server.replica;
+        if let Err(error) = admit_write(replica, &command) {
+            self.pipeline.error(error);
+        } else if !command.sets_expiry() || replica.is_ordered_time_confirmed() {
+            self.pipeline.submit(command, shape, Access::Write);
+        } else if self.pipeline.is_drained() {
+            self.pipeline.start(operation::confirm_ordered_time(replica, command, shape));
+        } else {
+            self.defer(command, shape);
+        }
+    }
+
+    fn read(&mut self, command: Command, shape: Shape) {
+        let replica = &self.context.server.replica;
+        let guard = self.watches.absence_guard(&command);
+        // `EXEC` has already cleared the watched keys.
+        let has_preconditions = matches!(&command, Command::Transaction(it) if !it.preconditions.is_empty());
+        // A removed replica never catches up, so it reports its removal instead of serving stale reads.
+        let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
+        let is_stale = self.may_read_stale() && !has_preconditions && !is_removed();
+        let is_range = command.is_over_ranges() || command == Command::Count;
+        if guard.is_none() && !is_range && command.footprint(&mut |_, _| ()) != Footprint::Everything {
+            return self.read_keys(command, shape, is_stale);
+        }
+        if !self.pipeline.is_drained() {
+            return self.defer(command, shape);
+        }
+        let operation = match guard {
+            Some(guard) => watch::read_while_absent(self.context, self.pipeline.mailbox(), command, shape, guard),
+            None if command == Command::Count => operation::count(replica, shape, is_stale),
+            None if is_range => operation::read_range(self.context, command, shape, is_stale),
+            // What remains is a transaction that reads the whole state.
+            None if replica.is_current() => return self.pipeline.submit(command, shape, Access::Read),
+            None => operation::submit_when_recovered(replica, command, shape),
+        };
+        self.pipeline.start(operation);
+    }
+
+    fn read_keys(&mut self, command: Command, shape: Shape, is_stale: bool) {
+        if self.pipeline.has_logged_commands() {
+            return self.pipeline.submit(command, shape, Access::Read);
+        }
+        let replica = &self.context.server.replica;
+        let freshness = match is_stale {
+            true => Freshness::Stale,
+            false if replica.is_current() => Freshness::Local,
+            false => Freshness::ReadIndex,
+        };
+        if freshness != Freshness::ReadIndex {
+            if self.pipeline.is_drained() && self.pipeline.try_read(&command, &shape, freshness) {
+                return;
+            }
+            // Without workers, the read succeeds as soon as the queue is empty.
+            if replica.turns().is_none() {
+                return self.defer(command, shape);
+            }
+        }
+        self.pipeline.submit_read(command, shape, freshness);
+    }
+
+    /// Returns whether a read may be stale. Never after a `WATCH`: the state of a recovering replica can move
+    /// backwards, so `EXEC` could validate a read that is older than the watched revision.
+    pub(super) fn may_read_stale(&self) -> bool {
+        self.wants_stale && self.watches.is_empty()
+    }
+
+    fn defer(&mut self, command: Command, shape: Shape) {
+        self.pipeline.defer(Request::Execute { command, shape });
+    }
+}
+
+/// Checks a write against the size limits and the replica's condition. The error is the reply.
+fn admit_write(replica: &Replica, command: &Command) -> Result<(), String> {
+    let (size, max) = (command.size(), replica.max_batch_len());
+    if size > max {
+        return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
+    }
+    // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
+    let mut keys = 0;
+    command.footprint(&mut |_, _| keys += 1);
+    if keys > MAX_KEYS_PER_COMMAND {
+        return Err(format!("ERR {}", CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }));
+    }
+    replica.admit(command.only_deletes()).map_err(|refusal| refusal_text(&refusal))?;
+    if command.sets_expiry()
+        && let Err(ahead) = replica.admit_expiry()
+    {
+        return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
+    }
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! `WATCH`: the keys whose revisions are the preconditions of the next `EXEC`.
+//!
+//! A deleted key leaves no revision, so `EXEC` cannot detect that a key was created and deleted again. This matters
+//! only if the client saw the key in between: `WATCH voucher`, another client creates it, `GET voucher`, another client
+//! spends it, and `EXEC` spends it again. Such a read therefore runs with the precondition that the keys are still
+//! absent. If they are not, the transaction is marked to abort and the read is retried as an ordinary one.
+
+use super::ThreadContext;
+use super::input::ENTRY_OVERHEAD;
+use super::operation::{Operation, OperationResult, read_barrier};
+use super::output::{refusal_text, report_fault};
+use super::pipeline::Pipeline;
+use crate::proxy::{Mailbox, read_at_current_time};
+use crate::redis::{ConnectionRequest, Request, Shape};
+use bytes::Bytes;
+use skink_engine::command::{Command, CommandError, Footprint, MAX_KEY_LEN, Precondition, Reply, Transaction};
+use skink_engine::error::Fault;
+use skink_engine::position::Revision;
+use skink_replication::node::ReadSet;
+use skink_replication::runtime::Replica;
+use std::collections::HashSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Maximum number of watched keys.
+const MAX_KEYS: usize = 65_535;
+
+/// Which `WATCH` has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failure {
+    /// The `WATCH` whose keys have this hash. A successful retry clears the failure.
+    One(u64),
+    Several,
+}
+
+/// A connection's watched keys.
+#[derive(Default)]
+pub(super) struct Watches {
+    preconditions: Vec<Precondition>,
+    /// Total bytes of the keys in `preconditions`.
+    key_bytes: usize,
+    /// Watched keys that were absent. Cleared once a read finds one of them.
+    absent: HashSet<Bytes>,
+    /// Set if a `WATCH` failed. A client that pipelined the transaction or ignores the error would otherwise write
+    /// without the condition that it relies on.
+    failure: Option<Failure>,
+    /// A hash of the keys of the last `WATCH`.
+    last_hash: u64,
+}
+
+/// The preconditions that a read's keys which were absent when they were watched are still absent.
+pub(super) struct AbsenceGuard {
+    preconditions: Vec<Precondition>,
+    /// Whether the read has no other keys, so its reply carries no values.
+    covers_all_keys: bool,
+}
+
+impl Watches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.preconditions.is_empty()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Returns the approximate memory used, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.key_bytes + self.preconditions.len() * ENTRY_OVERHEAD
+    }
+
+    /// Stops watching all keys and returns their preconditions.
+    pub(super) fn clear(&mut self) -> Vec<Precondition> {
+        std::mem::take(self).preconditions
+    }
+
+    /// Handles `WATCH`. If it starts an operation, pass the result to [`Watches::finish`].
+    pub(super) fn watch(&mut self, context: &Rc<ThreadContext>, pipeline: &mut Pipeline, keys: &[Bytes]) {
+        self.last_hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(keys);
+        // The keys are kept until EXEC, so their number and length are limited.
+        if let Some(longest) = keys.iter().map(Bytes::len).max().filter(|len| *len > MAX_KEY_LEN) {
+            let error = CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN };
+            return self.finish(pipeline, Err(format!("ERR {error}")));
+        }
+        // Copy, so that the keys do not pin the whole input buffer.
+        let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        if !pipeline.is_drained() {
+            return pipeline.defer(Request::Connection(ConnectionRequest::Watch(keys)));
+        }
+        if self.preconditions.len() + keys.len() > MAX_KEYS {
+            return self.finish(pipeline, Err("ERR too many keys are watched".into()));
+        }
+        let replica = &context.server.replica;
+        let before = replica.turns().map(|turns| (turns, turns.look()));
+        let found = replica.is_current().then(|| revisions(replica, &keys, 0).transpose()).flatten();
+        // Discard partial results of running workers: a later read might see an older state.
+        match found.filter(|_| before.is_none_or(|(turns, before)| turns.is_whole(before, None))) {
+            Some(found) => self.finish(pipeline, found.map_err(|fault| report_fault(replica, &fault))),
+            None => pipeline.start(read_revisions(context, keys)),
+        }
+    }
+
+    /// Answers `WATCH`, given the revisions of its keys or the error reply.
+    pub(super) fn finish(&mut self, pipeline: &mut Pipeline, result: Result<Vec<Precondition>, String>) {
+        let this = Failure::One(self.last_hash);
+        match result {
+            Ok(found) => {
+                self.key_bytes += found.iter().map(|it| it.key.len()).sum::<usize>();
+                self.absent.extend(found.iter().filter(|it| it.revision.is_none()).map(|it| it.key.clone()));
+                self.preconditions.extend(found);
+                self.failure.take_if(|failure| *failure == this);
+                pipeline.ok();
+            }
+            Err(error) => {
+                let is_only = self.failure.is_none_or(|failure| failure == this);
+                self.failure = Some(if is_only { this } else { Failure::Several });
+                pipeline.error(error);
+            }
+        }
+    }
+
+    /// Returns the guard for a read; `None` if it reads a range or none of its keys is watched as absent.
+    pub(super) fn absence_guard(&self, command: &Command) -> Option<AbsenceGuard> {
+        if self.absent.is_empty() {
+            return None;
+        }
+        let mut guard = AbsenceGuard { preconditions: Vec::new(), covers_all_keys: true };
+        let footprint = command.footprint(&mut |key, _| match self.absent.contains(key) {
+            true => guard.preconditions.push(Precondition { key: key.clone(), revision: None }),
+            false => guard.covers_all_keys = false,
+        });
+        (footprint == Footprint::Keys && !guard.preconditions.is_empty()).then_some(guard)
+    }
+
+    /// Makes `EXEC` abort because a key watched as absent has appeared. It sets a precondition on a revision that no
+    /// key has.
+    pub(super) fn invalidate(&mut self) {
+        self.absent = HashSet::new();
+        self.preconditions.iter_mut().take(1).for_each(|it| it.revision = Some(Revision::ZERO));
+    }
+}
+
+/// Reads the current revisions of `keys` behind a read barrier.
+fn read_revisions(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
+    let context = Rc::clone(context);
+    Box::pin(async move {
+        let (replica, mailbox) = (&context.server.replica, Mailbox::default());
+        loop {
+            // The keys need not come from one snapshot, because EXEC checks them again.
+            let read_set = ReadSet::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
+            let read = {
+                let (replica, keys, settled_ms) = (Arc::clone(replica), keys.clone(), mailbox.settled_ms());
+                move || revisions(&replica, &keys, settled_ms).transpose()
+            };
+            let refusal = match read_barrier(Arc::clone(replica), read_set, false, read).await {
+                Ok(Ok(Some(found))) => {
+                    return OperationResult::Watch(found.map_err(|fault| report_fault(replica, &fault)));
+                }
+                Ok(Ok(None)) => {
+                    context.proxy.read_through_log(Command::Exists { keys: keys.clone() }, &mailbox).await.err()
+                }
+                Ok(Err(refusal)) => Some(refusal),
+                Err(_) => return OperationResult::Close,
+            };
+            if let Some(refusal) = refusal {
+                return OperationResult::Watch(Err(refusal_text(&refusal)));
+            }
+        }
+    })
+}
+
+/// Returns the current revisions of `keys`, or `None` if a key's expiry is in doubt. A nonzero `settled_ms` is a time
+/// that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
+fn revisions(replica: &Replica, keys: &[Bytes], settled_ms: u64) -> Result<Option<Vec<Precondition>>, Fault> {
+    read_at_current_time(replica, false, settled_ms, |time| {
+        let read = |key: &Bytes| {
+            replica.engine().read(key, time.settled_ms, |stored| {
+                let is_certain = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
+                is_certain.then(|| Precondition { key: key.clone(), revision: stored.map(|stored| stored.revision) })
+            })
+        };
+        keys.iter().map(read).collect()
+    })
+}
+
+/// Executes a read on the condition that the guarded keys are still absent.
+pub(super) fn read_while_absent(
+    context: &Rc<ThreadContext>,
+    mailbox: &Rc<Mailbox>,
+    command: Command,
+    shape: Shape,
+    AbsenceGuard { preconditions, covers_all_keys }: AbsenceGuard,
+) -> Operation {
+    let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
+    let guarded = Command::Transaction(match command.clone() {
+        Command::Transaction(transaction) => Transaction { preconditions, ..transaction },
+        single => Transaction { preconditions, commands: vec![single], all_or_nothing: false },
+    });
+    Box::pin(async move {
+        let replica = &context.server.replica;
+        let mut reply = None;
+        // Reads that may return values use the log, which accounts for their reply memory, unless the disk is full.
+        if covers_all_keys || replica.lacks_disk_space() {
+            let read_set = ReadSet::of(&guarded, |key| replica.engine().hash(key));
+            let read = {
+                let (replica, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), mailbox.settled_ms());
+                move || {
+                    read_at_current_time(&replica, false, settled_ms, |at| replica.engine().read_local(&guarded, at))
+                }
+            };
+            reply = match read_barrier(Arc::clone(replica), read_set, replica.is_current(), read).await {
+                Ok(Ok(Ok(reply))) => reply,
+                Ok(Ok(Err(fault))) => return OperationResult::LocalRead(Err(fault), shape),
+                Ok(Err(refusal)) => return OperationResult::Refused(refusal),
+                Err(_) => return OperationResult::Close,
+            };
+        }
+        let reply = match reply {
+            Some(reply) => Ok(reply),
+            None => context.proxy.read_through_log(guarded, &mailbox).await,
+        };
+        match reply {
+            Ok(Reply::Aborted) => OperationResult::WatchedKeyAppeared(command, shape),
+            Ok(Reply::Transaction(mut replies))
+                if !matches!(command, Command::Transaction(_)) && replies.len() == 1 =>
+            {
+                OperationResult::LoggedRead(Ok(replies.remove(0)), shape)
+            }
+            reply => OperationResult::LoggedRead(reply, shape),
+        }
+    })
+}

@@ -1,0 +1,67 @@
+//! State shared by all threads of a server.
+
+use crate::auth::passwords::Passwords;
+use crate::config::ServerConfig;
+use crate::log_limiter::LogLimiter;
+use crate::net::admission::Admission;
+use crate::net::tls::Tls;
+use crate::proxy::metrics::CommandMetrics;
+use skink_replication::runtime::Replica;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+use tokio::sync::Semaphore;
+
+/// State shared by all connections of the server.
+pub struct ServerContext {
+    /// The replica.
+    pub replica: Arc<Replica>,
+    /// The server's configuration.
+    pub config: ServerConfig,
+    /// The address that the server listens on for clients.
+    pub address: std::net::SocketAddr,
+    /// When the process started to serve.
+    pub started: Instant,
+    /// The connection limit and its counters.
+    pub admission: Arc<Admission>,
+    /// Number of connections accepted since the start.
+    pub connections_total: AtomicU64,
+    /// Number of requests received, including invalid ones.
+    pub requests: AtomicU64,
+    /// Metrics for commands that go through the replicated log.
+    pub commands: Arc<CommandMetrics>,
+    /// Passwords of clients, if they need one.
+    pub passwords: Option<Passwords>,
+    /// TLS, if there is a certificate.
+    pub tls: Option<Tls>,
+    /// Rate limiter for log lines about failed client connections.
+    pub warning_limiter: LogLimiter,
+    /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.
+    pub saving: Arc<AtomicBool>,
+    /// Permits for range reads.
+    pub range_reads: Arc<Semaphore>,
+    /// Permits for running backups.
+    pub backups: Arc<Semaphore>,
+}
+
+impl ServerContext {
+    /// Returns the maximum size of a value, in bytes.
+    pub fn max_value_len(&self) -> usize {
+        self.replica.engine().format().shape.max_value_len as usize
+    }
+
+    /// Starts a background checkpoint. Returns `false` if 100 are already pending, since each uses memory.
+    pub fn save_in_background(&self) -> bool {
+        if Arc::strong_count(&self.saving) > 100 {
+            return false;
+        }
+        let saving = Arc::clone(&self.saving);
+        self.replica.checkpoint(Box::new(move |result| {
+            saving.store(result.is_err(), Ordering::Relaxed);
+            if let Err(why) = result {
+                tracing::warn!("BGSAVE checkpoint failed: {why}");
+            }
+        }));
+        true
+    }
+}

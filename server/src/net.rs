@@ -1,0 +1,10 @@
+//! Client sockets: the connection limit, TLS, and the listener that answers until the replica has started.
+
+pub(crate) mod admission;
+pub(crate) mod bootstrap_listener;
+pub(crate) mod origin;
+pub(crate) mod socket;
+pub(crate) mod tls;
+
+/// The listen backlog; the system may cap it.
+pub(crate) const BACKLOG: i32 = 1024;

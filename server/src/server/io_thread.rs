@@ -1,0 +1,74 @@
+//! IO threads: each runs its connections and its proxy on an event loop of its own.
+
+use crate::connection::{Connection, ThreadContext};
+use crate::context::ServerContext;
+use crate::net::admission::Slot;
+use crate::net::socket::Socket;
+use crate::observability::alarms;
+use crate::proxy::Proxy;
+use std::io::ErrorKind;
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Time for the last replies to be written when the server stops.
+const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_millis(50);
+
+/// How long shutdown waits for blocking tasks. A backup can take many minutes, and its client is gone by then.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs one IO thread until no more connections can come and the proxy's work is done.
+pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedReceiver<(TcpStream, Slot)>) {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            tracing::error!(%error, "cannot start an event loop");
+            return;
+        }
+    };
+    let local = tokio::task::LocalSet::new();
+    local.block_on(&runtime, async move {
+        // One thread does this for the whole server.
+        if proxy == 1 {
+            tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
+        }
+        let proxies = server.config.effective_io_threads();
+        let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&server.commands));
+        tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));
+        let context = Rc::new(ThreadContext::new(server, proxy));
+        while let Some((socket, slot)) = sockets.recv().await {
+            let id = context.server.connections_total.fetch_add(1, Ordering::Relaxed) + 1;
+            let context = Rc::clone(&context);
+            tokio::task::spawn_local(async move {
+                let slot = Rc::new(slot);
+                tokio::select! {
+                    biased;
+                    () = slot.evicted() => {}
+                    () = serve(context, socket, Rc::clone(&slot), id) => {}
+                }
+            });
+        }
+        // The server is stopping; give in-flight replies time to be sent.
+        tokio::time::sleep(SHUTDOWN_FLUSH_TIME).await;
+    });
+    drop(local);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+}
+
+/// Serves one client, from the TLS handshake to the end of its connection.
+async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id: u64) {
+    let client = socket.peer_addr();
+    match Socket::open(socket, context.server.tls.as_ref(), context.server.passwords.is_some()).await {
+        Ok(socket) => Connection::new(context, socket, slot, id).run().await,
+        // A port probe, such as a TCP health check.
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
+        Err(error) if context.server.warning_limiter.may_log() => {
+            let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());
+            tracing::info!("{client} can't be served: {error}");
+        }
+        Err(_) => {}
+    }
+}

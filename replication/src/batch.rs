@@ -3,10 +3,12 @@
 //! A payload is a flag byte (0 plain, 1 zstd), for zstd the plain length as 4 bytes (little-endian), then postcard's
 //! encoding of the commands as a sequence.
 
-use crate::compression::{self, Compression};
+mod compression;
+
 use crate::encoding::extend;
 use crate::header::{Content, Digests, Header};
 use bytes::Bytes;
+use compression::Compression;
 use skink_engine::command::{self, Command, Reply};
 use skink_engine::key::KeyHash;
 use skink_engine::position::Revision;
@@ -207,6 +209,13 @@ pub(crate) fn commands(header: &Header, payload: &Bytes) -> Result<Vec<LocalComm
     }
     let commands = decode(payload).map_err(|error| error.to_string())?;
     Ok(commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
+}
+
+impl crate::header::BatchId {
+    /// Returns the replica whose proxy created the batch.
+    pub(crate) fn replica(&self) -> Option<crate::paxos::ReplicaId> {
+        crate::paxos::ReplicaId::new((self.proxy >> 16) as u8)
+    }
 }
 
 #[cfg(test)]

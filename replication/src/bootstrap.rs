@@ -16,13 +16,10 @@
 //! Instead of empty directories, all members can restore the same backup. The cluster then starts with that state.
 
 use crate::encoding::extend;
-use crate::paxos::{Configuration, ReplicaId};
+use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
-
-/// The incarnation of a founder's disk.
-pub const FOUNDERS_INCARNATION: u64 = 1;
 
 /// The immutable parameters that a cluster was founded with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

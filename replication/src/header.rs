@@ -107,7 +107,16 @@ pub struct Header {
     pub content: Content,
 }
 
+/// Cost charged per key, and minimum cost of a batch, in payload bytes. The payload itself may be short or compressed.
+const KEY_COST: u64 = 512;
+const BATCH_COST: u64 = 8 << 10;
+
 impl Header {
+    /// Returns the cost of executing the batch, in payload bytes.
+    pub(crate) fn cost(&self) -> u64 {
+        self.payload_len().max(self.key_count() as u64 * KEY_COST).max(BATCH_COST)
+    }
+
     /// Returns the length of the encoded payload in bytes, or 0 if there is none.
     pub fn payload_len(&self) -> u64 {
         match self.content {

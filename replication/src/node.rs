@@ -1,316 +1,363 @@
-//! The core of a clustered replica: a state machine whose only I/O is its disk.
+//! A replica as a deterministic state machine: events in, [`Output`]s out.
 //!
-//! A node owns the Paxos protocol, the WAL, the state, its clients' batches and the pending reads. It has no network,
-//! no threads and no timers other than ticks. A runtime, either the server or the simulator, feeds it events and
-//! performs its outputs. Everything that accumulates between two cycles (`node/cycle.rs`) shares one WAL write (group
-//! commit); no timer delays that write.
+//! A node routes each event to the component that owns the affected state, and runs the [cycle](Step). It does its own
+//! disk I/O, and reads only the injected clock. It has no sockets and starts no threads, although a runtime may lend it
+//! some. The server and the simulator are such runtimes.
+//!
+//! Each component uses only those listed above it:
+//!
+//! | Component | Owns |
+//! | --- | --- |
+//! | `context` | Settings, time, [peers](crate::peers), and the outputs |
+//! | `ordering` | Paxos, the WAL, payloads, and this replica's proposals |
+//! | `execution` | The backlog of decided batches, and the worker pool |
+//! | `checkpoint`, `reads` | Markers, cuts and state digests; pending reads |
+//! | [`recovery`](crate::recovery) | The recovery phase, the dependency log, incoming state |
+//! | `health`, `membership`, `flow_control` | Leader eligibility; membership changes; the leader's window |
+//! | `donor` | Transfers to recovering peers |
 
-mod availability;
-mod batches;
-mod checkpoints;
-mod clocks;
 mod cycle;
-mod deferred_scan;
-mod dependency_log;
-mod digests;
-mod divergence;
-mod execution;
-mod execution_budget;
-mod fetch_requests;
-mod flow;
-mod handoff;
-mod health;
-mod latency;
-mod learner;
-mod members;
-pub mod message;
-mod out_of_order;
-mod output;
-mod parallel;
-mod partial_batch;
-mod payloads;
-mod peer_alarms;
-mod piggyback;
-mod proposal_queue;
-mod proposals;
-mod reads;
-mod recovery_throttle;
-mod rollback_detection;
-mod start;
-mod status;
-mod takeover;
+mod queries;
 #[cfg(test)]
-mod tests;
-mod transfer;
-mod wal;
+pub(crate) mod tests;
 
-pub(crate) use checkpoints::max_sync_len;
-pub use clocks::MAX_LEAD_MS;
-pub(crate) use clocks::OrderedTime;
-pub use divergence::{Fingerprints, LogHistory, LogSummary};
-pub(crate) use handoff::ChunkReader;
-pub use handoff::{Fallback, FastForward, HandoffOptions, HandoffReport};
-pub use members::ChangeReply;
-pub use output::{Channel, Output, ReadBatch, ReadCallback, ReadKey, ReadSet, ReadView, ReadyReads};
-pub use start::{Membership, OrderingMetadata};
-pub(crate) use status::SMALL_BACKLOG;
-pub use transfer::TransferReport;
+pub use crate::context::output::{
+    ChangeReply, Channel, Output, ReadBatch, ReadCallback, ReadKey, ReadSet, ReadView, ReadyReads,
+};
+pub use crate::execution::read_ahead::ReadAhead;
+pub use crate::metadata::fast_forward::FastForward;
+pub use crate::metadata::{Fingerprints, LogHistory, LogSummary, OrderingMetadata};
+pub use crate::options::{HandoffOptions, NodeOptions};
+pub use crate::ordering::start::Membership;
+pub use crate::peers::clocks::MAX_LEAD_MS;
+pub use crate::peers::message;
+pub use cycle::Step;
 
-use crate::batch::{BatchEncoder, LocalBatch};
-use crate::header::BatchId;
-use crate::paxos::{self, Ballot, Effect, Event, Leadership, Protocol, ReadId, ReplicaId, SessionNumber};
-use crate::recovery::RecoveryMode;
-use crate::runtime::BatchReply;
+use crate::alarm::AlarmSet;
+use crate::batch::{LocalBatch, Refusal, WriteError};
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::context::output::{BatchReply, CheckpointReply};
+use crate::core::Core;
+use crate::donor::chunk_reader::ChunkReader;
+use crate::donor::payload_reader::PayloadReader;
+use crate::donor::throttle::RecoveryThrottle;
+use crate::donor::{Donor, Source};
+use crate::flow_control::FlowControl;
+use crate::health::Health;
+use crate::health::takeover::Takeover;
+use crate::membership::{Discovery, Members};
+use crate::ordering::divergence::check_not_diverged;
+use crate::ordering::latency::OrderLatency;
+use crate::ordering::proposals::{OWN_PROXY, ProposalGate};
+use crate::ordering::start::StartPoint;
+use crate::ordering::{Ordering, rollback_detection};
+use crate::parallelizer::executor::ParallelExecutor;
+use crate::paxos::{CheckpointMetadata, Configuration, Event, MembershipChange, ReplicaId, SessionNumber};
+use crate::peers::Session;
+use crate::peers::message::handoff::Handoff;
+use crate::peers::message::{PeerMessage, Transfer};
+use crate::peers::statuses::Reach;
+use crate::progress::Progress;
+use crate::reads::WaitingReads;
+use crate::recovery::{Recovery, install_all_segments};
+use crate::requests;
+use crate::status::ReplicaStatus;
 use crate::wire::WireVersion;
-use batches::OwnBatches;
 use bytes::Bytes;
-use checkpoints::Checkpoints;
-use digests::StateDigests;
-use divergence::DivergenceDetector;
-use execution::Execution;
-use handoff::Handoffs;
-use health::Health;
-use members::Members;
-use message::PeerMessage;
-use payloads::{Need, Payloads};
-use proposal_queue::ProposalQueue;
-use reads::WaitingReads;
-use skink_engine::engine::Engine;
+use skink_engine::command::Command;
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened};
 use skink_engine::error::Fault;
+use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
-use status::PeerStatuses;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-use transfer::Transfers;
-use wal::NodeLog;
 
-/// Maximum size in bytes of a payload sent on the control channel, where it shares a socket write with its header.
-const SMALL_PAYLOAD: usize = 16 << 10;
-/// The same limit for newly proposed batches. It is higher because they are few and consensus waits for them anyway.
-const SMALL_NEW_PAYLOAD: usize = 64 << 10;
-/// Default number of batches that a server executes before it handles heartbeats and messages again.
-pub const DEFAULT_BURST: usize = 64;
-/// Default backlog, in batches, above which out-of-order execution starts. A few bursts clear a smaller one as quickly.
-pub const DEFAULT_OUT_OF_ORDER_LAG: usize = 4 * DEFAULT_BURST;
-/// Default memory budget, in bytes, for the commands of partially executed batches.
-pub const DEFAULT_OUT_OF_ORDER_BYTES: usize = 32 << 20;
-/// Default number of payload bytes by which the replicated log may run ahead of the slowest member. This is more than
-/// proxies have in flight, and half the size of the payload cache.
-pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
-/// Ticks after which an unanswered batch is proposed again.
-const REPEAT: u64 = 30;
-
-/// Configuration of a node.
-#[derive(Debug, Clone)]
-pub struct NodeOptions {
-    /// Options of the Paxos layer.
-    pub order: paxos::Options,
-    /// Time between two ticks.
-    pub tick: Duration,
-    /// WAL growth, in bytes, after which the leader requests a checkpoint.
-    pub checkpoint_log_bytes: u64,
-    /// Time after which the leader requests a checkpoint if anything was written.
-    pub checkpoint_interval: Duration,
-    /// How long a request waits for a quorum.
-    pub request_timeout: Duration,
-    /// The recovery mode.
-    pub recovery: RecoveryMode,
-    /// Maximum number of batches executed before messages are handled again.
-    pub burst: usize,
-    /// Options for hand-off.
-    pub handoff: HandoffOptions,
-    /// Backlog of delivered batches above which the commands that clients wait for are executed out of order.
-    pub out_of_order_lag: usize,
-    /// Bytes of commands of partially executed batches that stay cached between time slices, so that their payloads
-    /// need not be read again.
-    pub out_of_order_bytes: usize,
-    /// Approximate number of payload bytes that a member may have left to execute before the leader waits for it.
-    pub flow_window: u64,
-    /// Minimum size in bytes of a WAL write that runs in the background while batches are executed.
-    pub long_write: usize,
-}
-
-impl NodeOptions {
-    fn ticks(&self, duration: Duration) -> u64 {
-        (duration.as_nanos() / self.tick.as_nanos().max(1)).max(1) as u64
-    }
-}
-
-/// An open session with a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct PeerSession {
-    /// The tick at which it was opened.
-    since: u64,
-    /// When it was opened, according to [`Clock::elapsed`](skink_engine::env::Clock::elapsed).
-    opened: Duration,
-    number: SessionNumber,
-    /// Identifies the peer's data directory; changes when its disk is replaced.
-    incarnation: u64,
-    /// The negotiated wire protocol version.
-    version: WireVersion,
-}
+/// Ticks between two status reports.
+const STATUS_TICKS: u64 = 10;
+/// No sweep starts while this many batches, or bytes, are outstanding without a waiter. Well below the limit at which
+/// writes are rejected.
+const MAX_SWEEPS: usize = 64;
+const MAX_SWEEP_BYTES: usize = 8 << 20;
 
 /// One replica of a cluster.
 pub struct Node {
-    own: ReplicaId,
-    /// Identifies this data directory; changes when the disk is replaced.
-    incarnation: u64,
-    options: NodeOptions,
-    engine: Arc<Engine>,
-    protocol: Protocol,
-    log: NodeLog,
-    /// Present while the WAL scan is deferred and only the tail has been read.
-    deferred_scan: Option<deferred_scan::DeferredScan>,
-    payloads: Payloads,
-    old_payload_requests: fetch_requests::OldPayloadRequests,
-    batches: OwnBatches,
-    /// This new replica could not persist its incarnation because the disk was full. Retried every tick.
-    is_increment_deferred: bool,
-    proposal_queue: ProposalQueue,
-    flow: flow::Flow,
+    core: Core,
     reads: WaitingReads,
-    execution: Execution,
     checkpoints: Checkpoints,
-    digests: StateDigests,
-    divergence: DivergenceDetector,
-    transfers: Transfers,
-    handoffs: Handoffs,
-    statuses: PeerStatuses,
-    peer_alarms: peer_alarms::PeerAlarms,
-    clocks: clocks::Clocks,
-    recovery_throttle: recovery_throttle::RecoveryThrottle,
-    order_latency: latency::OrderLatency,
-    /// Time taken to install all segments, if they were installed up front.
-    installation: Option<Duration>,
-    members: Members,
-    encoder: BatchEncoder,
-    sessions: BTreeMap<ReplicaId, PeerSession>,
-    /// Decisions that wait for the next message to each peer.
-    piggybacks: BTreeMap<ReplicaId, piggyback::Piggyback>,
-    /// Ticks since startup.
-    now: u64,
-    /// The last instance in the WAL at startup.
-    old: Instance,
-    /// The ballot in which all unanswered batches were proposed. A change of ballot may lose those proposals.
-    proposed_in: Ballot,
-    /// Set after a request timed out: new requests are rejected at once until this probe read gets its read index.
-    down: Option<ReadId>,
+    recovery: Recovery,
     health: Health,
-    takeover: takeover::Takeover,
-    outputs: Vec<Output>,
-    /// Needs polling: something changed, so another cycle may find work.
-    needs_poll: bool,
+    takeover: Takeover,
+    members: Members,
+    flow: FlowControl,
+    donor: Donor,
+    throttle: RecoveryThrottle,
+    order_latency: OrderLatency,
 }
-
 impl Node {
-    // ---- events ----
+    /// Starts a node. Nothing is executed or sent before the first cycle.
+    ///
+    /// # Errors
+    /// Fails on disk faults, or if the WAL is corrupt or does not cover everything after the checkpoint (R2).
+    pub fn start(
+        engine: Arc<Engine>,
+        opened: Opened,
+        membership: &Membership,
+        options: NodeOptions,
+    ) -> Result<Node, Fault> {
+        let mut recovery = Recovery::new(install_all_segments(&engine, options.recovery)?);
+        let cx = Context::new(membership.own, membership.incarnation, options, engine);
+        let (catalog, manifest) = (cx.catalog()?, &opened.manifest);
+        rollback_detection::check(&catalog, cx.id)?;
+        check_not_diverged(&catalog)?;
+        let (checkpoint, mut checkpoints) = (manifest.instance, Checkpoints::new(manifest));
+        let path = Manifest::path(&Manifest::folder(&cx.engine.directory().checkpoints(), checkpoint));
+        let fast_forward = FastForward::load(&catalog, checkpoint).map_err(|what| Fault::corrupt(&path, 0, what))?;
+        let (progress, encoded) = match &fast_forward {
+            Some(fast_forward) => (fast_forward.progress(), &fast_forward.ordering),
+            None => (Progress::at(manifest), &manifest.ordering),
+        };
+        let metadata = OrderingMetadata::decode(encoded).map_err(Fault::Refused)?;
+        let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
+        let start = StartPoint { progress: &progress, metadata, is_fast_forward: fast_forward.is_some() };
+        let ordering = Ordering::open(&cx, opened, &catalog, membership, start)?;
+        let mut core = Core::new(cx, ordering, progress);
+        if fast_forward.is_some() {
+            recovery.resume_handoff(&mut core, &mut checkpoints, checkpoint);
+        }
+        // A restored state can be sent to peers only after a new cut has added the consensus state. If the membership
+        // has changed since, this cut would wrongly mark the earlier log as finished; the stop sign triggers one instead.
+        if is_restored && !core.paxos().is_standalone() && core.executed() >= core.configuration().start() {
+            checkpoints.cut_locally(&mut core);
+        }
+        Ok(Node {
+            core,
+            reads: WaitingReads::default(),
+            checkpoints,
+            recovery,
+            health: Health::default(),
+            takeover: Takeover::default(),
+            members: Members::default(),
+            flow: FlowControl::default(),
+            donor: Donor::default(),
+            throttle: RecoveryThrottle::default(),
+            order_latency: OrderLatency::default(),
+        })
+    }
+
+    // ---- threads that a runtime may lend ----
+
+    /// Sets the worker pool that executes batches from now on.
+    pub fn set_parallel_executor(&mut self, executor: Box<dyn ParallelExecutor>) {
+        self.core.execution.workers.set_executor(executor);
+    }
+
+    /// Sets the prefetcher that reads the payloads of the next batches.
+    pub fn set_read_ahead(&mut self, read_ahead: ReadAhead) {
+        self.core.execution.set_read_ahead(read_ahead);
+    }
+
+    /// Moves long WAL writes, and reads for recovering peers, to other threads. They call `wake` when a read is done.
+    pub(crate) fn use_io_threads(&mut self, wake: impl Fn() + Clone + Send + Sync + 'static) {
+        let files = self.core.cx.engine.log_files();
+        self.donor.payloads.set_readers(|| PayloadReader::new(Arc::clone(files), wake.clone()));
+        self.donor.handoff.set_reader(ChunkReader::new(wake));
+        self.core.ordering.wal.allow_thread();
+    }
+
+    /// Splits off the donor from what it borrows.
+    fn donor(&mut self) -> (&mut Donor, Source<'_>) {
+        let Node { donor, core, checkpoints, recovery, health, throttle, .. } = self;
+        (donor, Source { core, checkpoints, recovery, health, throttle })
+    }
+
+    fn gate(&self) -> ProposalGate {
+        self.recovery.proposal_gate(&self.core)
+    }
+
+    // ---- time ----
 
     /// Advances time by one tick.
     ///
     /// # Errors
     /// Returns disk faults, after which the replica must stop.
     pub fn tick(&mut self) -> Result<(), Fault> {
-        if self.tick_unread()? {
+        if self.core.ordering.is_scan_due() {
+            self.scan_wal()?;
+        }
+        if self.core.ordering.has_unread_wal() {
             return Ok(());
         }
-        self.now += 1;
+        let Node { core, reads, checkpoints, recovery, health, .. } = self;
+        core.cx.now += 1;
         // Expire requests first, because the next step clears the disk-full state in order to retry.
-        self.expire();
-        self.watch_disk_space();
-        self.retry_increment_incarnation()?;
-        self.stop_if_corrupt()?;
-        self.protocol.set_candidacy(self.candidacy());
-        self.protocol.handle(Event::Tick);
-        self.log.tick()?;
-        let is_frame_due = self.protocol.is_decided_unwritten() || self.lacks_frame_for_cuts();
-        if self.log.is_idle() && is_frame_due && self.log.has_room_for_a_frame()? {
-            self.protocol.write_decided();
+        requests::expire(core, reads, recovery);
+        health.tick(core, recovery);
+        core.retry_increment_incarnation()?;
+        health.stop_if_corrupt(core)?;
+        core.ordering.paxos.set_candidacy(health.candidacy(core, recovery));
+        core.ordering.tick(core.cx.now, |ordering| checkpoints.lacks_frame_for_cuts(ordering))?;
+        if core.ordering.is_repeat_due(core.cx.now) {
+            recovery.propose_all(core);
         }
-        self.probe_quorum();
-        if self.batches.is_repeat_due(self.now, REPEAT) {
-            self.propose_all();
-        }
-        self.send_all_decisions();
+        core.cx.send_all_decisions();
         self.tick_status();
-        self.tick_takeover();
-        self.tick_flow();
-        self.tick_checkpoints();
-        // A checkpoint transfer must finish before the next checkpoint, so only local client latency throttles it.
-        let of_order = self.order_latency.tick().filter(|_| self.donations().is_empty());
-        self.recovery_throttle.tick([self.batches.tick_latency(), of_order], self.options.handoff.per_tick);
-        self.tick_transfers();
-        self.tick_handoffs();
-        self.tick_members();
-        for (peer, session) in self.divergence.due_for_retry(self.now) {
-            self.outputs.push(Output::RestartSession { peer, session, reason: "retrying the log comparison" });
+        let gate = self.gate();
+        let Node { core, checkpoints, recovery, donor, throttle, .. } = self;
+        self.takeover.tick(core, recovery, &self.health);
+        self.flow.tick(core, recovery, checkpoints);
+        if checkpoints.is_interval_over(core, 1) {
+            throttle.hurry();
         }
-        self.needs_poll = true;
+        checkpoints.tick(core, gate);
+        // A checkpoint transfer must finish before the next checkpoint, so only local client latency throttles it.
+        let of_order = self.order_latency.tick().filter(|_| donor.checkpoint.receivers(0).is_empty());
+        throttle.tick([core.ordering.batches.tick_latency(), of_order], core.cx.options.handoff.per_tick);
+        recovery.download.tick(core);
+        checkpoints.save_received_state(core);
+        donor.handoff.tick(core);
+        recovery.tick_handoff(core);
+        self.members.tick(core, recovery, checkpoints);
+        for (peer, session) in core.ordering.divergence.due_for_retry(core.cx.now) {
+            core.cx.emit(Output::RestartSession { peer, session, reason: "retrying the log comparison" });
+        }
+        core.cx.wake();
         Ok(())
     }
 
-    /// Handles a session with a peer that is now open at both ends.
-    pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
-        let opened = self.engine.environment().clock.elapsed();
-        self.sessions.insert(peer, PeerSession { since: self.now, opened, number: session, incarnation, version });
-        self.piggybacks.remove(&peer);
-        self.divergence.forget(peer);
-        self.send(peer, Channel::Control, &PeerMessage::Summary(self.divergence.summary(&self.protocol)));
-        self.transfer_session_ended(peer);
-        self.handoff_session_ended(peer);
-        self.meet(peer, session, incarnation);
-        self.send_last_digest(peer);
-        self.peer_alarms.on_connect(peer);
-        // Exchange status at once: an election may be imminent, and a recovering replica defers to those that serve.
-        self.send_status(&[peer]);
-        if self.leader() == Some(peer) {
-            self.propose_all();
+    fn tick_status(&mut self) {
+        let (gate, core) = (self.gate(), &mut self.core);
+        core.ordering.compare_clocks(&mut core.cx, gate);
+        self.recovery.speedy.note_waits(core, &self.reads);
+        let reach = Reach {
+            has_quorum: core.ordering.reaches_majority(&core.cx.peers),
+            has_leader: core.ordering.reaches_leader(&core.cx.peers),
+            knows_decided: core.known_decided().is_some(),
+            is_voter: !core.paxos().is_silent(),
+        };
+        let (now, time) = (core.cx.now, core.cx.elapsed());
+        // Report at once on regaining a quorum, so that a recovering peer lets this replica lead.
+        let has_quorum_again =
+            core.cx.peers.statuses.tick(core.cx.id, core.ordering.configuration(), &reach, now, time);
+        if has_quorum_again || now.is_multiple_of(STATUS_TICKS) {
+            let status = self.status_message();
+            self.core.cx.broadcast(Channel::Control, &status);
         }
-        self.needs_poll = true;
     }
 
-    fn is_in(&self, peer: ReplicaId, session: SessionNumber) -> bool {
-        self.sessions.get(&peer).is_some_and(|open| open.number == session)
+    fn status_message(&self) -> PeerMessage {
+        let cx = &self.core.cx;
+        PeerMessage::Status(self.own_status(), cx.peers.clocks.machine_ms(cx.clock()))
+    }
+
+    /// Records that the process has resumed after a long stall, such as a suspension or a VM migration. The peers may
+    /// have moved on and trimmed the entries that it lacks. If it took leadership back, the cluster would be blocked
+    /// until it had received a checkpoint.
+    pub fn on_thread_stall(&mut self) {
+        self.health.on_stall(self.core.cx.now);
+        self.fell_behind();
+    }
+
+    fn fell_behind(&mut self) {
+        self.recovery.fell_behind();
+        self.core.ordering.paxos.set_candidacy(self.health.candidacy(&self.core, &self.recovery));
+    }
+
+    /// Returns, once per change, the milliseconds to add to the local clock so that it matches the majority's.
+    pub fn take_clock_shift(&mut self) -> Option<i64> {
+        self.core.cx.peers.clocks.take_shift()
+    }
+
+    /// Reads the rest of the WAL and resumes Paxos, if the scan was deferred.
+    fn scan_wal(&mut self) -> Result<(), Fault> {
+        let Node { core, recovery, health, .. } = self;
+        if !core.ordering.has_unread_wal() {
+            return Ok(());
+        }
+        core.ordering.scan_wal(&core.cx)?;
+        let candidacy = health.candidacy(core, recovery);
+        core.ordering.resume(&mut core.cx, candidacy);
+        if !recovery.phase().holds_sessions() {
+            core.ordering.release_sessions();
+            recovery.propose_all(core);
+        }
+        // As after any startup, deliver the WAL's entries before anything else happens.
+        self.perform_effects()
+    }
+
+    // ---- sessions ----
+
+    /// Handles a session with a peer that is now open at both ends.
+    pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
+        let Node { core, recovery, .. } = self;
+        let (since, opened) = (core.cx.now, core.cx.elapsed());
+        core.cx.peers.open(peer, Session { since, opened, number: session, incarnation, version });
+        core.ordering.divergence.forget(peer);
+        core.cx.send(peer, PeerMessage::Summary(core.ordering.divergence.summary(&core.ordering.paxos)));
+        self.donor.session_ended(peer);
+        recovery.session_ended(core, peer);
+        recovery.session_opened(core, peer, session, incarnation);
+        self.checkpoints.digests.send_last(&mut core.cx, peer);
+        // Exchange status at once: an election may be imminent, and a recovering replica defers to those that serve.
+        let status = self.status_message();
+        self.core.cx.send(peer, status);
+        if self.core.ordering.leader() == Some(peer) {
+            self.recovery.propose_all(&mut self.core);
+        }
+        self.core.cx.wake();
     }
 
     /// Handles the end of a session.
     pub fn disconnected(&mut self, peer: ReplicaId, session: SessionNumber) {
-        if self.is_in(peer, session) || self.divergence.suspended(peer) == Some(session) {
-            self.divergence.forget(peer);
+        let Core { cx, ordering, .. } = &mut self.core;
+        if cx.peers.is_open(peer, session) || ordering.divergence.suspended(peer) == Some(session) {
+            ordering.divergence.forget(peer);
         }
         self.close_session(peer, session);
     }
 
     fn close_session(&mut self, peer: ReplicaId, session: SessionNumber) {
-        if self.is_in(peer, session) {
-            self.sessions.remove(&peer);
-            self.piggybacks.remove(&peer);
-            self.transfer_session_ended(peer);
-            self.handoff_session_ended(peer);
-            self.statuses.lost(peer);
-            self.peer_alarms.on_disconnect(peer);
+        if self.core.cx.peers.is_open(peer, session) {
+            self.core.cx.peers.close(peer);
+            self.donor.session_ended(peer);
+            self.recovery.session_ended(&mut self.core, peer);
         }
-        self.part(peer, session);
+        self.core.ordering.close_session(peer, session);
     }
 
     /// Suspends the sessions of peers whose decided logs contradict this one.
     fn isolate_diverged_peers(&mut self) {
-        for (peer, instance) in self.divergence.find_contradictions(&self.protocol) {
-            self.send(peer, Channel::Control, &PeerMessage::Diverged(instance));
+        for (peer, instance) in self.core.ordering.divergence.find_contradictions(&self.core.ordering.paxos) {
+            self.core.cx.send(peer, PeerMessage::Diverged(instance));
             self.isolate(peer, instance);
         }
     }
 
     /// Treats a peer as disconnected while its connection stays open, so that the peer hears why.
     fn isolate(&mut self, peer: ReplicaId, instance: Instance) {
-        let Some(session) = self.sessions.get(&peer).map(|open| open.number) else { return };
-        self.divergence.suspend(peer, session, instance, self.now);
+        let Some(session) = self.core.cx.peers.session(peer).map(|open| open.number) else { return };
+        self.core.ordering.divergence.suspend(peer, session, instance, self.core.cx.now);
         self.close_session(peer, session);
-        // What it reported describes another history, so it must not make this replica believe that it is behind.
-        self.statuses.forget(peer);
-        self.members.forget_ahead(peer);
-        self.outputs.push(Output::Diverged { peer, instance });
+        self.core.cx.peers.forget_reports(peer);
+        self.core.cx.emit(Output::Diverged { peer, instance });
     }
+
+    /// Records that a payload link is saturated: a tick found a message on it still only partly received.
+    pub fn line_is_busy(&mut self) {
+        self.core.ordering.payloads.note_busy_line(self.core.cx.now);
+    }
+
+    /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to
+    /// that peer are not repeated yet.
+    pub fn hears(&mut self, peer: ReplicaId) {
+        self.recovery.hears(peer, self.core.cx.now);
+    }
+
+    /// Sends this replica's active alarms to the peers that do not have them yet.
+    pub(crate) fn report_alarms(&mut self, alarms: AlarmSet) {
+        self.core.cx.report_alarms(alarms);
+    }
+
+    // ---- messages ----
 
     /// Handles a message from a peer. An undecodable or invalid message ends the session.
     ///
@@ -318,204 +365,281 @@ impl Node {
     /// Returns disk faults, after which the replica must stop. Also fails if no donor can complete a hand-off; the
     /// replica must then restart.
     pub fn received(&mut self, peer: ReplicaId, session: SessionNumber, body: &Bytes) -> Result<(), Fault> {
-        let Some(open) = self.sessions.get(&peer).filter(|open| open.number == session) else { return Ok(()) };
-        let message = match PeerMessage::decode(body, open.version) {
-            Ok(message) => message,
+        let cx = &mut self.core.cx;
+        let Some(open) = cx.peers.session(peer).filter(|open| open.number == session) else { return Ok(()) };
+        match PeerMessage::decode(body, open.version) {
+            Ok(message) => self.route(peer, message),
             Err(error) => {
-                self.statuses.decode_error(peer, &error);
-                let reason = "undecodable message";
-                self.outputs.push(Output::RestartSession { peer, session, reason });
-                return Ok(());
+                cx.peers.statuses.decode_error(peer, &error);
+                cx.emit(Output::RestartSession { peer, session, reason: "undecodable message" });
+                Ok(())
             }
+        }
+    }
+
+    fn route(&mut self, peer: ReplicaId, message: PeerMessage) -> Result<(), Fault> {
+        self.core.cx.wake();
+        if needs_whole_wal(&message) {
+            self.scan_wal()?;
+        }
+        let Node { core, checkpoints, recovery, members, .. } = self;
+        let is_accepted = match &message {
+            // Alarms are sent only once, perhaps before the sender is known as a member here.
+            PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) | PeerMessage::Alarms(_) => true,
+            PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
+            PeerMessage::Digest(_) if checkpoints.digests.has_cut_with(peer) => true,
+            // A non-member is joining or leaving. If it stays, it repeats its request.
+            _ => core.configuration().has_member(peer),
         };
-        self.needs_poll = true;
-        self.read_log_for(&message)?;
         match message {
+            _ if !is_accepted => {}
             PeerMessage::Order(envelope) => {
-                self.heard_of(peer, envelope.configuration);
-                self.order_received(peer, envelope);
+                members.heard_of(core, peer, envelope.configuration);
+                if core.ordering.receive(peer, envelope) {
+                    recovery.seek_donor_if_admitted(core, peer);
+                }
             }
-            PeerMessage::Transfer(transfer) if self.members.is_ahead(peer) => self.transfer_arrived(peer, transfer)?,
-            PeerMessage::Digest(digest) if self.digests.has_cut_with(peer) => self.on_peer_digest(peer, digest),
             PeerMessage::Summary(summary) => {
-                self.divergence.summary_received(peer, summary);
+                core.ordering.divergence.summary_received(peer, summary);
                 self.isolate_diverged_peers();
             }
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
-            // It is sent only once, perhaps before the sender is known as a member here.
-            PeerMessage::Alarms(alarms) => self.peer_alarms.on_report(peer, alarms),
-            // A non-member is joining or leaving. If it stays, it repeats its request.
-            _ if !self.configuration().has_member(peer) => {}
-            PeerMessage::Propose(headers) => self.proposed(headers),
-            PeerMessage::Payload { id, bytes } => self.payload_arrived(id, bytes)?,
-            PeerMessage::Ask(request) => self.asked(peer, request)?,
-            PeerMessage::AskOld { id, instance } => self.asked_for_old(peer, id, instance),
+            PeerMessage::Alarms(alarms) => core.cx.peers.alarms.on_report(peer, alarms),
+            PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
+            PeerMessage::Payload { id, bytes } => {
+                // A batch can appear twice in the Paxos log, and the second entry needs the payload too.
+                if !core.execution.progress().ids.is_over(&id) || core.ordering.payloads.is_wanted(&id) {
+                    core.ordering.payload_arrived(id, bytes)?;
+                    recovery.speedy.payload_arrived(&id);
+                }
+            }
+            PeerMessage::Ask(request) => {
+                let (donor, mut source) = self.donor();
+                donor.payloads.asked(&mut source, peer, request)?;
+            }
+            PeerMessage::AskOld { id, instance } => self.donor.payloads.asked_for_old(peer, id, instance),
             PeerMessage::Status(status, time_ms) => self.on_peer_status(peer, status, time_ms),
-            PeerMessage::Digest(digest) => self.on_peer_digest(peer, digest),
-            PeerMessage::Transfer(transfer) => self.transfer_arrived(peer, transfer)?,
-            PeerMessage::Handoff(handoff) => self.handoff_arrived(peer, handoff)?,
-            PeerMessage::Change(change) => self.change_asked(peer, &change),
-            PeerMessage::ChangeRefused { configuration, why } => self.change_refused(configuration, why),
+            PeerMessage::Digest(digest) => checkpoints.digests.on_peer_digest(&mut core.cx, peer, digest),
+            PeerMessage::Transfer(Transfer::Declined { instance }) => {
+                self.donor.checkpoint.declined(&mut core.cx, peer, instance)
+            }
+            PeerMessage::Transfer(transfer) => recovery.transfer_arrived(core, peer, transfer)?,
+            PeerMessage::Handoff(message) if message.is_for_donor() => {
+                let (donor, mut source) = self.donor();
+                donor.handoff.request_arrived(&mut source, peer, message)?;
+            }
+            PeerMessage::Handoff(message) => recovery.handoff_arrived(core, checkpoints, peer, message)?,
+            PeerMessage::Change(change) => members.on_forwarded(core, recovery, checkpoints, peer, &change),
+            PeerMessage::ChangeRefused { configuration, why } => members.on_refused(core, configuration, why),
         }
         Ok(())
+    }
+
+    fn on_peer_status(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
+        let (gate, Core { cx, ordering, .. }) = (self.gate(), &mut self.core);
+        let clock = cx.engine.environment().clock.as_ref();
+        cx.peers.statuses.on_report(peer, status, clock.elapsed());
+        cx.peers.clocks.on_report(peer, time_ms, clock);
+        if !cx.peers.clocks.are_compared() {
+            ordering.compare_clocks(cx, gate);
+        }
+        // A leader that lacks decided entries was partitioned, and the peers have moved on. It learns that before it sees
+        // their ballot, which it would otherwise pre-empt.
+        if ordering.leads() && status.decided > ordering.paxos.accepted() {
+            self.fell_behind();
+        }
     }
 
     /// Handles a heartbeat received in a session of wire version `version`. An undecodable heartbeat is ignored.
     pub fn heartbeat_received(&mut self, peer: ReplicaId, bytes: &[u8], version: WireVersion) {
-        if let Ok(heartbeat) = paxos::Heartbeat::decode(bytes, version)
-            && self.divergence.suspended(peer).is_none()
+        if let Ok(heartbeat) = crate::paxos::Heartbeat::decode(bytes, version)
+            && self.core.ordering.divergence.suspended(peer).is_none()
         {
-            self.heard_of(peer, heartbeat.configuration);
-            self.protocol.handle(Event::HeartbeatReceived { peer, heartbeat });
-            self.needs_poll = true;
+            self.members.heard_of(&mut self.core, peer, heartbeat.configuration);
+            self.core.ordering.paxos.handle(Event::HeartbeatReceived { peer, heartbeat });
+            self.core.cx.wake();
         }
     }
+
+    // ---- clients ----
 
     /// Submits a batch from this replica's clients. Batches of one proxy are executed in submission order.
     pub fn submit(&mut self, proxy: u16, batch: LocalBatch, reply: BatchReply) {
-        self.execution.rest.asked(self.now);
-        match self.write_refusal() {
-            Some(refusal) => self.outputs.push(Output::Answer(reply, Err(refusal.into()))),
-            None if self.handoffs.batches.is_holding() => self.handoffs.batches.push(proxy, batch, reply),
-            None => drop(self.add_batch(proxy, batch, Some(reply))),
+        self.core.execution.backoff.asked(self.core.cx.now);
+        match requests::write_refusal(&self.core, &self.recovery) {
+            Some(refusal) => self.core.cx.emit(Output::Answer(reply, Err(refusal.into()))),
+            None if self.recovery.holds_batches() => self.recovery.hold_batch((proxy, batch, reply)),
+            None => self.propose(proxy, batch, Some(reply)),
         }
     }
 
-    // ---- outputs ----
-
-    /// Returns whether another cycle should follow immediately.
-    pub fn has_work(&self) -> bool {
-        self.needs_poll || self.is_write_due() || self.gives()
+    /// Sends headers to the leader. If no leader is known they are dropped, and proposed again later.
+    fn propose(&mut self, proxy: u16, batch: LocalBatch, reply: Option<BatchReply>) {
+        self.recovery.prefetch_batch(&self.core.cx, &batch.commands);
+        let gate = self.gate();
+        self.core.ordering.submit(&mut self.core.cx, gate, proxy, batch, reply);
     }
 
-    /// Takes the outputs that the runtime must perform now.
-    pub fn take_outputs(&mut self) -> Vec<Output> {
-        std::mem::take(&mut self.outputs)
+    /// Proposes the deletion of expired keys. Does nothing unless this replica leads.
+    pub fn sweep(&mut self, keys: Vec<Bytes>) {
+        let core = &mut self.core;
+        // With a full disk or without a quorum, the same keys would be proposed again and again.
+        let (count, bytes) = core.ordering.batches.unawaited();
+        let has_room = !core.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
+        // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
+        if core.ordering.leads() && core.refusal().is_none() && has_room && !core.is_replaying() {
+            // One command per key, so that executing one out of order does not depend on the other keys.
+            let commands = keys.into_iter().map(|key| Command::Sweep { keys: vec![key] }).collect();
+            let batch = core.ordering.own_batch(&core.cx, commands);
+            self.propose(OWN_PROXY, batch, None);
+        }
     }
 
-    /// Returns whether the node is stalled on a full disk. It then takes no part in the cluster, and the runtime should
-    /// close its sessions.
-    pub fn is_stalled(&self) -> bool {
-        self.log.is_blocked() || self.execution.is_stalled()
+    /// Linearizable read barrier: each read waits until its keys reflect all writes acknowledged so far. The callback
+    /// runs on the node's thread, between two batches.
+    pub fn when_current(&mut self, batch: ReadBatch) {
+        let core = &mut self.core;
+        core.execution.backoff.asked(core.cx.now);
+        if batch.is_present {
+            // Between time slices the state is a log prefix, unless a batch waits for disk space. Reads proceed even
+            // then.
+            let view = ReadView::Held(core.execution.read_guard());
+            core.cx.emit(Output::Pass(batch.tell, ReadyReads::Rest, Ok(view)));
+        } else if let Some(refusal) = core.refusal() {
+            core.cx.emit(Output::Pass(batch.tell, ReadyReads::Rest, Err(refusal)));
+        } else {
+            self.recovery.prefetch_reads(&batch.touches, core.cx.now);
+            self.reads.add(batch);
+            core.cx.wake();
+        }
     }
 
-    fn perform_all(&mut self) -> Result<(), Fault> {
-        assert!(!self.has_unread_log(), "R2: Paxos must not run until the WAL is fully read");
-        loop {
-            let effects = self.protocol.take_effects();
-            if effects.is_empty() {
-                break;
+    // ---- checkpoints and storage ----
+
+    /// Requests a checkpoint on all replicas. `reply` is called once the local one is durable, or on failure.
+    pub fn checkpoint(&mut self, reply: CheckpointReply) {
+        let gate = self.gate();
+        self.checkpoints.request(&mut self.core, gate, reply);
+    }
+
+    /// Requests a checkpoint to release segment files that compaction has replaced. Call every tick until it is taken.
+    pub fn free_space(&mut self) {
+        let gate = self.gate();
+        self.checkpoints.free_space(&mut self.core, gate);
+    }
+
+    /// Handles a finished checkpoint. `info` is `None` if it failed.
+    pub fn checkpoint_done(&mut self, info: Option<&CheckpointInfo>) {
+        self.checkpoints.done(&mut self.core, info);
+    }
+
+    /// Handles the result of verifying a received checkpoint.
+    ///
+    /// # Errors
+    /// Returns disk faults.
+    pub fn incoming_checked(&mut self, checked: Result<Box<CheckedIncoming>, Fault>) -> Result<(), Fault> {
+        self.core.cx.wake();
+        self.recovery.download.checked(checked)
+    }
+
+    /// Records that a corrupt record was found in the local state.
+    pub fn on_corruption(&mut self, fault: Fault) {
+        self.health.on_corruption(fault, self.core.cx.now);
+    }
+
+    /// Clears the fallback reason once recovery is complete.
+    pub(crate) fn forget_fallback(&mut self) {
+        self.recovery.forget_fallback();
+    }
+
+    // ---- membership ----
+
+    /// Requests a membership change. `reply` is called once the change is in effect on this replica, or has failed.
+    pub fn change_members(&mut self, change: MembershipChange, reply: ChangeReply) {
+        self.members.request(&mut self.core, &self.recovery, &self.checkpoints, change, reply);
+    }
+
+    /// Handles a configuration reported by a peer. Returns whether to switch to it at once, which is allowed only while
+    /// this replica is not a voter. The caller must first record the new membership durably.
+    pub fn discovered(&mut self, peer: ReplicaId, configuration: &Configuration) -> bool {
+        let discovery = self.members.discovered(&mut self.core, peer, configuration);
+        if let Discovery::Leave = discovery {
+            self.switch_configuration(configuration.clone(), None);
+        }
+        matches!(discovery, Discovery::Join)
+    }
+
+    /// Switches to a later configuration, if this replica is not a voter yet.
+    pub fn join(&mut self, configuration: Configuration) {
+        if self.core.paxos().is_silent() && configuration.id() > self.configuration().id() {
+            self.switch_configuration(configuration, None);
+        }
+    }
+
+    /// Switches to a later configuration. Either everything before it has been executed, or a checkpoint of it has been
+    /// installed, or this replica is not a voter.
+    fn switch_configuration(&mut self, next: Configuration, checkpoint: Option<CheckpointMetadata>) {
+        let Node { core, reads, .. } = self;
+        let leader = core.ordering.leader();
+        core.ordering.switch_configuration(&mut core.cx, next, checkpoint);
+        if core.ordering.is_removed() {
+            // Its proposals may have been decided without its knowledge.
+            let cause = core.ordering.removed_text();
+            self.checkpoints.refuse(&cause);
+            requests::fail_all(core, reads, &mut self.recovery, &Refusal::NoMajority(cause.clone()), &cause);
+            core.ordering.mark_up();
+        } else {
+            for read in reads.unanswered().into_iter().chain(core.ordering.quorum_probe()) {
+                core.ordering.paxos.handle(Event::ReadArrived { read });
             }
-            self.isolate_diverged_peers();
-            for effect in effects {
-                self.perform(effect)?;
+            // The previous leader, or else the first member, campaigns at once. A normal election would take several
+            // timeouts.
+            let members = core.configuration().members();
+            let first = leader
+                .and_then(|leader| if members.contains(&leader) { Some(leader) } else { members.first().copied() });
+            if checkpoint.is_none() && first == Some(core.cx.id) {
+                core.ordering.paxos.campaign();
             }
         }
-        if self.protocol.promise() != self.proposed_in {
-            self.proposed_in = self.protocol.promise();
-            self.propose_all();
-        }
-        Ok(())
+        self.members.answer_if_in_force(core);
     }
 
-    fn perform(&mut self, effect: Effect) -> Result<(), Fault> {
-        match effect {
-            Effect::Append { cycle, frame } => {
-                let is_deferred = self.would_delay_first_answer(&frame);
-                self.log.append_frame(cycle, frame, is_deferred)?;
-            }
-            Effect::Send { peer, envelope } => self.send_order(peer, envelope),
-            Effect::SendHeartbeat { peer, heartbeat } => {
-                self.outputs.push(Output::Heartbeat { peer, heartbeat });
-            }
-            Effect::Ask { peer, request } => self.ask(peer, request)?,
-            Effect::SendPayload { peer, id, position } => self.send_payload_at(peer, id, position, Need::Urgent)?,
-            Effect::SendCheckpoint { peer } => self.begin_donation(peer)?,
-            Effect::RestartSession { peer, session, reason } => {
-                self.outputs.push(Output::RestartSession { peer, session, reason });
-            }
-            Effect::Forgot { peer } => self.outputs.push(Output::Forgot { peer }),
-            Effect::RefusePeer { peer, known } => self.outputs.push(Output::RefusePeer { peer, known }),
-            Effect::Deliver(delivered) => {
-                self.check_delivered(&delivered)?;
-                self.batches.decided(delivered.iter().filter_map(paxos::Delivered::batch));
-                self.look_for_own_barrier(&delivered);
-                self.clocks.note_delivered(&delivered);
-                self.execution.deliver(delivered);
-            }
-            // `propose_waiting` queries the protocol directly instead.
-            Effect::Refuse { .. } => {}
-            Effect::ReadIndex { read, index } if self.down == Some(read) => self.is_up_again(index),
-            Effect::ReadIndex { read, index } => {
-                self.reads.set_index(read, index);
-                self.needs_poll = true;
-            }
-            // The read stays pending until it times out.
-            Effect::RefuseRead { .. } => {}
-            Effect::LeadershipChanged(leadership) => self.leadership_changed(leadership),
-        }
-        Ok(())
+    // ---- shutdown ----
+
+    /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be
+    /// mistaken for a torn write.
+    ///
+    /// # Errors
+    /// Returns disk faults other than a full disk.
+    pub fn seal_log(&mut self) -> Result<(), Fault> {
+        if self.has_unread_log() { Ok(()) } else { self.core.ordering.wal.seal() }
     }
 
-    fn leadership_changed(&mut self, leadership: Leadership) {
-        if !matches!(leadership, Leadership::Leads | Leadership::Prepares) {
-            self.proposal_queue.clear();
-        }
-        for read in self.reads.forget_indexes() {
-            self.protocol.handle(Event::ReadArrived { read });
-        }
-        if leadership == Leadership::Leads {
-            self.propose_all();
-            self.submit_change();
-        }
-        self.outputs.push(Output::LeadershipChanged(leadership));
-        self.needs_poll = true;
+    /// Takes a final cut, so that the next start has little to replay. Returns `None` if none is needed or possible.
+    pub fn last_cut(&mut self) -> Option<Cut> {
+        self.checkpoints.last_cut(&mut self.core)
     }
 
-    // ---- sending ----
-
-    /// Sends a message to a peer, if a session with it is open.
-    fn send(&mut self, peer: ReplicaId, channel: Channel, message: &PeerMessage) {
-        self.send_decisions(peer);
-        if let Some(&PeerSession { number: session, version, .. }) = self.sessions.get(&peer) {
-            let (head, body) = message.encode(version);
-            self.outputs.push(Output::Send { peer, session, channel, head, body });
-        }
-    }
-
-    /// Sends a Paxos message, unless the session that it belongs to has ended.
-    fn send_order(&mut self, peer: ReplicaId, envelope: paxos::Envelope) {
-        if self.is_in(peer, envelope.session)
-            && let Some(envelope) = self.hold_decision(peer, envelope)
-        {
-            self.send(peer, Channel::Control, &PeerMessage::Order(envelope));
-        }
-    }
-
-    fn send_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
-        let channel = if bytes.len() <= SMALL_PAYLOAD { Channel::Control } else { Channel::Payload };
-        self.send(peer, channel, &PeerMessage::Payload { id, bytes });
-    }
-
-    // ---- leadership ----
-
-    pub(crate) fn leads(&self) -> bool {
-        self.protocol.leadership() == Leadership::Leads
-    }
-
-    fn leader(&self) -> Option<ReplicaId> {
-        match self.protocol.leadership() {
-            Leadership::Leads => Some(self.own),
-            Leadership::Follows(leader) => Some(leader),
-            Leadership::Prepares | Leadership::Unknown => None,
-        }
+    /// Fails all waiting requests after the last cycle, so that clients need not wait for the final checkpoint.
+    pub fn shut_down(&mut self) {
+        let cause = "the server is shutting down";
+        self.core.cx.send_all_decisions();
+        requests::fail_all(&mut self.core, &mut self.reads, &mut self.recovery, &Refusal::ShuttingDown, cause);
+        self.checkpoints.refuse(cause);
+        self.members.answer(&mut self.core.cx, Err(WriteError::Uncertain(cause.into())));
     }
 }
 
-/// The proxy number of the node's own batches: expiry sweeps and checkpoint markers.
-const OWN_PROXY: u16 = 0;
-
-/// Returns the replica that owns a proxy number.
-fn replica_of(proxy: u32) -> Option<ReplicaId> {
-    ReplicaId::new((proxy >> 16) as u8)
+/// Returns whether a message can be handled only after a deferred WAL scan is complete.
+fn needs_whole_wal(message: &PeerMessage) -> bool {
+    match message {
+        // Paxos messages are held together with their session.
+        PeerMessage::Order(_) => false,
+        PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
+        PeerMessage::Summary(_) | PeerMessage::Diverged(_) | PeerMessage::Alarms(_) => false,
+        PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
+            record.instance != *instance
+        }
+        _ => true,
+    }
 }

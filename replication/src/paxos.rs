@@ -57,3 +57,6 @@ pub use send_gate::Gate;
 pub use sessions::SessionNumber;
 pub use state::DurableState;
 pub use transition::Candidacy;
+
+/// The incarnation of a founder's disk.
+pub const FOUNDERS_INCARNATION: u64 = 1;

@@ -1,150 +1,366 @@
-//! Recovery modes and progress reports. A mode determines what a restarted replica does before it serves clients.
+//! Recovery: how a replica that restarted or fell behind catches up while it serves clients.
 //!
-//! `classic` is the traditional recovery of the paper's section III.C, `speedy` is its speedy recovery (section V.A),
-//! and `on-demand` adds its on-demand state recovery (section V.B). Section V.C compares the three. `handoff` is
-//! Skink's own extension.
+//! | Mode | Before the first answer | Adds |
+//! | --- | --- | --- |
+//! | [`classic`] (paper, section III.C) | Installs all segments, replays the log | |
+//! | [`speedy`] (section V.A) | Installs all segments | Out-of-order execution, using the [`dependency_log`] |
+//! | [`on_demand`] (section V.B) | Nothing | Segments are installed on first use |
+//! | [`handoff`] (not in the paper) | Nothing | A donor sends the changed keys, so nothing is replayed |
+//!
+//! The modes share one code path, so they can be compared fairly; each module holds only what its mode adds. The states
+//! and transitions are in [`phase`]. If the peers' logs no longer reach back far enough, a full
+//! [checkpoint is transferred](checkpoint_transfer).
 
-use crate::node::{Fallback, HandoffReport, TransferReport};
-use std::fmt;
-use std::str::FromStr;
+mod checkpoint_transfer;
+mod classic;
+pub(crate) mod dependency_log;
+mod handoff;
+pub(crate) mod learner;
+mod on_demand;
+pub(crate) mod phase;
+mod report;
+pub(crate) mod speedy;
+
+pub use crate::options::{RecoveryMode, UnknownMode};
+pub(crate) use checkpoint_transfer::MAX_PAUSE;
+pub(crate) use classic::install_all_segments;
+pub use report::{Fallback, HandoffReport, OutOfOrderCounts, RecoveryReport, RecoveryState, TransferReport};
+
+use crate::checkpoint::Checkpoints;
+use crate::context::output::ReadSet;
+use crate::core::{Core, SMALL_BACKLOG};
+use crate::ordering::Ordering;
+use crate::ordering::proposals::ProposalGate;
+use crate::paxos::{Delivered, DeliveredContent, Leadership, ReplicaId, Request};
+use crate::peers::message::Transfer;
+use crate::progress::Progress;
+use crate::reads::{Overtaking, Ready, WaitingReads};
+use crate::status::{Condition, ReplicaStatus, Role};
+use checkpoint_transfer::{Download, Offer};
+use handoff::active::ActiveHandoff;
+use handoff::donor_selection::{DonorSearch, HeldBatches};
+use handoff::fast_forward::PendingFastForward;
+use on_demand::SegmentWait;
+use phase::Phase;
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use skink_engine::wal::BodyReader;
+use speedy::out_of_order::OutOfOrder;
+use speedy::{Speedy, longest_wait};
 use std::time::Duration;
-use thiserror::Error;
 
-/// The steps that a recovering replica completes before serving clients (section V of the paper). All modes share one
-/// code path with steps switched off, so they can be compared fairly.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RecoveryMode {
-    /// Installs all segments and executes all old commands first.
-    Classic,
-    /// Installs all segments first, then executes the commands that clients wait for ahead of other old commands.
-    Speedy,
-    /// Installs segments on first use, and executes the commands that clients wait for ahead of other old commands. If
-    /// the local checkpoint is unusable, segments come from a donor, as in a hand-off.
-    OnDemand,
-    /// Executes no old commands: a donor sends what they wrote, starting with the keys that clients wait for. Falls
-    /// back to on-demand recovery if little was missed or no donor is available.
-    #[default]
-    Handoff,
+/// Ticks after startup during which a replica first contacts its peers and answers clients, before it starts replay.
+const CONTACT_TICKS: u64 = 20;
+
+/// The recovery of a node.
+pub(crate) struct Recovery {
+    phase: Phase,
+    /// Whether this replica has been up to date since startup or since its last stall.
+    has_served: bool,
+    pub(crate) speedy: Speedy,
+    segments: SegmentWait,
+    pub(crate) download: Download,
+    search: DonorSearch,
+    held_batches: HeldBatches,
+    pending_fast_forward: Option<PendingFastForward>,
+    /// The instance of the last fast-forward. Until a checkpoint covers it, its state may exist only in memory.
+    fast_forwarded: Instance,
+    /// Whether this replica's barrier has been delivered. Everything that it proposed from a lost disk precedes that.
+    has_own_barrier: bool,
+    /// The last completed hand-off.
+    last_handoff: Option<HandoffReport>,
+    /// Time taken to install all segments, if they were installed up front.
+    installation: Option<Duration>,
 }
-
-impl RecoveryMode {
-    /// All modes, from the slowest to the fastest.
-    pub const ALL: [RecoveryMode; 4] =
-        [RecoveryMode::Classic, RecoveryMode::Speedy, RecoveryMode::OnDemand, RecoveryMode::Handoff];
-
-    /// Returns whether the whole state is installed before anything else.
-    pub fn installs_first(self) -> bool {
-        matches!(self, RecoveryMode::Classic | RecoveryMode::Speedy)
-    }
-
-    /// Returns whether a donor is asked for the writes of old commands.
-    pub fn uses_handoff(self) -> bool {
-        self == RecoveryMode::Handoff
-    }
-
-    /// Whether a replay may start with the newest overwrites. The paper's modes replay in log order.
-    pub fn replays_newest_first(self) -> bool {
-        matches!(self, RecoveryMode::OnDemand | RecoveryMode::Handoff)
-    }
-
-    /// Returns whether commands may be executed out of order.
-    pub fn executes_ahead(self) -> bool {
-        self != RecoveryMode::Classic
-    }
-}
-
-impl fmt::Display for RecoveryMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            RecoveryMode::Classic => "classic",
-            RecoveryMode::Speedy => "speedy",
-            RecoveryMode::OnDemand => "on-demand",
-            RecoveryMode::Handoff => "handoff",
-        })
-    }
-}
-
-/// The error for an unknown recovery mode name.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("unknown recovery mode {0:?}: expected classic, speedy, on-demand or handoff")]
-pub struct UnknownMode(String);
-
-impl FromStr for RecoveryMode {
-    type Err = UnknownMode;
-
-    fn from_str(name: &str) -> Result<RecoveryMode, UnknownMode> {
-        RecoveryMode::ALL.into_iter().find(|mode| mode.to_string() == name).ok_or_else(|| UnknownMode(name.to_owned()))
-    }
-}
-
-/// The phase of a replica's recovery.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RecoveryState {
-    /// The replica does not yet know what it has missed.
-    #[default]
-    Connecting,
-    /// The replica is executing what it missed while serving clients.
-    CatchingUp,
-    /// The replica has executed all old commands and nearly all new ones.
-    UpToDate,
-}
-
-impl fmt::Display for RecoveryState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            RecoveryState::Connecting => "connecting",
-            RecoveryState::CatchingUp => "catching up",
-            RecoveryState::UpToDate => "up to date",
-        })
-    }
-}
-
-/// The progress of the current or last recovery. Times count from process start, or from when a running replica found
-/// itself far behind.
-#[derive(Debug, Clone, Default)]
-pub struct RecoveryReport {
-    /// The recovery mode.
-    pub mode: RecoveryMode,
-    /// The current phase.
-    pub state: RecoveryState,
-    /// The time elapsed so far, or the total once recovery is complete.
-    pub since_start: Duration,
-    /// Batches between the replica's checkpoint and the decided position at the start of recovery.
-    pub old_batches: u64,
-    /// Old batches not yet executed. During a hand-off, this is scaled by the fraction of segments still missing.
-    pub left_batches: u64,
-    /// Recent execution rate, in batches per second.
-    pub batches_per_second: u64,
-    /// Estimated time remaining; `None` if there is no estimate.
-    pub time_left: Option<Duration>,
-    /// When the first request was answered.
-    pub first_answer: Option<Duration>,
-    /// Time spent installing all segments up front, in the modes that do so.
-    pub installation: Option<Duration>,
-    /// When all old batches were executed.
-    pub last_old: Option<Duration>,
-    /// When the replica had also caught up with the new batches.
-    pub up_to_date: Option<Duration>,
-    /// The hand-off from a donor, if there was one.
-    pub handoff: Option<HandoffReport>,
-    /// Recent hand-off rate, in bytes per second.
-    pub handoff_rate: u64,
-    /// The full checkpoint transfer, if one took place instead.
-    pub transfer: Option<TransferReport>,
-    /// Why a requested hand-off did not take place.
-    pub fallback: Option<Fallback>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::RecoveryMode;
-
-    #[test]
-    fn mode_names_round_trip() {
-        for mode in RecoveryMode::ALL {
-            assert_eq!(mode.to_string().parse(), Ok(mode));
+impl Recovery {
+    pub(crate) fn new(installation: Option<Duration>) -> Recovery {
+        Recovery {
+            phase: Phase::Replaying,
+            has_served: false,
+            speedy: Speedy::default(),
+            segments: SegmentWait::default(),
+            download: Download::default(),
+            search: DonorSearch::default(),
+            held_batches: HeldBatches::default(),
+            pending_fast_forward: None,
+            fast_forwarded: Instance::ZERO,
+            has_own_barrier: false,
+            last_handoff: None,
+            installation,
         }
-        assert!("fast".parse::<RecoveryMode>().is_err());
-        assert_eq!(RecoveryMode::default(), RecoveryMode::Handoff);
+    }
+
+    // ---- what the other components may do ----
+
+    pub(crate) fn phase(&self) -> &Phase {
+        &self.phase
+    }
+
+    pub(crate) fn proposal_gate(&self, core: &Core) -> ProposalGate {
+        match self.phase {
+            Phase::SeekingDonor(_) => ProposalGate::Closed,
+            _ if self.may_ask_across_gap(core) => ProposalGate::OpenUnlessLogGap,
+            _ => ProposalGate::Open,
+        }
+    }
+
+    /// Proposes all unexecuted local batches again, if the phase allows it.
+    pub(crate) fn propose_all(&self, core: &mut Core) {
+        let gate = self.proposal_gate(core);
+        core.ordering.propose_all(&mut core.cx, gate);
+    }
+
+    /// Returns whether in-order execution is paused.
+    pub(crate) fn pauses_execution(&self, core: &Core) -> bool {
+        self.is_just_started(core) || !self.phase.executes_in_order()
+    }
+
+    /// Returns whether in-order execution should leave this thread to work that clients are waiting for.
+    pub(crate) fn defers_execution(&self, core: &Core, reads: &WaitingReads) -> bool {
+        self.segments.defers_execution(core, self.speedy.expects_payload(), || longest_wait(core, reads))
+            || self.speedy.waits_for_index(core)
+    }
+
+    /// Returns whether the state is complete, so that this replica may serve it to others (R3).
+    pub(crate) fn has_complete_state(&self, core: &Core) -> bool {
+        !self.phase.is_handoff() && !self.download.is_receiving() && !core.needs_backup()
+    }
+
+    /// Returns whether the state is about to be replaced. That happens only directly after a WAL write, before anything
+    /// else is appended.
+    pub(crate) fn needs_written_wal(&self) -> bool {
+        self.is_about_to_fast_forward() || self.download.is_receiving()
+    }
+
+    /// Returns whether this replica is recovering: it has yet to fetch or execute what it missed.
+    pub(crate) fn is_recovering(&self) -> bool {
+        !self.has_served || self.phase.is_handoff()
+    }
+
+    /// Records that this replica is up to date.
+    pub(crate) fn caught_up(&mut self) {
+        self.has_served = true;
+    }
+
+    /// Records that the peers may have moved on without this replica.
+    pub(crate) fn fell_behind(&mut self) {
+        self.has_served = false;
+    }
+
+    /// Returns whether this replica has just started with a large backlog and has not answered a client yet. Contacting
+    /// peers and serving the first requests then take priority over replay, whose first batches need all segments.
+    fn is_just_started(&self, core: &Core) -> bool {
+        core.cx.now < CONTACT_TICKS && core.is_behind() && !self.speedy.has_answered()
+    }
+
+    // ---- status ----
+
+    /// Returns the condition of this replica.
+    pub(crate) fn condition(&self, core: &Core) -> Condition {
+        let (statuses, now, paxos) = (core.statuses(), core.cx.now, core.paxos());
+        let known = paxos.decided().max(statuses.decided());
+        if core.ordering.is_removed() {
+            Condition::Removed
+        } else if core.lacks_disk_space()
+            || paxos.is_standalone() && core.cx.engine.is_disk_full()
+            || self.download.lacks_disk_space(core)
+        {
+            Condition::DiskFull
+        } else if statuses.is_voteless(now) {
+            Condition::NoMajority
+        } else if self.download.is_receiving() || paxos.is_silent() || core.lacks_start() {
+            Condition::Installing
+        } else if core.ordering.is_down() || statuses.is_cut_off(now) {
+            Condition::NoMajority
+        } else if self.phase.is_handoff()
+            // The replica cannot know yet what it has missed.
+            || !statuses.has_met_leader()
+            || core.cx.peers.is_any_ahead()
+            // The replica rejects requests until it has the state up to its barrier.
+            || core.ordering.is_new()
+            || known.get().saturating_sub(self.settled(core).get()) > SMALL_BACKLOG
+            || core.lacks_many_bytes()
+        {
+            Condition::CatchingUp
+        } else {
+            Condition::Serving
+        }
+    }
+
+    /// Returns whether this replica has executed everything decided, apart from a small backlog.
+    pub(crate) fn is_up_to_date(&self, core: &Core) -> bool {
+        self.condition(core) == Condition::Serving
+    }
+
+    /// Returns the status that this replica reports.
+    pub(crate) fn status(&self, core: &Core, checkpoints: &Checkpoints) -> ReplicaStatus {
+        let (paxos, checkpoint) = (core.paxos(), core.cx.engine.last_checkpoint());
+        let role = match paxos.leadership() {
+            _ if paxos.is_silent() => Role::Silent,
+            Leadership::Leads if paxos.is_standalone() => Role::Single,
+            Leadership::Leads => Role::Leader,
+            Leadership::Prepares => Role::Candidate,
+            Leadership::Follows(_) => Role::Follower,
+            Leadership::Unknown => Role::Searching,
+        };
+        ReplicaStatus {
+            replica: core.cx.id,
+            role,
+            condition: self.condition(core),
+            decided: paxos.decided(),
+            executed: self.settled(core),
+            durable: if checkpoints.has_saved_all(core) { paxos.durable() } else { checkpoint },
+            checkpoint,
+        }
+    }
+
+    /// Returns the last instance up to which the state is complete. During a hand-off, that is where the hand-off
+    /// began.
+    pub(crate) fn settled(&self, core: &Core) -> Instance {
+        self.phase.handoff().map_or(core.executed(), ActiveHandoff::base)
+    }
+
+    /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
+    /// and this replica need not replay everything first.
+    pub(crate) fn is_ready(&self, core: &Core) -> bool {
+        let answers = match self.condition(core) {
+            Condition::Serving => true,
+            Condition::CatchingUp => {
+                // After a command on all keys, all later commands wait for the hand-off's complete state.
+                let needs_all = self.phase.is_handoff() && self.speedy.has_barrier(Instance::MAX);
+                core.cx.options.recovery.executes_ahead()
+                    && core.statuses().has_met_leader()
+                    && !needs_all
+                    && !core.cx.peers.is_any_ahead()
+            }
+            // A standalone replica keeps serving reads, because no peer can have newer data.
+            Condition::DiskFull => core.paxos().is_standalone(),
+            _ => false,
+        };
+        answers && core.refusal().is_none()
+    }
+
+    /// Returns the time taken to install all segments at startup, if they were installed up front.
+    pub(crate) fn installation(&self) -> Option<Duration> {
+        self.installation
+    }
+
+    // ---- steps of the cycle ----
+
+    /// Notes what has changed since the last cycle: installed segments, and the split point.
+    pub(crate) fn begin_cycle(&mut self, core: &mut Core) {
+        self.segments.poll(core);
+        let split = core.execution.split().or_else(|| core.known_decided());
+        core.execution.set_split(split);
+    }
+
+    /// Notes whether the delivered entries include the barrier at which this replica rejoined with an empty disk.
+    pub(crate) fn note_delivered(&mut self, ordering: &Ordering, delivered: &[Delivered]) {
+        let is_own = |it: &Delivered| matches!(it.content, DeliveredContent::Barrier(barrier) if ordering.is_own_barrier(barrier));
+        self.has_own_barrier |= ordering.is_new() && delivered.iter().any(is_own);
+    }
+
+    /// Lets a new replica accept requests during a hand-off or replay, once its barrier is delivered. Requests then
+    /// wait only for their own dependencies.
+    pub(crate) fn admit_new_replica(&self, core: &mut Core) -> Result<(), Fault> {
+        let replays = || core.execution.has_next() && core.is_behind() && !self.phase.is_seeking_donor();
+        let is_due = core.ordering.is_new() && self.has_own_barrier && (self.phase.is_handoff() || replays());
+        if is_due { core.increment_incarnation() } else { Ok(()) }
+    }
+
+    /// Borrows what out-of-order execution needs.
+    pub(crate) fn out_of_order<'a>(&'a mut self, core: &'a mut Core) -> OutOfOrder<'a> {
+        OutOfOrder::new(&mut self.speedy, core, &mut self.phase, self.download.incoming())
+    }
+
+    /// Maintains the dependency log, and enters delivered batches into it if a local request waits behind other
+    /// batches.
+    pub(crate) fn extend_dependency_log(&mut self, core: &mut Core, reads: &WaitingReads) {
+        if self.speedy.release_executed(core, reads) {
+            self.enter_delivered(core);
+        }
+    }
+
+    /// Enters delivered batches into the dependency log, up to the per-cycle limit.
+    pub(crate) fn enter_delivered(&mut self, core: &mut Core) {
+        let is_just_started = self.is_just_started(core);
+        // A donor's cut would cover most of them, and no request can be answered before there is a session.
+        if !(self.phase.is_seeking_donor() || is_just_started && self.seeks_first_donor(core)) {
+            self.speedy.enter_delivered(core, is_just_started);
+        }
+    }
+
+    /// Requests a missing payload or checkpoint from a peer, unless it is already in flight.
+    pub(crate) fn fetch(&mut self, core: &mut Core, peer: ReplicaId, request: Request) -> Result<(), Fault> {
+        let Request::Payload { id, instance } = request else {
+            // While an abandoned checkpoint is being removed, a donor may be asked, but another checkpoint would be
+            // declined.
+            if !self.download.is_receiving() && !self.asks_donor_instead(core, peer) && !self.download.is_busy() {
+                core.cx.send(peer, request);
+            }
+            return Ok(());
+        };
+        if !core.ordering.store_payload(id)? && !self.download.covers(instance) {
+            let postpones_old = self.speedy.waits_for_index(core);
+            core.ordering.fetch_payload(&mut core.cx, peer, id, instance, postpones_old);
+        }
+        Ok(())
+    }
+
+    // ---- checkpoint transfer ----
+
+    /// Handles a message from the donor of a checkpoint.
+    pub(crate) fn transfer_arrived(
+        &mut self,
+        core: &mut Core,
+        from: ReplicaId,
+        transfer: Transfer,
+    ) -> Result<(), Fault> {
+        // O4: a silent replica has requested nothing, except with its old disk, and a restart would mistake the
+        // checkpoint's promise for its own vote. A replica that still holds its sessions has not asked either, and
+        // would never release them.
+        let has_asked = !core.paxos().is_silent() && !self.phase.holds_sessions();
+        self.download.receive(core, from, transfer, has_asked)
+    }
+
+    /// Replaces the state by a received checkpoint, if one is verified and nothing prevents it. The caller must then
+    /// continue the log after it.
+    pub(crate) fn install_checkpoint(
+        &mut self,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+    ) -> Result<Option<Offer>, Fault> {
+        let Some(offer) = self.download.install(core, checkpoints)? else { return Ok(None) };
+        self.replace_state(core, Progress::at(&offer.manifest));
+        self.segments.await_indexes(core, offer.manifest.files().map(|(_, cut)| cut.length).sum());
+        self.abandon_handoff(core);
+        checkpoints.installed(offer.manifest.instance, core.ordering.wal.end());
+        Ok(Some(offer))
+    }
+
+    fn replace_state(&mut self, core: &mut Core, progress: Progress) {
+        core.execution.install(progress);
+        self.speedy.clear();
+    }
+}
+
+impl Overtaking for Recovery {
+    fn begin_reads(&mut self, core: &Core) -> Instance {
+        self.speedy.begin_reads();
+        self.speedy.known(&core.execution)
+    }
+
+    fn prepare_read(
+        &mut self,
+        core: &mut Core,
+        keys: &ReadSet,
+        upto: Instance,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Ready, Fault> {
+        self.out_of_order(core).prepare_read(keys, upto, reader)
+    }
+
+    fn end_reads(&mut self, has_answered: bool) -> bool {
+        self.speedy.end_reads(has_answered)
     }
 }

@@ -14,6 +14,7 @@
 //! under load, and an idle replica writes a batch immediately.
 
 mod agreement;
+mod background;
 mod clock;
 mod cluster;
 mod corruption;
@@ -22,6 +23,7 @@ mod expiry_guard;
 mod health;
 mod job;
 mod joining;
+mod log_preparation;
 mod members;
 mod options;
 mod probe;
@@ -33,24 +35,21 @@ mod stall;
 mod standalone;
 mod startup_connector;
 
+pub use crate::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
-pub use job::{BatchReply, CheckpointReply};
 pub use options::{ClusterOptions, ReplicaOptions};
 pub(crate) use restored::is_unused_restore;
 
 pub(crate) use job::Job;
 
 use crate::alarm::Alarms;
-use crate::background;
 use crate::batch::{LocalBatch, Refusal};
-use crate::log_preparation::LogPreparation;
-use crate::node::{ChunkReader, Node, ReadBatch, ReadyReads};
+use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::executor::{OnEngine, Workers};
-use crate::parallelizer::pool::TimeSlices;
-use crate::payload_reader::PayloadReader;
-use crate::read_ahead::ReadAhead;
+use crate::parallelizer::pool::{self, TimeSlices};
 use crate::recovery::{RecoveryMode, RecoveryReport};
 use crate::status::{ClusterStatus, Condition, Told};
+use crate::thread::spawn;
 use crate::transport::Waker;
 use clock::AgreedClock;
 use corruption::Corruption;
@@ -58,6 +57,7 @@ use disk_space::DiskSpaceCheck;
 use expiry_guard::ExpiryGuard;
 use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
+use log_preparation::LogPreparation;
 use parking_lot::Mutex;
 use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
@@ -313,11 +313,10 @@ impl Replica {
         node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
         let wakes = waker.clone();
         // If the wake-up fails, the next tick picks up the result.
-        let wake = move || drop(wakes.wake());
-        node.set_payload_readers(|| PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
-        node.set_chunk_reader(ChunkReader::new(wake));
-        node.allow_log_thread();
-        if let Some(parallel_executor) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
+        node.use_io_threads(move || drop(wakes.wake()));
+        let (workers, parallelizer, pin) = (options.workers, options.parallelizer, options.pin_workers);
+        let pool_options = pool::Options { workers, parallelizer, pin, ..pool::Options::default() };
+        if let Some(parallel_executor) = Workers::start(&pool_options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_parallel_executor(parallel_executor);
         }
         let shared = Arc::new(Shared::new(engine, options, &node, waker, clock));
@@ -523,14 +522,4 @@ impl Drop for Replica {
         self.stop();
         let _ = self.wait();
     }
-}
-
-pub(crate) fn spawn<T: Send + 'static>(
-    name: &str,
-    run: impl FnOnce() -> T + Send + 'static,
-) -> Result<JoinHandle<T>, Fault> {
-    std::thread::Builder::new()
-        .name(name.into())
-        .spawn(run)
-        .map_err(|error| Fault::Refused(format!("a thread can't be started: {error}; raise the process' limits")))
 }

@@ -1,151 +1,370 @@
-//! The steps of a node's cycle. After each step the runtime performs the node's outputs.
+//! The cycle of a node. Everything that accumulates between two cycles shares one WAL write (group commit); no timer
+//! delays that write.
 //!
 //! ```text
-//! events -> begin_cycle ------> answer_decided -----> write --------> vote -------> end_cycle
-//!           | Paxos send gates  | execute and answer  | one durable   | a follower  | send, execute and answer
-//!           | frames to the WAL | what is already     | WAL write     | sends its   | what awaited the write;
-//!           | early sends       | durable             |               | vote first  | cuts, background work
+//! events --> Begin ----------> AnswerDecided ------> Write -------> Vote --------> End -------------> Donate
+//!            frames to the     execute and answer    one durable    a follower     execute, answer,   checkpoint
+//!            WAL, early sends  what is durable       WAL write      votes first    cut, recover       chunks
 //! ```
 //!
 //! A long WAL write starts before decided batches are executed and continues in the background, so that the two
 //! overlap.
 
 use super::Node;
-use super::execution_budget::MAX_SLICE_COMMANDS;
+use crate::context::output::Output;
+use crate::core::Core;
+use crate::donor::payload_reader::Wanted;
+use crate::donor::payloads::Need;
+use crate::execution::budget::MAX_SLICE_COMMANDS;
+use crate::execution::slice::Boundary;
 use crate::header::Content;
-use crate::paxos::{Delivered, DeliveredContent, Event};
+use crate::paxos::{Configuration, Delivered, DeliveredContent, Effect, Event, Leadership, ReplicaId, Rule, StopSign};
+use crate::recovery::learner;
 use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use std::sync::Arc;
 
-impl Node {
+/// A step of the cycle. Every runtime drives a node in the same way:
+///
+/// ```text
+/// let mut next = Some(Step::Begin);
+/// while let Some(step) = next {
+///     next = node.run(step, link_room)?;
+///     perform(node.take_outputs());
+/// }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
     /// Processes the accumulated events: appends to the WAL and emits the messages that need not wait for durability.
+    Begin,
+    /// Executes and answers batches that do not depend on this cycle's WAL write. Under load a decision arrives together
+    /// with the next batches, and its clients would otherwise wait for the disk a second time.
+    AnswerDecided,
+    /// Writes the appended records durably, unless the write can be deferred. Blocks.
+    Write,
+    /// On a follower, emits the messages that waited for the write before executing anything, because other replicas'
+    /// clients wait for this vote. Skipped if nothing was written.
+    Vote,
+    /// Emits the messages that waited for the write, executes decided batches and answers clients.
+    End,
+    /// Sends parts of checkpoints to recovering peers. Skipped if there are none.
+    Donate,
+}
+impl Node {
+    /// Runs one step of the cycle, and returns the next. The runtime must perform the outputs in between. `link_room`
+    /// tells how many more bytes of a checkpoint may be queued for a peer.
     ///
     /// # Errors
-    /// Returns disk faults, after which the replica must stop.
-    pub fn begin_cycle(&mut self) -> Result<(), Fault> {
-        self.needs_poll = false;
-        if self.has_unread_log() {
-            return Ok(());
+    /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
+    pub fn run(&mut self, step: Step, link_room: &dyn Fn(ReplicaId) -> usize) -> Result<Option<Step>, Fault> {
+        match step {
+            Step::Begin => self.begin_cycle().map(|()| Some(Step::AnswerDecided)),
+            Step::AnswerDecided => self.answer_decided().map(|()| Some(Step::Write)),
+            Step::Write => {
+                Ok(Some(if self.is_write_due() && self.core.ordering.write()? { Step::Vote } else { Step::End }))
+            }
+            Step::Vote => self.vote().map(|()| Some(Step::End)),
+            Step::End => self.end_cycle().map(|()| (!self.donations().is_empty()).then_some(Step::Donate)),
+            Step::Donate => {
+                let (peers, (donor, mut source)) = (self.donations(), self.donor());
+                peers
+                    .into_iter()
+                    .try_for_each(|peer| donor.checkpoint.send_chunks(&mut source, peer, link_room(peer)))?;
+                Ok(None)
+            }
         }
-        self.poll_installation();
-        self.execution.split = self.execution.split.or_else(|| self.known_decided());
-        self.protocol.learn_ahead(self.is_learner());
-        if let Some(read) = self.reads.close_group(self.now) {
-            self.protocol.handle(Event::ReadArrived { read });
-        }
-        self.propose_waiting()?;
-        self.perform_all()?;
-        self.order_latency.accepted(self.protocol.accepted(), self.engine.environment().clock.as_ref());
-        self.give_before_write()
     }
 
-    /// Executes and answers batches that do not depend on this cycle's WAL write. Under load a decision arrives
-    /// together with the next batches, and its clients would otherwise wait for the disk a second time. Returns whether
-    /// there are outputs for the runtime.
-    ///
-    /// # Errors
-    /// Returns disk faults, after which the replica must stop.
-    pub fn answer_decided(&mut self) -> Result<bool, Fault> {
+    /// Returns whether another cycle should follow immediately.
+    pub fn has_work(&self) -> bool {
+        self.core.cx.needs_cycle() || self.is_write_due() || self.donor.handoff.has_work(&self.throttle)
+    }
+
+    /// Returns whether there are outputs for the runtime to perform.
+    pub fn has_outputs(&self) -> bool {
+        !self.core.cx.outputs().is_empty()
+    }
+
+    /// Takes the outputs that the runtime must perform now.
+    pub fn take_outputs(&mut self) -> Vec<Output> {
+        self.core.cx.take_outputs()
+    }
+
+    /// Returns whether the WAL must be written in this cycle.
+    pub(super) fn is_write_due(&self) -> bool {
+        self.core.ordering.wal.has_work() && !learner::may_defer_write(&self.core, &self.recovery)
+    }
+    pub(super) fn begin_cycle(&mut self) -> Result<(), Fault> {
+        let Node { core, recovery, .. } = self;
+        core.cx.begin_cycle();
+        if core.ordering.has_unread_wal() {
+            return Ok(());
+        }
+        recovery.begin_cycle(core);
+        let is_learner = learner::is_learner(core, recovery);
+        core.ordering.paxos.learn_ahead(is_learner);
+        if let Some(read) = self.reads.close_group(core.cx.now) {
+            core.ordering.paxos.handle(Event::ReadArrived { read });
+        }
+        self.flow.order_proposals(core, recovery, &self.checkpoints)?;
+        self.perform_effects()?;
+        self.order_latency.accepted(self.core.paxos().accepted(), self.core.cx.clock());
+        let (donor, mut source) = self.donor();
+        donor.handoff.serve_before_write(&mut source)
+    }
+
+    pub(super) fn answer_decided(&mut self) -> Result<(), Fault> {
+        let Node { core, recovery, reads, .. } = self;
         // With only a short backlog, execute in order first. Otherwise no checkpoint marker would find the state in
         // order.
-        let is_far_behind = self.is_learner() && self.is_behind() && !self.is_up_to_date();
-        if !(self.log.has_work() || is_far_behind)
-            || self.protocol.is_standalone()
-            || self.handoffs.is_about_to_fast_forward()
+        let is_far_behind = learner::is_learner(core, recovery) && core.is_behind() && !recovery.is_up_to_date(core);
+        if !(core.ordering.wal.has_work() || is_far_behind)
+            || core.paxos().is_standalone()
+            || recovery.is_about_to_fast_forward()
         {
-            return Ok(false);
+            return Ok(());
         }
-        let delivered = &self.execution.delivered;
-        // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote
-        // first.
-        let is_plain = delivered.len() <= self.burst() && delivered.iter().all(is_of_commands);
         if is_far_behind {
-            self.extend_dependency_log();
-            self.execute_out_of_order()?;
-            self.release_reads()?;
-            self.pull();
-        } else if is_plain && self.is_in_order() {
-            let is_long = self.log.gathered() >= self.options.long_write && self.is_write_due();
-            // Peers are waiting for a short write, so do not delay it. A long write overlaps with execution.
-            if !delivered.is_empty() && (is_long || self.is_execution_urgent()) {
-                if is_long {
-                    self.log.begin_write()?;
-                }
-                self.execute_ready()?;
-                self.extend_dependency_log();
-            }
-            self.release_reads()?;
+            recovery.extend_dependency_log(core, reads);
+            recovery.out_of_order(core).execute_own_batches()?;
+            reads.release(core, recovery)?;
+            recovery.pull(core);
+            return Ok(());
         }
-        Ok(!self.outputs.is_empty())
+        // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote first.
+        let backlog = core.execution.backlog();
+        if backlog.len() > core.execution.burst(&core.cx.options)
+            || !backlog.iter().all(is_of_commands)
+            || !core.execution.is_in_order()
+        {
+            return Ok(());
+        }
+        let (has_backlog, is_large) = (backlog.len() > 0, core.ordering.wal.gathered() >= core.cx.options.long_write);
+        let is_long = is_large && self.is_write_due();
+        // Peers are waiting for a short write, so do not delay it. A long write overlaps with execution.
+        if has_backlog && (is_long || self.is_execution_urgent()) {
+            if is_long {
+                self.core.ordering.wal.begin_write()?;
+            }
+            self.execute_in_order()?;
+            self.recovery.extend_dependency_log(&mut self.core, &self.reads);
+        }
+        self.reads.release(&mut self.core, &mut self.recovery)
     }
 
     /// Returns whether a local client waits for the delivered batches, or they exceed the time slice after the write.
     fn is_execution_urgent(&self) -> bool {
-        let delivered = &self.execution.delivered;
-        let is_read = self.reads.parked() > 0 || self.reads.highest_index(self.execution.delivered()).is_some();
-        is_read
-            || delivered.iter().filter_map(Delivered::batch).any(|id| self.batches.get(&id).is_some())
-            || self.expected_commands(delivered.len()) as u64 > MAX_SLICE_COMMANDS
+        let (Core { ordering, execution, .. }, reads) = (&self.core, &self.reads);
+        let backlog = execution.backlog();
+        reads.parked() > 0
+            || reads.highest_index(execution.delivered()).is_some()
+            || backlog.batches().any(|id| ordering.batches.get(&id).is_some())
+            || backlog.expected_commands(backlog.len()) as u64 > MAX_SLICE_COMMANDS
     }
 
-    /// Allows long WAL writes to run in a separate thread from now on.
-    pub(crate) fn allow_log_thread(&mut self) {
-        self.log.allow_thread();
-    }
-
-    /// Writes the appended records durably, unless the write can be deferred. Blocks. Returns whether it wrote.
-    ///
-    /// # Errors
-    /// Returns disk faults, after which the replica must stop.
-    pub fn write(&mut self) -> Result<bool, Fault> {
-        if !self.is_write_due() {
-            return Ok(false);
+    pub(super) fn vote(&mut self) -> Result<(), Fault> {
+        let ordering = &self.core.ordering;
+        if ordering.has_unread_wal() || ordering.leads() || self.recovery.needs_written_wal() {
+            Ok(())
+        } else {
+            self.perform_effects()
         }
-        let Some(cycle) = self.log.write()? else { return Ok(false) };
-        self.protocol.handle(Event::Durable { cycle });
-        Ok(true)
     }
 
-    /// On a follower, emits the messages that waited for the write before executing anything, because other replicas'
-    /// clients wait for this vote.
-    ///
-    /// # Errors
-    /// Returns disk faults, after which the replica must stop.
-    pub fn vote(&mut self) -> Result<(), Fault> {
-        // The state may be replaced only directly after a write, before anything else is appended.
-        let needs_written_log = self.handoffs.is_about_to_fast_forward() || self.transfers.is_receiving();
-        if self.has_unread_log() || needs_written_log || self.leads() { Ok(()) } else { self.perform_all() }
-    }
-
-    /// Emits the messages that waited for the WAL write, executes decided batches and answers clients.
-    ///
-    /// # Errors
-    /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
-    pub fn end_cycle(&mut self) -> Result<(), Fault> {
+    pub(super) fn end_cycle(&mut self) -> Result<(), Fault> {
+        // The state is replaced first, directly after the write, before Paxos appends anything else.
         self.fast_forward()?;
-        if self.has_unread_log() {
+        if self.core.ordering.has_unread_wal() {
             // Do this run's initial WAL write while waiting for the donor's answer.
-            return if self.handoffs.is_asking() { self.log.begin() } else { Ok(()) };
+            return if self.recovery.phase().is_seeking_donor() { self.core.ordering.wal.begin() } else { Ok(()) };
         }
-        self.come_in()?;
-        self.install_arrived()?;
-        self.perform_all()?;
-        self.order_latency.decided(self.protocol.decided(), self.engine.environment().clock.as_ref());
-        self.finish_handoff()?;
-        self.execute_ready()?;
-        self.protocol.executed(self.executed());
-        self.report_progress();
-        self.give()?;
-        self.send_read_payloads()?;
-        self.serve_old_payload_requests()?;
-        self.extend_dependency_log();
-        self.execute_out_of_order()?;
-        self.execute_new_commands()?;
-        self.execute_newest_first()?;
-        self.release_reads()?;
-        self.pull();
-        self.ask_donor_when_answered();
-        self.divergence.check_majority(self.protocol.configuration(), &self.engine)?;
-        self.compare_digests()
+        self.recovery.admit_new_replica(&mut self.core)?;
+        self.install_checkpoint()?;
+        self.perform_effects()?;
+        self.order_latency.decided(self.core.paxos().decided(), self.core.cx.clock());
+
+        self.recovery.finish_handoff(&mut self.core, &mut self.checkpoints)?;
+        self.execute_in_order()?;
+        self.core.ordering.paxos.executed(self.core.execution.executed());
+        if self.flow.take_report_due(&self.core)
+            && let Some(leader) = self.core.ordering.leader()
+        {
+            let status = self.status_message();
+            self.core.cx.send(leader, status);
+        }
+
+        // Cuts are pinned before anything runs out of order in this cycle.
+        let (donor, mut source) = self.donor();
+        donor.handoff.serve(&mut source)?;
+        donor.payloads.serve(&mut source)?;
+
+        // The dependency log must drop what was executed in order before it is used (E3).
+        let Node { core, recovery, reads, .. } = self;
+        recovery.extend_dependency_log(core, reads);
+        let mut out_of_order = recovery.out_of_order(core);
+        out_of_order.execute_own_batches()?;
+        out_of_order.execute_new_commands()?;
+        out_of_order.execute_newest_first()?;
+        reads.release(core, recovery)?;
+        // Writes and reads have now named the keys that they wait for.
+        recovery.pull(core);
+        for (proxy, batch, reply) in recovery.end_hold(core) {
+            self.submit(proxy, batch, reply);
+        }
+
+        let (configuration, engine) = (self.core.configuration(), &self.core.cx.engine);
+        self.core.ordering.divergence.check_majority(configuration, engine)?;
+        self.checkpoints.digests.compare(configuration, engine)
+    }
+
+    // ---- execution ----
+
+    /// Executes decided batches whose payloads are available, for at most one time slice.
+    pub(super) fn execute_in_order(&mut self) -> Result<(), Fault> {
+        let Node { core, recovery, reads, .. } = self;
+        let (arrived, is_paused) = (core.ordering.payloads.take_arrived(), recovery.pauses_execution(core));
+        core.execution.prefetch_payloads(&core.ordering, recovery.speedy.dependency_log(), !is_paused);
+        if is_paused || recovery.defers_execution(core, reads) {
+            return Ok(());
+        }
+        let (engine, is_awaited) =
+            (Arc::clone(&core.cx.engine), core.ordering.batches.is_any_awaited() || reads.parked() > 0);
+        let Some(mut slice) =
+            core.execution.begin_slice(&engine, &core.cx.options, &core.ordering, arrived, is_awaited)
+        else {
+            return Ok(());
+        };
+        loop {
+            let Core { cx, ordering, execution, .. } = &mut self.core;
+            match execution.run(&mut slice, cx, ordering, self.recovery.speedy.dependency_log())? {
+                Some(Boundary::CheckpointMarker(instance, id)) => {
+                    self.checkpoints.marker_passed(&mut self.core, instance, &id)
+                }
+                Some(Boundary::Barrier(barrier)) => self.core.barrier_passed(barrier)?,
+                Some(Boundary::StopSign(instance, stop_sign)) => self.stop_sign_passed(instance, &stop_sign)?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Handles an executed stop sign, the last entry of a configuration.
+    fn stop_sign_passed(&mut self, at: Instance, stop_sign: &StopSign) -> Result<(), Fault> {
+        let Core { cx, ordering, .. } = &mut self.core;
+        if stop_sign.configuration > ordering.configuration().id() {
+            let start = if cx.options.order.rules.hold(Rule::ContinueInstances) { at } else { Instance::ZERO };
+            let Some(next) = Configuration::after(stop_sign, start) else {
+                return Err(Fault::Refused(format!("invalid membership in the stop sign at instance {at}")));
+            };
+            ordering.divergence.configuration_ends(&ordering.paxos, at);
+            self.checkpoints.digests.note_end(ordering.configuration().clone(), at);
+            self.switch_configuration(next, None);
+        }
+        // At startup the WAL may span several configurations. Only the last one can have a checkpoint.
+        if self.configuration().start() == at {
+            self.checkpoints.cut(&mut self.core, Vec::new(), 0);
+        }
+        Ok(())
+    }
+
+    // ---- state from other replicas ----
+
+    pub(super) fn fast_forward(&mut self) -> Result<(), Fault> {
+        if self.recovery.fast_forward_keeps_entries(&self.core) {
+            self.scan_wal()?;
+        }
+        if !self.recovery.is_about_to_fast_forward() {
+            return Ok(());
+        }
+        let candidacy = self.health.candidacy(&self.core, &self.recovery);
+        self.recovery.fast_forward(&mut self.core, &mut self.checkpoints, candidacy)
+    }
+
+    /// Installs a received checkpoint if one is ready, and continues the log after it (rule 3).
+    fn install_checkpoint(&mut self) -> Result<(), Fault> {
+        let Some(offer) = self.recovery.install_checkpoint(&mut self.core, &mut self.checkpoints)? else {
+            return Ok(());
+        };
+        let (checkpoint, metadata) = (offer.metadata.at(offer.manifest.instance), offer.metadata);
+        if metadata.configuration.id() > self.configuration().id() {
+            self.switch_configuration(metadata.configuration.clone(), Some(checkpoint));
+        }
+        let core = &mut self.core;
+        core.ordering.paxos.learn_incarnations(&metadata.incarnations);
+        core.ordering.paxos.handle(Event::CheckpointInstalled { checkpoint });
+        core.ordering.wal_trimmed(core.cx.engine.log_files());
+        self.checkpoints.requeue_skipped(&core.execution.progress().ids);
+        core.on_state_received(&metadata)
+    }
+
+    // ---- the effects of Paxos ----
+
+    pub(super) fn perform_effects(&mut self) -> Result<(), Fault> {
+        assert!(!self.has_unread_log(), "R2: Paxos must not run until the WAL is fully read");
+        loop {
+            let effects = self.core.ordering.paxos.take_effects();
+            if effects.is_empty() {
+                break;
+            }
+            self.isolate_diverged_peers();
+            effects.into_iter().try_for_each(|effect| self.perform(effect))?;
+        }
+        if self.core.ordering.take_ballot_change() {
+            self.recovery.propose_all(&mut self.core);
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, effect: Effect) -> Result<(), Fault> {
+        let Node { core, recovery, .. } = self;
+        match effect {
+            Effect::Append { cycle, frame } => {
+                let is_deferred = learner::would_delay_first_answer(core, recovery, &frame);
+                core.ordering.wal.append_frame(cycle, frame, is_deferred)?;
+            }
+            Effect::Send { peer, envelope } => core.ordering.send(&mut core.cx, peer, envelope),
+            Effect::SendHeartbeat { peer, heartbeat } => core.cx.emit(Output::Heartbeat { peer, heartbeat }),
+            Effect::Ask { peer, request } => recovery.fetch(core, peer, request)?,
+            Effect::SendPayload { peer, id, position } => {
+                let (donor, mut source) = self.donor();
+                donor.payloads.send_at(&mut source, Wanted { peer, id, position }, Need::Urgent)?;
+            }
+            Effect::SendCheckpoint { peer } => {
+                let (donor, mut source) = self.donor();
+                donor.checkpoint.begin(&mut source, peer)?;
+            }
+            Effect::RestartSession { peer, session, reason } => {
+                core.cx.emit(Output::RestartSession { peer, session, reason })
+            }
+            Effect::Forgot { peer } => core.cx.emit(Output::Forgot { peer }),
+            Effect::RefusePeer { peer, known } => core.cx.emit(Output::RefusePeer { peer, known }),
+            Effect::Deliver(delivered) => {
+                recovery.note_delivered(&core.ordering, &delivered);
+                core.deliver(delivered)?;
+            }
+            Effect::ReadIndex { read, .. } if core.ordering.quorum_probe() == Some(read) => {
+                core.ordering.mark_up();
+                recovery.propose_all(core);
+            }
+            Effect::ReadIndex { read, index } => {
+                self.reads.set_index(read, index);
+                core.cx.wake();
+            }
+            // Proposals are made with `try_propose`, and a refused read stays pending until it times out.
+            Effect::Refuse { .. } | Effect::RefuseRead { .. } => {}
+            Effect::LeadershipChanged(leadership) => {
+                core.ordering.leadership_changed(leadership);
+                for read in self.reads.forget_indexes() {
+                    core.ordering.paxos.handle(Event::ReadArrived { read });
+                }
+                if leadership == Leadership::Leads {
+                    recovery.propose_all(core);
+                    self.members.submit(core, recovery, &self.checkpoints);
+                }
+                core.cx.emit(Output::LeadershipChanged(leadership));
+                core.cx.wake();
+            }
+        }
+        Ok(())
     }
 }
 

@@ -11,7 +11,6 @@
 use crate::batch::LocalCommand;
 use crate::executor::Executor;
 use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
-use crate::runtime::ReplicaOptions;
 use skink_engine::command::{Command, CommandError, Damage, Reply};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
@@ -96,20 +95,14 @@ impl Workers {
     /// # Errors
     /// A thread can't be started.
     pub(crate) fn start(
-        options: &ReplicaOptions,
+        options: &Options,
         engine: &Arc<Engine>,
         executor: Arc<dyn Executor + Send + Sync>,
     ) -> Result<Option<Box<dyn ParallelExecutor>>, Fault> {
         if options.workers <= 1 {
             return Ok(None);
         }
-        let pool_options = Options {
-            workers: options.workers,
-            parallelizer: options.parallelizer,
-            pin: options.pin_workers,
-            ..Options::default()
-        };
-        let pool = Pool::start(&pool_options, executor)?;
+        let pool = Pool::start(options, executor)?;
         tracing::info!(workers = options.workers, parallelizer = %options.parallelizer, "commands are executed in parallel");
         Ok(Some(Box::new(Workers { pool, engine: Arc::clone(engine), is_stalled: false })))
     }

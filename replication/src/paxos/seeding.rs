@@ -16,6 +16,7 @@
 //! that log and has an incarnation new to the candidate. In the first case the old promise is void. In the second, the
 //! candidate restarts the prepare phase with a new ballot.
 
+use super::FOUNDERS_INCARNATION;
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::{Barrier, Entry};
 use super::event::Effect;
@@ -24,7 +25,6 @@ use super::object::{self, Object};
 use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
-use crate::bootstrap::FOUNDERS_INCARNATION;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A requested barrier that is not yet decided.

@@ -1,23 +1,24 @@
 //! The replica thread's event loop, which drives the sockets, the node and the ticks.
 //!
 //! ```text
-//! poll: sockets, jobs, time -> node -> begin_cycle -> send -> answer_decided -> answer -> write -> end_cycle -> send, answer
+//! poll: sockets, jobs, time -> node -> each step of the node's cycle -> send, answer
 //! ```
 //!
 //! One thread handles the peer sockets, consensus, the WAL and execution, because on small machines a hop between
 //! threads costs more than the work that it would offload. During a WAL write, the socket buffers collect the input for
 //! the next cycle.
 
+use super::background::{BackgroundJob, Handle};
 use super::joining::transport_fault;
+use super::log_preparation::LogPreparation;
 use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::{Job, ReplicaOptions, Shared, health};
-use crate::background::{BackgroundJob, Handle};
 use crate::batch::Refusal;
-use crate::log_preparation::LogPreparation;
-use crate::node::{
-    DEFAULT_BURST, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, HandoffOptions, Node,
-    NodeOptions, Output, ReadyReads, max_sync_len,
+use crate::node::{Node, Output, ReadyReads, Step};
+use crate::options::{
+    DEFAULT_BURST, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, HandoffOptions,
+    NodeOptions, max_sync_len,
 };
 use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
 use crate::status::Told;
@@ -175,7 +176,6 @@ impl Runner {
     /// Processes the input gathered so far.
     pub(super) fn turn(&mut self) -> Result<(), Fault> {
         self.cycle()?;
-        self.donate()?;
         self.publish();
         self.publish_recovery();
         Ok(())
@@ -328,19 +328,17 @@ impl Runner {
     }
 
     fn cycle(&mut self) -> Result<(), Fault> {
-        self.node.begin_cycle()?;
-        self.send();
-        if self.node.answer_decided()? {
-            self.publish_progress();
-            self.send();
+        let mut next = Some(Step::Begin);
+        while let Some(step) = next {
+            let link_room = |peer| DONATION_BACKLOG.saturating_sub(self.transport.backlog(peer, Channel::Payload));
+            next = self.node.run(step, &link_room)?;
+            if step == Step::End || step == Step::AnswerDecided && self.node.has_outputs() {
+                self.publish_progress();
+            }
+            if matches!(step, Step::Begin | Step::End) || self.node.has_outputs() {
+                self.send();
+            }
         }
-        if self.node.write()? {
-            self.node.vote()?;
-            self.send();
-        }
-        self.node.end_cycle()?;
-        self.publish_progress();
-        self.send();
         let next_log_file = self.node.next_log_file().get();
         if self.shared.next_log_file.swap(next_log_file, Ordering::AcqRel) != next_log_file {
             self.log_preparation.iter().for_each(LogPreparation::wake);
@@ -419,20 +417,6 @@ impl Runner {
             }
         }
         self.transport.flush();
-    }
-
-    fn donate(&mut self) -> Result<(), Fault> {
-        let peers = self.node.donations();
-        for peer in &peers {
-            let backlog = self.transport.backlog(*peer, Channel::Payload);
-            if let Some(room) = DONATION_BACKLOG.checked_sub(backlog).filter(|room| *room > 0) {
-                self.node.donate(*peer, room)?;
-            }
-        }
-        if !peers.is_empty() {
-            self.send();
-        }
-        Ok(())
     }
 
     /// Publishes the progress that readers and statistics must see before any reply is sent.

@@ -11,7 +11,7 @@
 
 use super::Replica;
 use crate::alarm::{Alarm, Alarms};
-use crate::node::OrderedTime;
+use crate::peers::clocks::OrderedTime;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use thiserror::Error;

@@ -17,7 +17,7 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
     alarms.update(Alarm::LowDisk, low_disk(shared, node));
     shared.expiry_guard.check(shared.clock.machine_ms(), alarms).ok();
     // The node also finds corruption itself, while it serves a peer. Only a single server clears it: see `Corruption`.
-    if let Some(fault) = node.damage().filter(|_| shared.options.cluster.is_some())
+    if let Some(fault) = node.corruption().filter(|_| shared.options.cluster.is_some())
         && !alarms.active().contains(Alarm::Corruption)
     {
         alarms.raise(Alarm::Corruption, fault.to_string());
@@ -31,7 +31,7 @@ fn low_disk(shared: &Shared, node: &Node) -> Option<String> {
     }
     match shared.engine.check_disk_space(false) {
         Err(fault) if fault.is_transient() => Some(format!("writes are refused: {fault}")),
-        _ => (node.condition() == Condition::DiskFull)
+        _ => (node.own_status().condition == Condition::DiskFull)
             .then(|| "the disk is full: the log or an incoming checkpoint is waiting for space".to_string()),
     }
 }

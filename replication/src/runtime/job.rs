@@ -1,6 +1,7 @@
 //! Jobs for the replica thread, and their queue.
 
-use crate::batch::{BatchOutcome, LocalBatch, Refusal};
+use crate::batch::{LocalBatch, Refusal};
+use crate::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
 use crate::paxos::MembershipChange;
 use bytes::Bytes;
@@ -9,11 +10,6 @@ use skink_engine::error::Fault;
 
 /// The error for a checkpoint request to a replica that is shutting down.
 pub(super) const SHUTTING_DOWN: &str = "the server is shutting down";
-
-/// Receives the outcome of a batch.
-pub type BatchReply = Box<dyn FnOnce(BatchOutcome) + Send>;
-/// Receives the outcome of a checkpoint.
-pub type CheckpointReply = Box<dyn FnOnce(Result<CheckpointInfo, String>) + Send>;
 
 #[derive(Default)]
 pub(crate) struct Queue {

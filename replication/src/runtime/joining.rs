@@ -3,9 +3,9 @@
 
 use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
-use crate::bootstrap::{Announcement, Bootstrap, FOUNDERS_INCARNATION, Found, Founding, Label, Restored, Wish};
+use crate::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
 use crate::node::Membership;
-use crate::paxos::{Configuration, ReplicaId};
+use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::transport::{Secret, Transport, TransportError, TransportEvent, TransportOptions};
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{EngineOptions, Identity};

@@ -87,7 +87,7 @@ impl World {
             if !is_written {
                 machine.disk.set_faults(Faults { changes_until_power_cut: Some(torn_after), ..Faults::default() });
             }
-            let _ = process.node.write();
+            let _ = process.node.run(skink_replication::node::Step::Write, &|_| 0);
         }
         machine.end_process();
         let then = machine.lies_since.take_if(|_| end != End::Killed || !machine.disk.is_powered());

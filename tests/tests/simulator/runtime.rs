@@ -2,8 +2,7 @@
 //! outputs.
 //!
 //! ```text
-//! queued inputs, tick -> node -> begin_cycle -> send -> answer_decided -> answer
-//!     -> (WAL write latency) -> write -> end_cycle -> send, answer
+//! queued inputs, tick -> node -> each step of the node's cycle, with latency before the WAL write -> send, answer
 //! ```
 
 use crate::machine::{Machine, StartError};
@@ -16,7 +15,7 @@ use bytes::Bytes;
 use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
-use skink_replication::node::{Channel as NodeChannel, Output};
+use skink_replication::node::{Channel as NodeChannel, Output, Step};
 use skink_replication::paxos::{MembershipChange, Rules};
 use skink_replication::wire::WireVersion;
 use std::collections::VecDeque;
@@ -85,33 +84,40 @@ impl World {
         if let Err(fault) = self.gather(at) {
             return self.failed(at, &fault);
         }
-        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
-        if let Err(fault) = process.node.begin_cycle() {
-            return self.failed(at, &fault);
-        }
-        process.phase = Phase::Writing;
-        let has_write = process.node.has_work();
-        let life = self.machines[at].life;
-        self.perform(at)?;
-        if self.machines[at].life == life {
-            self.answer_decided(at)?;
-        }
-        if self.machines[at].life == life {
-            let duration = if has_write { self.write_duration(at) } else { 5 };
-            self.plan_in(duration, Next::Written { at, life });
-        }
-        Ok(())
+        self.run_steps(at, Step::Begin)
     }
 
-    fn answer_decided(&mut self, at: usize) -> Result<(), String> {
-        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
-        if let Err(fault) = process.node.answer_decided() {
-            return self.failed(at, &fault);
+    /// Runs the node's cycle from `first` on. Time passes before the WAL write, so the cycle is interrupted there.
+    fn run_steps(&mut self, at: usize, first: Step) -> Result<(), String> {
+        let (life, mut next, mut has_write) = (self.machines[at].life, Some(first), false);
+        while let Some(step) = next.filter(|_| self.machines[at].life == life) {
+            if step == Step::Write && first != Step::Write {
+                let duration = if has_write { self.write_duration(at) } else { 5 };
+                self.plan_in(duration, Next::Written { at, life });
+                return Ok(());
+            }
+            let (Some(process), network) = (&mut self.machines[at].process, &self.network) else { return Ok(()) };
+            process.phase = if first == Step::Write { Phase::Ready } else { Phase::Writing };
+            let link_room = |peer| DONATION_BACKLOG.saturating_sub(network.backlog(at, index(peer), Channel::Payload));
+            next = match process.node.run(step, &link_room) {
+                Ok(next) => next,
+                Err(fault) => return self.failed(at, &fault),
+            };
+            has_write |= step == Step::Begin && process.node.has_work();
+            let checked = match step {
+                Step::AnswerDecided | Step::End => self.look_at_state(at)?,
+                Step::Write => self.look_at_log(at)?,
+                Step::Begin | Step::Vote | Step::Donate => Ok(()),
+            };
+            if let Err(fault) = checked {
+                return self.failed(at, &fault);
+            }
+            self.perform(at)?;
         }
-        if let Err(fault) = self.look_at_state(at)? {
-            return self.failed(at, &fault);
+        if self.machines[at].life == life && self.machines[at].process.as_ref().is_some_and(|it| it.has_work()) {
+            self.wake(at);
         }
-        self.perform(at)
+        Ok(())
     }
 
     fn write_duration(&mut self, at: usize) -> u64 {
@@ -188,52 +194,7 @@ impl World {
             self.plan_in(until - now, Next::Written { at, life });
             return Ok(());
         }
-        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
-        process.phase = Phase::Ready;
-        let has_written = match process.node.write() {
-            Ok(has_written) => has_written,
-            Err(fault) => return self.failed(at, &fault),
-        };
-        if let Err(fault) = self.look_at_log(at)? {
-            return self.failed(at, &fault);
-        }
-        if has_written && let Some(process) = &mut self.machines[at].process {
-            if let Err(fault) = process.node.vote() {
-                return self.failed(at, &fault);
-            }
-            self.perform(at)?;
-        }
-        let machine = &mut self.machines[at];
-        let Some(process) = machine.process.as_mut().filter(|_| machine.life == life) else { return Ok(()) };
-        if let Err(fault) = process.node.end_cycle() {
-            return self.failed(at, &fault);
-        }
-        if let Err(fault) = self.look_at_state(at)? {
-            return self.failed(at, &fault);
-        }
-        self.perform(at)?;
-        if self.machines[at].life == life {
-            self.donate(at)?;
-        }
-        if self.machines[at].life == life && self.machines[at].process.as_ref().is_some_and(|it| it.has_work()) {
-            self.wake(at);
-        }
-        Ok(())
-    }
-
-    fn donate(&mut self, at: usize) -> Result<(), String> {
-        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
-        let peers = process.node.donations();
-        let is_donor = !peers.is_empty();
-        for peer in peers {
-            let backlog = self.network.backlog(at, index(peer), Channel::Payload);
-            if let Some(room) = DONATION_BACKLOG.checked_sub(backlog).filter(|room| *room > 0)
-                && let Err(fault) = process.node.donate(peer, room)
-            {
-                return self.failed(at, &fault);
-            }
-        }
-        if is_donor { self.perform(at) } else { Ok(()) }
+        self.run_steps(at, Step::Write)
     }
 
     /// Performs the node's outputs in order. The process may crash between any two of them.

@@ -12,12 +12,12 @@ fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
     for number in 1..=2 {
-        cluster.node(number).options.checkpoint_log_bytes = u64::MAX;
+        cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX;
     }
     write(&mut cluster, &busy(100));
     meanwhile(&mut cluster);
     cluster.heal();
-    cluster.node(3).options.burst = 0;
+    cluster.node(3).core.cx.options.burst = 0;
     cluster
 }
 
@@ -59,19 +59,19 @@ fn in_order_execution_yields_to_dependency_indexing() {
     let delete = Command::DeleteMany { keys: (0..2000).map(|number| number.to_string().into()).collect() };
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
-    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
-    cluster.node(3).options.burst = 0;
+    (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
+    cluster.node(3).core.cx.options.burst = 0;
     (0..50).for_each(|_| drop(replies(&mut cluster, 1, vec![delete.clone()])));
     let node = cluster.node(3);
-    node.options.burst = 1;
-    node.execution.dependency_log.clear();
-    node.execution.out_of_order.has_clients = true;
+    node.core.cx.options.burst = 1;
+    node.recovery.speedy.dependency_log().clear();
+    node.recovery.speedy.assume_clients();
     let before = node.executed();
-    node.enter_delivered();
-    node.execute_ready().unwrap();
+    node.recovery.enter_delivered(&mut node.core);
+    node.execute_in_order().unwrap();
     assert_eq!(node.executed(), before);
-    (0..2).for_each(|_| node.enter_delivered());
-    node.execute_ready().unwrap();
+    (0..2).for_each(|_| node.recovery.enter_delivered(&mut node.core));
+    node.execute_in_order().unwrap();
     assert!(node.executed() > before);
 }
 
@@ -86,7 +86,8 @@ fn key_expired_by_early_command_is_not_read() {
     let delete = Command::Delete { key: "brief".into(), condition: None };
     assert_eq!(replies(&mut cluster, 3, vec![delete]), [Reply::Integer(0)]);
     let node = cluster.node(3);
-    let is_read = |time_ms: u64| node.engine.read(b"brief", time_ms.max(node.machine_ms()), |it| it.is_some()).unwrap();
+    let is_read =
+        |time_ms: u64| node.core.cx.engine.read(b"brief", time_ms.max(node.machine_ms()), |it| it.is_some()).unwrap();
     assert!(is_read(node.time_ms()), "in order it has not expired yet");
     assert!(!is_read(node.read_time_ms()));
 }

@@ -57,7 +57,7 @@ fn ordered_time_is_ahead_until_most_clocks_agree() {
     assert_eq!(is_ahead(&mut cluster), [false; 3], "one slow clock");
     // The simulated clocks only go forward, so the ordered time is moved past them instead.
     let ordered_ms = cluster.node(1).time_ms() + HOUR;
-    [1, 2, 3].into_iter().for_each(|number| cluster.node(number).execution.progress.time_ms = ordered_ms);
+    [1, 2, 3].into_iter().for_each(|number| cluster.node(number).core.execution.note_time_ahead(ordered_ms));
     assert_eq!(is_ahead(&mut cluster), [true; 3]);
     cluster.advance_clock(1, HOUR);
     assert_eq!(is_ahead(&mut cluster), [true; 3], "one clock has caught up");

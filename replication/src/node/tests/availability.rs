@@ -100,7 +100,7 @@ fn errors_name_full_disk_and_then_lost_quorum() {
     // Writes are already refused, so no write timeout can reveal the lost quorum.
     cluster.kill(full);
     cluster.run(50);
-    assert!(!cluster.node(leader).is_down(), "a brief disconnect is tolerated");
+    assert!(!cluster.node(leader).core.ordering.is_down(), "a brief disconnect is tolerated");
     cluster.run(100);
     let refusal = refused_write(&mut cluster, leader);
     assert!(matches!(refusal, WriteError::Refused(Refusal::NoMajority(_))), "{refusal:?}");
@@ -183,7 +183,7 @@ fn reused_batch_id_after_rollback_is_uncertain() {
     cluster.heal();
     let refusal = refusal(&mut cluster, &answer);
     assert!(matches!(&refusal, WriteError::Uncertain(_)), "{refusal:?}");
-    assert_eq!(cluster.node(leader).engine.revision_of(b"never"), None);
+    assert_eq!(cluster.node(leader).core.cx.engine.revision_of(b"never"), None);
 }
 
 /// An operator who stops the last replica to use its checkpoint must not assume that it is complete.

@@ -14,8 +14,8 @@ fn healed(busy_keys: usize) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "gone");
     cluster.check_equal(&[1, 2, 3]);
-    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
-    let options = &mut cluster.node(3).options;
+    (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
+    let options = &mut cluster.node(3).core.cx.options;
     (options.burst, options.handoff.busy_keys) = (1, busy_keys);
     cluster.cut_off(3);
     cluster.until("the others have a leader", |cluster| cluster.leader().is_some());
@@ -50,7 +50,7 @@ fn handoff_after_partition_loses_no_replies() {
     let removed = cluster.execute(3, Command::DeleteMany { keys: vec!["gone".into()] });
     cluster.until("it is answered ahead of order", |_| removed.lock().is_some());
     assert!(!cluster.node(3).is_in_order() && cluster.node(3).handoff().is_none());
-    cluster.node(3).options.handoff.busy_keys = 1000;
+    cluster.node(3).core.cx.options.handoff.busy_keys = 1000;
     serve(&mut cluster);
     assert!(report(&mut cluster, 3).is_done);
     let (commands, ..) = cluster.node(3).counts();
@@ -71,15 +71,15 @@ fn held_batches_resume_when_peers_disconnect() {
     cluster.until("it is answered ahead of order", |_| answers[0].lock().is_some());
     cluster.run(2);
     answers.push(append(&mut cluster, "busy/7"));
-    cluster.node(3).options.handoff.busy_keys = 1;
-    while !cluster.node(3).handoffs.batches.is_holding() {
-        assert!(cluster.node(3).now < 1000, "nothing is held back");
+    cluster.node(3).core.cx.options.handoff.busy_keys = 1;
+    while !cluster.node(3).recovery.holds_batches() {
+        assert!(cluster.node(3).core.cx.now < 1000, "nothing is held back");
         cluster.node(3).tick().unwrap();
     }
     answers.push(append(&mut cluster, "busy/7"));
-    assert_eq!((cluster.node(3).handoffs.batches.len(), cluster.node(3).outstanding()), (1, 2));
+    assert_eq!((cluster.node(3).recovery.held_batches(), cluster.node(3).outstanding()), (1, 2));
     cluster.cut_off(3);
-    cluster.until("it goes on", |cluster| cluster.node(3).batches.len() == 2);
+    cluster.until("it goes on", |cluster| cluster.node(3).core.ordering.batches.len() == 2);
     cluster.heal();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     assert!(answers.iter().all(|answer| answer.lock().take().unwrap().is_ok()));
@@ -98,9 +98,9 @@ fn outdated_former_leader_does_not_retake_leadership() {
         cluster.check_equal(&[1, 2]);
     }
     cluster.run(30);
-    let (leader, promise) = (cluster.leader(), cluster.node(1).protocol.promise());
+    let (leader, promise) = (cluster.leader(), cluster.node(1).core.ordering.paxos.promise());
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!((cluster.leader(), cluster.node(1).protocol.promise()), (leader, promise));
+    assert_eq!((cluster.leader(), cluster.node(1).core.ordering.paxos.promise()), (leader, promise));
     assert!(report(&mut cluster, 3).is_done);
 }

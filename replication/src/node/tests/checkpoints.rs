@@ -106,8 +106,8 @@ fn headers_behind_slow_checkpoints_fit_one_wal_file() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
-    cluster.node(leader).options.request_timeout *= 100;
-    let file_len = cluster.node(leader).engine.format().log_file_len as usize;
+    cluster.node(leader).core.cx.options.request_timeout *= 100;
+    let file_len = cluster.node(leader).core.cx.engine.format().log_file_len as usize;
     for _ in 0..3 {
         cluster.slow_down();
         for batch in 0..file_len / 1200 {
@@ -119,7 +119,7 @@ fn headers_behind_slow_checkpoints_fit_one_wal_file() {
             }
         }
         let node = cluster.node(leader);
-        let bytes = node.protocol.ids_after(node.engine.last_checkpoint()).len() * 200 * 4;
+        let bytes = node.core.ordering.paxos.ids_after(node.core.cx.engine.last_checkpoint()).len() * 200 * 4;
         assert!(bytes <= file_len / 4 * 3, "{bytes} bytes of digests are behind the checkpoint");
         cluster.speed_up();
     }
@@ -130,10 +130,10 @@ fn headers_behind_slow_checkpoints_fit_one_wal_file() {
 fn headers_before_restart_count_towards_checkpoint() {
     let mut cluster = Cluster::new(3);
     (0..3).for_each(|number| cluster.put(1, &number.to_string()));
-    let before = cluster.node(1).log.frame_bytes();
+    let before = cluster.node(1).core.ordering.wal.frame_bytes();
     cluster.kill(1);
     cluster.start(1);
-    assert!(before > 0 && cluster.node(1).log.frame_bytes() >= before);
+    assert!(before > 0 && cluster.node(1).core.ordering.wal.frame_bytes() >= before);
 }
 
 #[test]
@@ -141,10 +141,10 @@ fn request_for_newer_checkpoint_triggers_one() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let at_least = cluster.node(1).executed();
-    assert!(cluster.node(1).engine.last_checkpoint() < at_least);
-    cluster.node(1).asked(id(2), Request::Checkpoint { at_least }).unwrap();
+    assert!(cluster.node(1).core.cx.engine.last_checkpoint() < at_least);
+    cluster.node(1).inject(id(2), Request::Checkpoint { at_least }).unwrap();
     cluster.take(id(1));
-    assert_eq!(cluster.node(1).engine.last_checkpoint(), at_least);
+    assert_eq!(cluster.node(1).core.cx.engine.last_checkpoint(), at_least);
 }
 
 #[test]
@@ -155,11 +155,11 @@ fn follower_needing_space_awaits_leader_marker() {
     let follower = leader % 3 + 1;
     let cuts_within = |cluster: &mut Cluster, ticks| {
         cluster.put(leader, "more");
-        let before = cluster.node(follower).engine.last_checkpoint();
+        let before = cluster.node(follower).core.cx.engine.last_checkpoint();
         (0..ticks).any(|_| {
             cluster.node(follower).free_space();
             cluster.run(1);
-            cluster.node(follower).engine.last_checkpoint() > before
+            cluster.node(follower).core.cx.engine.last_checkpoint() > before
         })
     };
     cluster.run(20);
@@ -180,10 +180,10 @@ fn no_space_checkpoint_while_member_is_down() {
     let checkpoint_after_asking = |cluster: &mut Cluster| {
         cluster.node(leader).free_space();
         cluster.run(20);
-        cluster.node(leader).engine.last_checkpoint()
+        cluster.node(leader).core.cx.engine.last_checkpoint()
     };
     cluster.kill(away);
-    let before = cluster.node(leader).engine.last_checkpoint();
+    let before = cluster.node(leader).core.cx.engine.last_checkpoint();
     cluster.put(leader, "missed");
     assert_eq!(checkpoint_after_asking(&mut cluster), before);
     cluster.start(away);
@@ -198,7 +198,7 @@ fn ticks_free_entries_covered_by_checkpoint() {
     write(&mut cluster, &busy(2000));
     cluster.check_equal(&[1, 2, 3]);
     cluster.run(20);
-    assert!((1..=3).all(|number| !cluster.node(number).protocol.free_dropped(1)));
+    assert!((1..=3).all(|number| !cluster.node(number).core.ordering.paxos.free_dropped(1)));
 }
 
 /// Makes a checkpoint of new data fail, as on a temporarily full disk. Nothing is written afterwards.
@@ -210,7 +210,7 @@ fn after_a_failure(members: u8) -> (Cluster, u8) {
     cluster.node(leader).checkpoint(Box::new(|_| ()));
     cluster.until("all have cut", |cluster| cluster.turns.len() == usize::from(members));
     cluster.fail_checkpoints_of(leader);
-    assert!(cluster.node(leader).engine.last_checkpoint() < cluster.node(leader).executed());
+    assert!(cluster.node(leader).core.cx.engine.last_checkpoint() < cluster.node(leader).executed());
     (cluster, leader)
 }
 
@@ -232,7 +232,7 @@ fn shutdown_does_not_rely_on_running_checkpoint() {
     cluster.until("it has cut", |cluster| cluster.turns.len() == 1);
     let last = cluster.node(1).last_cut().unwrap();
     cluster.speed_up();
-    assert_eq!(cluster.node(1).engine.checkpoint(&last, false).unwrap().instance, last.instance, "once more");
+    assert_eq!(cluster.node(1).core.cx.engine.checkpoint(&last, false).unwrap().instance, last.instance, "once more");
     assert!(cluster.node(1).last_cut().is_none());
     cluster.kill(1);
     cluster.start(1);
@@ -249,9 +249,9 @@ fn follower_retries_its_own_failed_checkpoint() {
     cluster.node(leader).checkpoint(Box::new(|_| ()));
     cluster.until("all have cut", |cluster| cluster.turns.len() == 3);
     cluster.fail_checkpoints_of(follower);
-    let executed = cluster.node(other).engine.last_checkpoint();
-    assert!(cluster.node(follower).engine.last_checkpoint() < executed);
-    cluster.until("there is one", |cluster| cluster.node(follower).engine.last_checkpoint() == executed);
+    let executed = cluster.node(other).core.cx.engine.last_checkpoint();
+    assert!(cluster.node(follower).core.cx.engine.last_checkpoint() < executed);
+    cluster.until("there is one", |cluster| cluster.node(follower).core.cx.engine.last_checkpoint() == executed);
 }
 
 #[test]
@@ -260,8 +260,8 @@ fn failed_checkpoint_is_retried_after_interval() {
         let (mut cluster, leader) = after_a_failure(members);
         let executed = cluster.node(leader).executed();
         cluster.run(400);
-        assert!(cluster.node(leader).engine.last_checkpoint() < executed);
-        cluster.until("there is one", |cluster| cluster.node(leader).engine.last_checkpoint() >= executed);
+        assert!(cluster.node(leader).core.cx.engine.last_checkpoint() < executed);
+        cluster.until("there is one", |cluster| cluster.node(leader).core.cx.engine.last_checkpoint() >= executed);
         let taken = cluster.turns.len();
         cluster.run(1200);
         assert_eq!(cluster.turns.len(), taken, "and no other one");

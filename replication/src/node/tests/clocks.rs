@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
-use crate::node::handoff::message::Handoff;
 use crate::paxos::SessionNumber;
+use crate::peers::message::handoff::Handoff;
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 
@@ -41,10 +41,10 @@ fn reads_use_donor_time_when_clock_lags() {
     let (instance, time_ms) = (cluster.node(1).executed(), cluster.node(1).time_ms());
     cluster.start(3);
     let node = cluster.node(3);
-    node.read_whole_log().unwrap();
+    node.scan_wal().unwrap();
     node.connected(id(1), SessionNumber::new(1000), 1, WireVersion::NEWEST);
     assert!(node.machine_ms().max(node.read_time_ms()) < time_ms);
-    node.handoff_arrived(id(1), Handoff::Pinned { instance, time_ms, fast_forward: None }).unwrap();
+    node.inject(id(1), Handoff::Pinned { instance, time_ms, fast_forward: None }).unwrap();
     assert_eq!(node.handoff().map(|it| it.instance), Some(instance));
     assert_eq!(node.read_time_ms(), time_ms);
 }

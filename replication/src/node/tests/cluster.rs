@@ -5,7 +5,7 @@ mod clients;
 mod machines;
 
 use crate::node::message::PeerMessage;
-use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, ReadyReads};
+use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, ReadyReads, Step};
 use crate::paxos::{self, Configuration, Leadership, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
@@ -92,7 +92,7 @@ fn options() -> NodeOptions {
         burst: 8,
         out_of_order_lag: 20,
         out_of_order_bytes: 1 << 10,
-        flow_window: crate::node::DEFAULT_FLOW_WINDOW,
+        flow_window: crate::options::DEFAULT_FLOW_WINDOW,
         long_write: 4 << 10,
         handoff: HandoffOptions {
             lag: 100,
@@ -179,7 +179,7 @@ impl Cluster {
     pub(super) fn leader(&self) -> Option<u8> {
         let leads = |own: &ReplicaId| {
             let node = self.machines[own].node.as_ref().unwrap();
-            !self.cut_off.contains(own) && node.protocol.leadership() == Leadership::Leads
+            !self.cut_off.contains(own) && node.core.ordering.paxos.leadership() == Leadership::Leads
         };
         self.running()
             .into_iter()
@@ -303,23 +303,13 @@ impl Cluster {
             }
             Err(fault) => panic!("replica {own}: {fault}"),
         };
-        self.node(own.get()).begin_cycle().unwrap();
-        self.take(own);
-        self.node(own.get()).answer_decided().unwrap();
-        has_moved |= self.take(own);
-        if self.node(own.get()).write().unwrap() {
-            self.node(own.get()).vote().unwrap();
-            self.take(own);
-            has_moved = true;
-        }
-        let result = self.node(own.get()).end_cycle();
-        if self.is_stopped_by(own, result) {
-            return true;
-        }
-        has_moved |= self.take(own);
-        for peer in self.node(own.get()).donations() {
-            self.node(own.get()).donate(peer, 1 << 20).unwrap();
-            has_moved |= self.take(own);
+        let mut next = Some(Step::Begin);
+        while let Some(step) = next {
+            next = match self.node(own.get()).run(step, &|_| 1 << 20) {
+                Ok(next) => next,
+                Err(fault) => return self.is_stopped_by(own, Err(fault)),
+            };
+            has_moved |= self.take(own) && step != Step::Begin || step == Step::Vote;
         }
         has_moved | self.node(own.get()).has_work()
     }
@@ -432,7 +422,7 @@ impl Cluster {
         leader.is_some()
             && own.leader.map(ReplicaId::get) == leader
             && is_serving
-            && self.node(number).refusal().is_none()
+            && self.node(number).core.refusal().is_none()
     }
 
     /// Waits until these members have executed the same instances, and asserts that their states are equal.
@@ -448,14 +438,14 @@ impl Cluster {
         self.node(first).checkpoint(Box::new(move |result| *told.lock() = Some(result.is_ok())));
         self.until("a checkpoint is taken", |_| is_done.lock().is_some());
         assert_eq!(*is_done.lock(), Some(true));
-        let instance = self.node(first).engine.last_checkpoint();
+        let instance = self.node(first).core.cx.engine.last_checkpoint();
         self.until("all have the checkpoint", |cluster| {
-            members.iter().all(|number| cluster.node(*number).engine.last_checkpoint() == instance)
+            members.iter().all(|number| cluster.node(*number).core.cx.engine.last_checkpoint() == instance)
         });
         let digests: BTreeSet<u64> = members
             .iter()
             .map(|number| {
-                let manifest = self.node(*number).engine.newest_checkpoint().unwrap().manifest().clone();
+                let manifest = self.node(*number).core.cx.engine.newest_checkpoint().unwrap().manifest().clone();
                 manifest.segments.iter().fold(0, |sum: u64, segment| sum.wrapping_add(segment.totals.digest))
             })
             .collect();

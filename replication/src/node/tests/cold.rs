@@ -24,8 +24,8 @@ impl Clock for Dragging {
 /// Restarts replica 3 with `commands` commands in its WAL, all in one of its two segments.
 fn rebooted(commands: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
-    [1, 2, 3].into_iter().for_each(|number| cluster.node(number).options.checkpoint_log_bytes = 8 << 20);
-    let engine = Arc::clone(&cluster.node(1).engine);
+    [1, 2, 3].into_iter().for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = 8 << 20);
+    let engine = Arc::clone(&cluster.node(1).core.cx.engine);
     let segment = |key: &str| engine.hash(key.as_bytes()).segment(2);
     let keys = (0..).map(|number| format!("key/{number}")).filter(|key| segment(key) == segment("one"));
     write(&mut cluster, &keys.take(commands).collect::<Vec<_>>());
@@ -44,8 +44,8 @@ fn replay_leaves_slow_installs_to_background() {
     assert!(cluster.node(3).executed().get() < 10, "{}", cluster.node(3).executed());
     let answer = cluster.update(3, "one");
     cluster.until("it is answered", |_| matches!(*answer.lock(), Some(Ok(_))));
-    assert!(cluster.node(3).executed().get() < 10 && cluster.node(3).now < 100);
-    cluster.node(3).engine.install_all().unwrap();
+    assert!(cluster.node(3).executed().get() < 10 && cluster.node(3).core.cx.now < 100);
+    cluster.node(3).core.cx.engine.install_all().unwrap();
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -54,9 +54,9 @@ fn replay_waits_while_installs_make_progress() {
     let mut cluster = rebooted(200);
     // The first batch installs the first segment, once the time reserved for connecting to peers is over.
     cluster.run(110);
-    assert!(!cluster.node(3).execution.are_installed);
+    assert!(!cluster.node(3).core.execution.are_installed());
     cluster.run(30);
-    assert!(cluster.node(3).execution.are_installed);
+    assert!(cluster.node(3).core.execution.are_installed());
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -65,12 +65,12 @@ fn time_slice_is_also_bounded_by_clock() {
     let mut cluster = rebooted(200);
     cluster.run(30);
     let node = cluster.node(3);
-    node.engine.install_all().unwrap();
-    node.poll_installation();
+    node.core.cx.engine.install_all().unwrap();
+    node.recovery.begin_cycle(&mut node.core);
     let before = node.executed().get();
-    node.execute_ready().unwrap();
+    node.execute_in_order().unwrap();
     let executed = node.executed().get() - before;
-    assert!((1..=4).contains(&executed) && node.options.burst > 4 && node.has_work(), "{executed}");
+    assert!((1..=4).contains(&executed) && node.core.cx.options.burst > 4 && node.has_work(), "{executed}");
 }
 
 #[test]
@@ -79,13 +79,13 @@ fn replay_slice_is_short_with_clients() {
         let mut cluster = rebooted(200);
         cluster.run(30);
         let node = cluster.node(3);
-        node.engine.install_all().unwrap();
-        node.poll_installation();
+        node.core.cx.engine.install_all().unwrap();
+        node.recovery.begin_cycle(&mut node.core);
         if has_clients {
-            node.execution.rest.asked(node.now);
+            node.core.execution.backoff.asked(node.core.cx.now);
         }
         let (before, _, _) = node.counts();
-        node.execute_ready().unwrap();
+        node.execute_in_order().unwrap();
         assert_eq!(node.counts().0 - before == 1, has_clients);
     }
 }
@@ -99,11 +99,11 @@ fn replay_backs_off_after_slow_slice_with_clients() {
             cluster.put(3, "one");
         }
         let node = cluster.node(3);
-        node.engine.install_all().unwrap();
-        node.poll_installation();
+        node.core.cx.engine.install_all().unwrap();
+        node.recovery.begin_cycle(&mut node.core);
         let mut turn = || {
             let before = node.executed();
-            node.execute_ready().unwrap();
+            node.execute_in_order().unwrap();
             node.executed() > before
         };
         let turns: Vec<bool> = (0..10).map(|_| turn()).collect();
@@ -121,5 +121,5 @@ fn whole_state_read_does_not_await_all_installs() {
     cluster.until("it is answered", |_| told.lock().iter().any(is_answer));
     let node = cluster.node(3);
     assert!(node.executed().get() > 200, "{}", node.executed());
-    assert!(!node.execution.are_installed, "tick {}", node.now);
+    assert!(!node.core.execution.are_installed(), "tick {}", node.core.cx.now);
 }

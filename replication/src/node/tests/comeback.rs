@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
 use super::hindered::serves;
-use crate::node::Fallback;
 use crate::node::message::PeerMessage;
+use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
 use crate::status::{Condition, ReplicaStatus};
 use skink_engine::position::Instance;
@@ -40,12 +40,12 @@ fn data_from_failed_donor_is_not_resent() {
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
     let other = 3 - report(&mut cluster, 3).donor.get();
     // This replica is the secondary donor for the other segment.
-    cluster.node(other).options.handoff.per_tick = 16;
+    cluster.node(other).core.cx.options.handoff.per_tick = 16;
     cluster.until("a segment is here", |cluster| report(cluster, 3).segments.0 > 0);
     let first = report(&mut cluster, 3);
     assert!(first.versions > 200 && !first.is_done, "{first:?}");
     cluster.kill(first.donor.get());
-    cluster.node(other).options.handoff.per_tick = 1 << 20;
+    cluster.node(other).core.cx.options.handoff.per_tick = 1 << 20;
     // Overwrite some keys that have already been transferred.
     let answers: Vec<_> = (0..20).map(|number| cluster.write(other, &format!("busy/{number}"))).collect();
     cluster.until("another donor takes over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
@@ -62,31 +62,31 @@ fn data_from_failed_donor_is_not_resent() {
 fn empty_replica_serves_without_replaying_whole_log() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     for number in [1, 2, 3] {
-        cluster.node(number).options.checkpoint_log_bytes = 1 << 30;
-        cluster.node(number).options.checkpoint_interval = Duration::from_secs(1 << 20);
+        cluster.node(number).core.cx.options.checkpoint_log_bytes = 1 << 30;
+        cluster.node(number).core.cx.options.checkpoint_interval = Duration::from_secs(1 << 20);
     }
     write(&mut cluster, &busy(900));
     cluster.run(30);
     slow(&mut cluster);
     for number in [1, 2] {
         assert_eq!(cluster.node(number).status().replicas[0].checkpoint, Instance::ZERO);
-        cluster.node(number).options.handoff.per_tick = 64;
+        cluster.node(number).core.cx.options.handoff.per_tick = 64;
     }
     cluster.start_empty(3, 1);
     cluster.until("it takes requests", |cluster| {
         let node = cluster.node(3);
-        assert!(!node.is_up_to_date() || node.refusal().is_none(), "it says that it serves");
-        node.refusal().is_none()
+        assert!(!node.is_up_to_date() || node.core.refusal().is_none(), "it says that it serves");
+        node.core.refusal().is_none()
     });
     serves(&mut cluster, "other", "busy/9");
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = 1 << 20;
+        cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20;
     }
     cluster.check_equal(&[1, 2, 3]);
     // Its barrier is in its WAL but not in its checkpoint.
     cluster.kill(3);
     cluster.start(3);
-    assert_eq!(cluster.node(3).refusal(), None);
+    assert_eq!(cluster.node(3).core.refusal(), None);
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
@@ -99,7 +99,7 @@ fn reports_fallback_reason() {
     cluster.kill(3);
     write(&mut cluster, &busy(900));
     for number in [1, 2] {
-        cluster.node(number).options.out_of_order_lag = 0;
+        cluster.node(number).core.cx.options.out_of_order_lag = 0;
     }
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
@@ -120,7 +120,7 @@ fn silent_donors_cause_fallback_to_replay() {
 fn recovering_replica_does_not_lead_if_another_can() {
     let mut cluster = missed(&busy(900));
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = 64;
+        cluster.node(number).core.cx.options.handoff.per_tick = 64;
     }
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     // Wait until all replicas have exchanged their status.
@@ -212,10 +212,10 @@ fn scanned_keys_count_towards_donor_rate_limit() {
     cluster.check_equal(&[1, 2]);
     cluster.run(30);
     for number in [1, 2] {
-        cluster.node(number).engine.install_all().unwrap();
+        cluster.node(number).core.cx.engine.install_all().unwrap();
         // Keys that are not in an index image are scanned all at once.
-        cluster.node(number).engine.refresh_images(0).unwrap();
-        let options = &mut cluster.node(number).options.handoff;
+        cluster.node(number).core.cx.engine.refresh_images(0).unwrap();
+        let options = &mut cluster.node(number).core.cx.options.handoff;
         (options.part, options.per_tick) = (128 << 10, 128 << 10);
     }
     cluster.heal();

@@ -26,7 +26,7 @@ fn run_up_to_the_write(cluster: &mut Cluster, number: u8) {
     cluster.node(number).begin_cycle().unwrap();
     cluster.node(number).answer_decided().unwrap();
     cluster.take(id(number));
-    assert!(cluster.node(number).log.has_work());
+    assert!(cluster.node(number).core.ordering.wal.has_work());
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn follower_overlaps_execution_only_with_long_write() {
     for is_long in [false, true] {
         let (mut cluster, leader) = at_rest();
         let follower = leader % 3 + 1;
-        cluster.node(follower).options.long_write = if is_long { 1 } else { usize::MAX };
+        cluster.node(follower).core.cx.options.long_write = if is_long { 1 } else { usize::MAX };
         let before = cluster.node(follower).executed();
         cluster.write(leader, "first");
         vote(&mut cluster, leader);
@@ -56,10 +56,10 @@ fn follower_overlaps_execution_only_with_long_write() {
         cluster.cycle(id(leader));
         run_up_to_the_write(&mut cluster, follower);
         let node = cluster.node(follower);
-        assert_eq!(node.execution.delivered(), before.next());
-        let is_begun = node.log.gathered().is_multiple_of(BLOCK);
+        assert_eq!(node.core.execution.delivered(), before.next());
+        let is_begun = node.core.ordering.wal.gathered().is_multiple_of(BLOCK);
         assert_eq!((node.executed() > before, is_begun), (is_long, is_long));
-        assert_eq!(node.protocol.durable(), before.next(), "O2: a write in progress is not durable");
+        assert_eq!(node.core.ordering.paxos.durable(), before.next(), "O2: a write in progress is not durable");
         cluster.check_equal(&[1, 2, 3]);
     }
 }
@@ -75,7 +75,7 @@ fn vote_follows_write_and_precedes_execution() {
     cluster.cycle(id(leader));
     run_up_to_the_write(&mut cluster, follower);
     for is_written in [false, true] {
-        assert!(!is_written || cluster.node(follower).write().unwrap());
+        assert!(!is_written || cluster.node(follower).core.ordering.write().unwrap());
         cluster.node(follower).vote().unwrap();
         cluster.take(id(follower));
         cluster.cycle(id(leader));
@@ -89,7 +89,7 @@ fn vote_follows_write_and_precedes_execution() {
 fn large_backlog_executes_before_short_write() {
     let (mut cluster, leader) = at_rest();
     let follower = leader % 3 + 1;
-    cluster.node(follower).options.long_write = usize::MAX;
+    cluster.node(follower).core.cx.options.long_write = usize::MAX;
     let before = cluster.node(follower).executed();
     let put = |number| Command::Put(Put::new(PutMode::Upsert, format!("{number}"), "v"));
     cluster.submit(leader, (0..600).map(|number| LocalCommand { command: put(number), is_ordered: true }).collect());
@@ -109,7 +109,7 @@ fn cut_waits_for_wal_write() {
     cluster.write(leader, "next");
     run_up_to_the_write(&mut cluster, leader);
     let node = cluster.node(leader);
-    assert_eq!((node.execution.delivered(), node.executed()), (before.next(), before));
+    assert_eq!((node.core.execution.delivered(), node.executed()), (before.next(), before));
 }
 
 #[test]
@@ -142,6 +142,6 @@ fn full_proposal_queue_is_fair_to_replicas() {
     let many: Vec<_> = (0..3).flat_map(|_| 0..1000).map(|number| cluster.write(1, &format!("many/{number}"))).collect();
     let one = cluster.write(3, "one");
     cluster.until("it is answered", |_| one.lock().is_some());
-    let revision = cluster.node(3).engine.read(b"one", 0, |stored| stored.unwrap().revision).unwrap();
+    let revision = cluster.node(3).core.cx.engine.read(b"one", 0, |stored| stored.unwrap().revision).unwrap();
     assert!(revision.instance().get() < 20, "at {} behind {} of another one", revision.instance(), many.len());
 }

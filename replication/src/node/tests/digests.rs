@@ -27,15 +27,15 @@ fn spoil(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let revision = node.executed().revision(100 + u16::from(number));
     let put = Put::new(PutMode::Upsert, "key/3".to_owned(), format!("of replica {number}"));
-    node.engine.execute(&Command::Put(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 }).unwrap();
+    node.core.cx.engine.execute(&Command::Put(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 }).unwrap();
 }
 
 /// Writes a key, so that there is new data, and takes a checkpoint.
 fn mark(cluster: &mut Cluster, number: u8) {
     cluster.put(number, "before-the-marker");
-    let before = cluster.node(number).engine.last_checkpoint();
+    let before = cluster.node(number).core.cx.engine.last_checkpoint();
     cluster.node(number).checkpoint(Box::new(|_| ()));
-    let engine = Arc::clone(&cluster.node(number).engine);
+    let engine = Arc::clone(&cluster.node(number).core.cx.engine);
     cluster.until("there is a checkpoint", |_| engine.last_checkpoint() > before);
 }
 
@@ -89,7 +89,7 @@ fn state_is_compared_after_handoff_without_writes() {
     spoil(&mut cluster, 3);
     // Startup compares the checkpoint, so take this one at an instance where no other replica has a cut.
     cluster.put(3, "later");
-    cluster.node(3).cut_standalone();
+    cluster.node(3).cut_locally();
     cluster.run(5);
     cluster.kill(3);
     super::handoff::write(&mut cluster, &super::handoff::busy(500));
@@ -108,8 +108,8 @@ fn states_are_compared_after_leader_only_cut() {
     cluster.faults.insert(id(wrong), None);
     spoil(&mut cluster, wrong);
     cluster.put(leader, "later");
-    cluster.node(leader).cut_standalone();
-    cluster.node(leader).options.checkpoint_interval = std::time::Duration::from_secs(1);
+    cluster.node(leader).cut_locally();
+    cluster.node(leader).core.cx.options.checkpoint_interval = std::time::Duration::from_secs(1);
     assert_stopped(&mut cluster, wrong);
 }
 
@@ -122,8 +122,8 @@ fn divergence_is_detected_after_restart() {
     cluster.cut_off(3);
     let instance = cluster.node(3).executed();
     // Cut as at a marker whose digest messages are lost.
-    (1..=3).for_each(|number| cluster.node(number).cut(instance, Vec::new(), 0));
-    cluster.until("it is durable", |cluster| cluster.node(3).engine.last_checkpoint() == instance);
+    (1..=3).for_each(|number| cluster.node(number).cut_as_at_marker());
+    cluster.until("it is durable", |cluster| cluster.node(3).core.cx.engine.last_checkpoint() == instance);
     cluster.kill(3);
     cluster.faults.insert(id(3), None);
     cluster.start(3);
@@ -145,9 +145,12 @@ fn removed_replicas_cannot_outvote_correct_state() {
     let mut cluster = cluster(5);
     mark(&mut cluster, 1);
     cluster.check_equal(&[1, 2, 3, 4, 5]);
-    let instance = cluster.node(1).engine.last_checkpoint();
+    let instance = cluster.node(1).core.cx.engine.last_checkpoint();
     for wrong in [4, 5] {
-        cluster.node(1).on_peer_digest(id(wrong), StateDigest { instance, digest: 0 });
+        cluster
+            .node(1)
+            .inject(id(wrong), crate::node::message::PeerMessage::Digest(StateDigest { instance, digest: 0 }))
+            .unwrap();
     }
     for wrong in [4, 5] {
         assert_eq!(cluster.change(1, MembershipChange::Remove { replica: id(wrong) }), Ok(()));
@@ -192,7 +195,7 @@ fn new_session_receives_last_digest() {
     let mut cluster = cluster(3);
     cluster.cut_off(3);
     mark(&mut cluster, 1);
-    let instance = cluster.node(1).engine.last_checkpoint();
+    let instance = cluster.node(1).core.cx.engine.last_checkpoint();
     cluster.heal();
     let digests = sent(&mut cluster, 1, 3);
     assert_eq!(digests.iter().map(|digest| digest.instance).collect::<Vec<_>>(), [instance]);
@@ -201,11 +204,14 @@ fn new_session_receives_last_digest() {
 #[test]
 fn differing_digest_is_answered_once() {
     let mut cluster = cluster(3);
-    let instance = cluster.node(1).engine.last_checkpoint();
-    let manifest = cluster.node(1).engine.newest_checkpoint().unwrap().manifest().clone();
+    let instance = cluster.node(1).core.cx.engine.last_checkpoint();
+    let manifest = cluster.node(1).core.cx.engine.newest_checkpoint().unwrap().manifest().clone();
     let own = manifest.segments.iter().fold(0, |sum: u64, segment| sum.wrapping_add(segment.totals.digest));
     let answers = |cluster: &mut Cluster, digest: u64| {
-        cluster.node(1).on_peer_digest(id(3), StateDigest { instance, digest });
+        cluster
+            .node(1)
+            .inject(id(3), crate::node::message::PeerMessage::Digest(StateDigest { instance, digest }))
+            .unwrap();
         sent(cluster, 1, 3)
     };
     assert!(answers(&mut cluster, own).is_empty());

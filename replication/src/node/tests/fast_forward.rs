@@ -2,9 +2,9 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, write};
-use crate::node::Fallback;
-use crate::node::handoff::message::Handoff;
 use crate::node::message::Transfer;
+use crate::peers::message::handoff::Handoff;
+use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
 
 #[test]
@@ -19,7 +19,7 @@ fn late_answer_cannot_skip_newly_accepted_entries() {
         cluster.kill(back);
         cluster.heal();
         cluster.run(50);
-        let asked_with = cluster.node(back).protocol.accepted();
+        let asked_with = cluster.node(back).core.ordering.paxos.accepted();
         let donor = (1..=3).find(|number| *number != back).unwrap();
         if has_accepted_more {
             write(&mut cluster, &busy(5));
@@ -34,14 +34,14 @@ fn late_answer_cannot_skip_newly_accepted_entries() {
             cluster.node(donor).fast_forward_for(id(back), skink_engine::position::Instance::ZERO).unwrap();
         assert!(fast_forward.instance > asked_with);
         let (instance, node) = (fast_forward.instance, cluster.node(back));
-        assert!(node.asks_donor_instead(id(donor)));
-        node.handoff_arrived(
+        assert!(node.recovery.asks_donor_instead(&mut node.core, id(donor)));
+        node.inject(
             id(donor),
             Handoff::Pinned { instance, time_ms: fast_forward.time_ms, fast_forward: Some(Box::new(fast_forward)) },
         )
         .unwrap();
         node.fast_forward().unwrap();
-        assert_eq!(node.handoffs.is_open(), !has_accepted_more);
+        assert_eq!(node.recovery.phase().is_handoff(), !has_accepted_more);
         if has_accepted_more {
             assert_eq!(node.fallback(), Some(Fallback::Health));
             cluster.check_equal(&[1, 2, 3]);
@@ -57,8 +57,8 @@ fn empty_replica_fast_forwards_before_receiving_headers() {
     write(&mut cluster, &busy(300));
     cluster.run(30);
     cluster.start_empty(3, 1);
-    cluster.until("it takes requests", |cluster| cluster.node(3).refusal().is_none());
-    let bytes = cluster.node(3).log.frame_bytes();
+    cluster.until("it takes requests", |cluster| cluster.node(3).core.refusal().is_none());
+    let bytes = cluster.node(3).core.ordering.wal.frame_bytes();
     assert!(bytes < 1000, "{bytes} bytes of headers were written");
     cluster.check_equal(&[1, 2, 3]);
 }
@@ -66,9 +66,9 @@ fn empty_replica_fast_forwards_before_receiving_headers() {
 #[test]
 fn stale_checkpoint_is_ignored_during_donor_search() {
     let mut cluster = missed(&busy(300));
-    let manifest = cluster.node(1).engine.newest_checkpoint().unwrap().manifest().encode().into();
-    cluster.node(3).transfer_arrived(id(1), Transfer::Begin { manifest }).unwrap();
-    assert!(!cluster.node(3).transfers.is_receiving());
+    let manifest = cluster.node(1).core.cx.engine.newest_checkpoint().unwrap().manifest().encode().into();
+    cluster.node(3).inject(id(1), crate::node::message::PeerMessage::Transfer(Transfer::Begin { manifest })).unwrap();
+    assert!(!cluster.node(3).recovery.download.is_receiving());
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -78,7 +78,7 @@ fn held_read_view_delays_handoff() {
     let mut cluster = super::cluster::Cluster::of(3, crate::recovery::RecoveryMode::Handoff);
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);
-    let held = std::sync::Arc::clone(&cluster.node(3).execution.out_of_order.views);
+    let held = cluster.node(3).core.execution.read_guard();
     cluster.cut_off(3);
     write(&mut cluster, &busy(2000));
     cluster.check_equal(&[1, 2]);
@@ -102,7 +102,7 @@ fn five_with_one_that_has_fast_forwarded() -> Cluster {
     cluster.put(1, "last");
     cluster.run(30);
     for number in 1..=4 {
-        let options = &mut cluster.node(number).options.handoff;
+        let options = &mut cluster.node(number).core.cx.options.handoff;
         (options.part, options.per_tick) = (1, 1);
     }
     cluster.start(5);
@@ -119,7 +119,7 @@ fn fast_forward_target_stays_decided_after_crash() {
     crashed.iter().for_each(|number| cluster.kill(*number));
     // This write needs the vote of the fast-forwarded replica, in a new round.
     cluster.put(lost[0], "after");
-    assert!(cluster.node(5).handoffs.is_open());
+    assert!(cluster.node(5).recovery.phase().is_handoff());
     lost.iter().for_each(|number| cluster.start_empty(*number, 5));
     cluster.heal();
     cluster.check_equal(&[1, 2, 3, 4, 5]);
@@ -132,7 +132,7 @@ fn lagging_replicas_cannot_justify_mutual_fast_forward() {
     cluster.run(30);
     let leader = cluster.leader().unwrap();
     let away: Vec<u8> = (1..=4).filter(|number| *number != leader).take(2).collect();
-    let log_end = cluster.node(away[0]).protocol.accepted();
+    let log_end = cluster.node(away[0]).core.ordering.paxos.accepted();
     assert!(cluster.node(leader).fast_forward_for(id(away[0]), log_end).is_some(), "three others have all of it");
     // These two stall while their sessions stay open.
     cluster.write(leader, "later");
@@ -140,6 +140,6 @@ fn lagging_replicas_cannot_justify_mutual_fast_forward() {
         cluster.node(number).tick().unwrap();
         cluster.cycle(id(number));
     }
-    assert!(cluster.node(leader).executed() > log_end && cluster.node(5).handoffs.is_open());
+    assert!(cluster.node(leader).executed() > log_end && cluster.node(5).recovery.phase().is_handoff());
     assert!(away.iter().all(|number| cluster.node(leader).fast_forward_for(id(*number), log_end).is_none()));
 }

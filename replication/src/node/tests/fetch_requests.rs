@@ -25,10 +25,13 @@ fn questions(is_line_busy: bool) -> usize {
     let proxy = leader % 3 + 1;
     let content = Content::Commands { payload_len: 1, payload_crc: 0, digests: Digests::Everything };
     let batch = BatchId { proxy: u32::from(proxy) << 16 | 9, incarnation: 1, sequence: 1 };
-    cluster.node(leader).proposed(vec![Header { id: batch, time_ms: 0, content }.into()]);
+    cluster
+        .node(leader)
+        .inject(id(proxy), PeerMessage::Propose(vec![Header { id: batch, time_ms: 0, content }.into()]))
+        .unwrap();
     for _ in 0..30 {
         // Advance only the node's time; Paxos would otherwise time out on its peers.
-        cluster.node(leader).now += 1;
+        cluster.node(leader).core.cx.now += 1;
         if is_line_busy {
             cluster.node(leader).line_is_busy();
         }
@@ -55,8 +58,8 @@ fn repeated_fetch_goes_to_another_peer() {
     cluster.check_equal(&[1, 2, 3]);
     let request = Request::Payload { id: BatchId { proxy: 9, incarnation: 1, sequence: 1 }, instance: Instance::ZERO };
     for _ in 0..3 {
-        cluster.node(3).now += 3;
-        cluster.node(3).ask(id(1), request).unwrap();
+        cluster.node(3).core.cx.now += 3;
+        cluster.node(3).fetch(id(1), request).unwrap();
     }
     cluster.cycle(id(3));
     assert_eq!([1, 2].map(|to| asked(&mut cluster, 3, to)), [2, 1]);
@@ -73,7 +76,7 @@ fn stingy(mode: RecoveryMode) -> Cluster {
 }
 
 fn allow(cluster: &mut Cluster, bytes: usize) {
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = bytes);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = bytes);
 }
 
 #[test]
@@ -95,7 +98,7 @@ fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
     for number in 1..=2 {
-        let options = &mut cluster.node(number).options;
+        let options = &mut cluster.node(number).core.cx.options;
         (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
     }
     write(&mut cluster, &busy(1000));
@@ -107,7 +110,7 @@ fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
     let (leader, before) = (cluster.leader().unwrap(), cluster.node(3).executed().get());
     if is_checkpoint_due {
         let node = cluster.node(leader);
-        node.options.checkpoint_interval = node.options.tick * node.now as u32;
+        node.core.cx.options.checkpoint_interval = node.core.cx.options.tick * node.core.cx.now as u32;
     }
     for _ in 0..20 {
         let _ = is_client_at_leader.map(|is| cluster.write(if is { leader } else { 3 - leader }, "new"));
@@ -150,9 +153,9 @@ fn transfer_on_slow_link_times_out_only_eventually() {
     let donor = node.transfer().unwrap().donor;
     let waits = |_: &u64| {
         node.hears(donor);
-        node.now += 1;
-        node.tick_transfers();
-        node.transfers.is_receiving()
+        node.core.cx.now += 1;
+        node.recovery.download.tick(&mut node.core);
+        node.recovery.download.is_receiving()
     };
     assert!((5900..6000).contains(&(0..10_000).take_while(waits).count()));
 }
@@ -211,7 +214,7 @@ fn spoil_checkpoint(cluster: &mut Cluster, number: u8, end: &str) {
 }
 
 fn change_checkpoint(cluster: &mut Cluster, number: u8, end: &str, change: fn(&mut Vec<u8>)) {
-    let engine = &cluster.node(number).engine;
+    let engine = &cluster.node(number).core.cx.engine;
     let disk = &engine.environment().disk;
     let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
     for file in disk.list(&folder).unwrap().iter().filter(|file| file.ends_with(end)) {
@@ -242,7 +245,7 @@ fn sole_donor_replaces_checkpoint_with_bad_manifest() {
         let mut cluster = far_behind();
         spoil_checkpoint(&mut cluster, 1, "MANIFEST");
         if is_gone {
-            let engine = &cluster.node(1).engine;
+            let engine = &cluster.node(1).core.cx.engine;
             let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
             engine.environment().disk.rename(&folder, Path::new("/elsewhere")).unwrap();
         }
@@ -320,8 +323,8 @@ fn transferred_segments_are_installed_in_background() {
     cluster.heal();
     cluster.until("it is done", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
     cluster.run(20);
-    assert_eq!((cluster.node(3).engine.installed_count(), cluster.node(3).lag()), (0, 10));
-    cluster.node(3).engine.install_all().unwrap();
+    assert_eq!((cluster.node(3).core.cx.engine.installed_count(), cluster.node(3).lag()), (0, 10));
+    cluster.node(3).core.cx.engine.install_all().unwrap();
     cluster.run(2);
     assert_eq!(cluster.node(3).lag(), 0);
 }
@@ -332,7 +335,7 @@ fn with_a_replay(intervals: f64) -> Cluster {
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
     for number in [1, 2] {
-        let options = &mut cluster.node(number).options;
+        let options = &mut cluster.node(number).core.cx.options;
         (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
     }
     write(&mut cluster, &busy(1500));
@@ -341,8 +344,8 @@ fn with_a_replay(intervals: f64) -> Cluster {
     cluster.run(30);
     let leader = cluster.leader().unwrap();
     let node = cluster.node(leader);
-    assert_eq!(node.statuses.says(id(3)), Some(Condition::CatchingUp));
-    node.options.checkpoint_interval = node.options.tick.mul_f64(node.now as f64 / intervals);
+    assert_eq!(node.core.cx.peers.statuses.says(id(3)), Some(Condition::CatchingUp));
+    node.core.cx.options.checkpoint_interval = node.core.cx.options.tick.mul_f64(node.core.cx.now as f64 / intervals);
     cluster.turns.clear();
     cluster
 }

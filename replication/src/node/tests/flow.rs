@@ -24,7 +24,7 @@ enum Bound {
 fn cluster(bound: Bound) -> (Cluster, u8) {
     let (mut cluster, leader) = at_rest();
     for number in 1..=3 {
-        let options = &mut cluster.node(number).options;
+        let options = &mut cluster.node(number).core.cx.options;
         options.flow_window = if bound == Bound::Window { BOUND * (8 << 10) } else { u64::MAX };
         options.out_of_order_lag = if bound == Bound::Backlog { 2 * BOUND as usize } else { 1 << 30 };
     }
@@ -50,11 +50,11 @@ fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
     let (mut cluster, leader) = cluster(bound);
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let slow = if is_leader_slow { leader } else { one };
-    cluster.node(slow).options.burst = 1;
+    cluster.node(slow).core.cx.options.burst = 1;
     let replies = overload(&mut cluster, other, 450, &[1, 2, 3]);
     assert!(replies > 450 * CLIENTS / 2, "{replies}: writes continue at the slow replica's pace");
     assert_eq!(cluster.node(leader).flow_control_ticks() > 0, bound != Bound::Neither);
-    let lag = cluster.node(leader).protocol.accepted().get() - cluster.node(slow).executed().get();
+    let lag = cluster.node(leader).core.ordering.paxos.accepted().get() - cluster.node(slow).executed().get();
     cluster.check_equal(&[1, 2, 3]);
     lag
 }
@@ -72,16 +72,16 @@ fn recovering_replica_gets_thirty_second_grace() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     (1..=3).for_each(|number| {
-        let options = &mut cluster.node(number).options;
+        let options = &mut cluster.node(number).core.cx.options;
         (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
     });
     cluster.cut_off(late);
     overload(&mut cluster, leader, 60, &[leader, well]);
-    cluster.node(late).options.burst = 1;
+    cluster.node(late).core.cx.options.burst = 1;
     cluster.heal();
     let lag_after = |cluster: &mut Cluster, ticks| {
         overload(cluster, leader, ticks, &[1, 2, 3]);
-        cluster.node(leader).protocol.accepted().get() - cluster.node(late).executed().get()
+        cluster.node(leader).core.ordering.paxos.accepted().get() - cluster.node(late).executed().get()
     };
     let (first, second) = (lag_after(&mut cluster, 20), lag_after(&mut cluster, 60));
     assert!(second > first && cluster.node(leader).flow_control_ticks() == 0, "{first}, {second}");
@@ -99,7 +99,7 @@ fn recovering_replica_with_slow_intake_throttles_leader() {
     let mut replies = 0;
     for _ in 0..30 {
         replies += overload(&mut cluster, leader, 5, &[leader, well]);
-        let ordered = cluster.node(leader).protocol.accepted();
+        let ordered = cluster.node(leader).core.ordering.paxos.accepted();
         status.decided = Instance::new(status.decided.get() + 4 * CLIENTS as u64).unwrap().min(ordered);
         cluster.node(leader).on_peer_status(id(late), status, 1);
     }
@@ -110,10 +110,10 @@ fn recovering_replica_with_slow_intake_throttles_leader() {
 fn follower_reports_drained_backlog_without_tick() {
     let (mut cluster, leader) = cluster(Bound::Backlog);
     let slow = leader % 3 + 1;
-    cluster.node(slow).options.burst = 1;
+    cluster.node(slow).core.cx.options.burst = 1;
     overload(&mut cluster, leader, 20, &[1, 2, 3]);
     let backlog = |cluster: &mut Cluster| {
-        let told = cluster.node(leader).statuses.of(id(slow));
+        let told = cluster.node(leader).core.cx.peers.statuses.of(id(slow));
         told.decided.get() - told.executed.get()
     };
     assert!(backlog(&mut cluster) > BOUND / 2);
@@ -141,7 +141,7 @@ fn beside_one_that_says(cluster: &mut Cluster, leader: u8, condition: Condition,
     let before = cluster.node(leader).flow_control_ticks();
     for _ in 0..times {
         let node = cluster.node(leader);
-        let (told, decided) = (node.statuses.of(id(slow)), node.protocol.decided());
+        let (told, decided) = (node.core.cx.peers.statuses.of(id(slow)), node.core.ordering.paxos.decided());
         let executed = Instance::new(told.executed.get() + batches).unwrap().min(decided);
         node.on_peer_status(id(slow), ReplicaStatus { condition, decided, executed, ..told }, 1);
         overload(cluster, leader, 5, &[leader, well]);
@@ -169,7 +169,7 @@ fn follower_that_idles_leader_is_eventually_ignored() {
 fn replaying_leader_does_not_throttle_itself() {
     let (mut cluster, leader) = cluster(Bound::Neither);
     for number in 1..=3 {
-        let options = &mut cluster.node(number).options;
+        let options = &mut cluster.node(number).core.cx.options;
         (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
     }
     overload(&mut cluster, leader, 300, &[1, 2, 3]);
@@ -177,7 +177,7 @@ fn replaying_leader_does_not_throttle_itself() {
     cluster.heal();
     cluster.until("a leader", |cluster| cluster.leader().is_some());
     let leader = cluster.leader().unwrap();
-    cluster.node(leader).options.burst = 1;
+    cluster.node(leader).core.cx.options.burst = 1;
     // The cluster decides far more per tick than the leader executes.
     for _ in 0..100 {
         (0..CLIENTS).for_each(|client| _ = cluster.write(leader, &format!("new/{client}")));
@@ -187,5 +187,5 @@ fn replaying_leader_does_not_throttle_itself() {
         }
     }
     let node = cluster.node(leader);
-    assert_eq!((node.is_replaying(), node.flow_control_ticks()), (true, 0));
+    assert_eq!((node.core.is_replaying(), node.flow_control_ticks()), (true, 0));
 }

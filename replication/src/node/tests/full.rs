@@ -52,7 +52,8 @@ fn checkpoint_request_reports_full_disk() {
 #[test]
 fn replica_with_outdated_configuration_refuses_changes() {
     let (mut cluster, _) = cluster(3);
-    cluster.node(2).heard_of(id(1), 2);
+    let node = cluster.node(2);
+    node.members.heard_of(&mut node.core, id(1), 2);
     let error = cluster.change(2, remove(4)).unwrap_err();
     assert!(error.contains("use another replica"), "{error}");
 }
@@ -84,7 +85,7 @@ fn new_replica_serves_once_disk_has_space() {
         cluster.start_empty(3, 1);
         cluster.leave_free(3, 0);
         cluster.run(100);
-        assert!(cluster.node(3).refusal().is_some());
+        assert!(cluster.node(3).core.refusal().is_some());
         cluster.leave_free(3, 1 << 30);
         cluster.check_equal(&[1, 2, 3]);
         cluster.put(3, "after");

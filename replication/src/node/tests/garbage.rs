@@ -4,8 +4,8 @@ use super::cluster::Cluster;
 use super::handoff::{busy, missed, report, slow};
 use super::logged::Logged;
 use crate::node::ReadyReads;
-use crate::node::handoff::message::{Handoff, VersionsWriter};
 use crate::node::message::PeerMessage;
+use crate::peers::message::handoff::{Handoff, VersionsWriter};
 use crate::wire::WireVersion;
 use skink_engine::engine::Version;
 
@@ -51,7 +51,7 @@ fn unsolicited_donor_data_is_rejected() {
         let revision = if is_later { instance.next() } else { instance }.revision(0);
         let mut versions = VersionsWriter::default();
         versions.add(&Version { key: given.as_bytes(), value: b"forged", revision, expires_at_ms: 0 });
-        let hashes = vec![cluster.node(3).engine.hash(asked.as_bytes()).get()];
+        let hashes = vec![cluster.node(3).core.cx.engine.hash(asked.as_bytes()).get()];
         let message = PeerMessage::Handoff(Handoff::Keys { instance, hashes, versions: versions.finish() });
         cluster.say(before.donor.get(), 3, |version| {
             let (head, body) = message.encode(WireVersion::NEWEST);
@@ -59,7 +59,7 @@ fn unsolicited_donor_data_is_rejected() {
         });
         cluster.run(1);
         assert_eq!(logged.count(&["ERROR", "donor sent unexpected data"]), 1, "{:?}", logged.lines());
-        let engine = &cluster.node(3).engine;
+        let engine = &cluster.node(3).core.cx.engine;
         assert!(!engine.read(given.as_bytes(), 0, |stored| stored.is_some_and(|it| it.value == b"forged")).unwrap());
         cluster.check_equal(&[1, 2, 3]);
     }

@@ -1,7 +1,8 @@
 //! Hand-off: a recovering replica receives the state from a donor.
 
 use super::cluster::{Cluster, id};
-use crate::node::{HandoffReport, ReadSet, ReadyReads};
+use crate::node::{ReadSet, ReadyReads};
+use crate::recovery::HandoffReport;
 use crate::recovery::RecoveryMode;
 use skink_engine::command::Command;
 use skink_engine::position::Instance;
@@ -36,7 +37,7 @@ fn append(key: &str) -> Command {
 /// Limits hand-off chunks to one key.
 pub(super) fn slow(cluster: &mut Cluster) {
     for number in [1, 2] {
-        cluster.node(number).options.handoff.part = 1;
+        cluster.node(number).core.cx.options.handoff.part = 1;
     }
 }
 
@@ -58,7 +59,7 @@ fn handoff_replaces_replay() {
 
 /// Returns the number of headers that the Paxos log holds in memory or has held since the last checkpoint.
 fn headers(cluster: &mut Cluster, number: u8) -> usize {
-    cluster.node(number).protocol.ids_after(Instance::ZERO).len()
+    cluster.node(number).core.ordering.paxos.ids_after(Instance::ZERO).len()
 }
 
 #[test]
@@ -110,7 +111,7 @@ fn survives_disk_and_power_loss_after_two_handoffs() {
                 cluster.cut_off(other);
             }
             cluster.start(back);
-            cluster.node(back).options.handoff.cut_after = u64::MAX / 2;
+            cluster.node(back).core.cx.options.handoff.cut_after = u64::MAX / 2;
             cluster.run(3);
             cluster.heal();
             cluster.until("it is up to date", |cluster| {
@@ -120,7 +121,7 @@ fn survives_disk_and_power_loss_after_two_handoffs() {
         }
         for back in [1, 2] {
             let (handed_over, node) = (report(&mut cluster, back).instance, cluster.node(back));
-            assert!(node.engine.last_checkpoint() < handed_over, "test precondition");
+            assert!(node.core.cx.engine.last_checkpoint() < handed_over, "test precondition");
         }
         (1..=3).for_each(|number| cluster.power_cut(number));
         [1, 2].into_iter().for_each(|number| cluster.start(number));
@@ -164,7 +165,10 @@ fn requested_keys_are_transferred_first() {
 fn only_requested_keys_transfer_before_first_answer() {
     let mut cluster = missed(&busy(900));
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
-    assert!(cluster.node(3).execution.dependency_log.entered().is_none(), "entries up to the cut need no indexing");
+    assert!(
+        cluster.node(3).recovery.speedy.dependency_log().entered().is_none(),
+        "entries up to the cut need no indexing"
+    );
     cluster.run(3);
     assert_eq!(report(&mut cluster, 3).versions, 0);
     // Without any request, the transfer still starts eventually.
@@ -200,13 +204,13 @@ fn independent_new_commands_execute_during_handoff() {
     let mut answers: Vec<_> = (400..440).map(|number| cluster.execute(1, append(&format!("busy/{number}")))).collect();
     answers.extend(busy(460).iter().skip(400).chain(&busy(60)).map(|key| cluster.write(1, key)));
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    cluster.until("all are tried", |cluster| cluster.node(3).execution.out_of_order.commands >= 80);
+    cluster.until("all are tried", |cluster| cluster.node(3).out_of_order_counts().commands >= 80);
     cluster.run(2);
     assert!(!report(&mut cluster, 3).is_done, "test precondition");
     let node = cluster.node(3);
-    let ahead = node.execution.out_of_order.commands;
+    let ahead = node.out_of_order_counts().commands;
     assert!((80..=90).contains(&ahead), "{ahead} were executed ahead");
-    assert!(node.execution.dependency_log.is_executed(node.execution.delivered()), "the last one is");
+    assert!(node.recovery.speedy.dependency_log().is_executed(node.core.execution.delivered()), "the last one is");
     assert_eq!(report(&mut cluster, 3).pulled_keys, 0, "no key comes ahead of its segment for it");
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done);
@@ -230,7 +234,7 @@ fn handoff_applies_deletions_and_recreations() {
     cluster.until("both are answered", |_| back.lock().is_some() && !told.lock().is_empty());
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done);
-    let engine = std::sync::Arc::clone(&cluster.node(3).engine);
+    let engine = std::sync::Arc::clone(&cluster.node(3).core.cx.engine);
     let is_there = |number: usize| engine.read(format!("busy/{number}").as_bytes(), 0, |it| it.is_some()).unwrap();
     let there: Vec<usize> = (0..500).filter(|number| is_there(*number)).collect();
     let expected: Vec<usize> = (0..10).chain([100]).chain(300..500).collect();
@@ -263,7 +267,7 @@ fn refusing_donor_is_replaced_by_other_peer() {
     for (first, other) in [(1, 2), (2, 1)] {
         let mut cluster = missed(&busy(900));
         cluster.kill(3);
-        cluster.node(first).options.out_of_order_lag = 0;
+        cluster.node(first).core.cx.options.out_of_order_lag = 0;
         // Make the session with the refusing peer open first.
         cluster.cut_off(other);
         cluster.start(3);
@@ -284,10 +288,10 @@ fn replicas_restart_from_own_checkpoints_without_donor() {
     cluster.kill(3);
     write(&mut cluster, &busy(900));
     cluster.kill(2);
-    let donor = &mut cluster.node(1).options.handoff;
+    let donor = &mut cluster.node(1).core.cx.options.handoff;
     (donor.lag, donor.part) = (1, 1);
     cluster.heal();
-    let is_begun = |cluster: &mut Cluster, number| cluster.node(number).handoffs.is_open();
+    let is_begun = |cluster: &mut Cluster, number| cluster.node(number).recovery.phase().is_handoff();
     cluster.until("both have begun", |cluster| is_begun(cluster, 2) && is_begun(cluster, 3));
     cluster.kill(1);
     write_at(&mut cluster, 2, &busy(20));
@@ -345,13 +349,16 @@ fn empty_replica_serves_during_handoff() {
     write(&mut cluster, &busy(1500));
     cluster.check_equal(&[1, 2]);
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = 8 << 10;
+        cluster.node(number).core.cx.options.handoff.per_tick = 8 << 10;
     }
     cluster.start_empty(3, 1);
     let key = "busy/7".to_owned();
-    cluster.until("it is admitted", |cluster| cluster.node(3).refusal().is_none());
+    cluster.until("it is admitted", |cluster| cluster.node(3).core.refusal().is_none());
     let node = cluster.node(3);
-    assert!(node.batches.incarnation() > Some(node.incarnation), "must exceed every incarnation of the old disk");
+    assert!(
+        node.core.ordering.batches.incarnation() > Some(node.core.cx.incarnation),
+        "must exceed every incarnation of the old disk"
+    );
     let touches = vec![cluster.touches(&key)];
     let told = cluster.ask(3, touches);
     cluster
@@ -389,10 +396,10 @@ fn donor_respects_rate_limit() {
     const PER_TICK: u64 = 2 << 10;
     let mut cluster = missed(&busy(900));
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = PER_TICK as usize;
+        cluster.node(number).core.cx.options.handoff.per_tick = PER_TICK as usize;
     }
     let bytes = |cluster: &mut Cluster| cluster.node(3).handoff().map_or(0, |it| it.bytes - it.helped_bytes);
-    let part = cluster.node(1).options.handoff.part as u64;
+    let part = cluster.node(1).core.cx.options.handoff.part as u64;
     let (mut ticks, mut given) = (0, 0);
     while !cluster.node(3).handoff().is_some_and(|it| it.is_done) {
         cluster.tick();
@@ -409,17 +416,17 @@ fn sessions_are_hidden_from_paxos_during_donor_search() {
     let mut cluster = missed(&busy(900));
     // Neither peer can be a donor now: each has too large a backlog, and refuses only after a delay.
     for number in [1, 2] {
-        cluster.node(number).options.out_of_order_lag = 0;
+        cluster.node(number).core.cx.options.out_of_order_lag = 0;
     }
     cluster.run(5);
-    assert!(cluster.node(3).handoffs.is_asking_first());
-    assert_eq!(cluster.node(3).handoffs.held_sessions(), 2);
+    assert!(cluster.node(3).recovery.phase().holds_sessions());
+    assert_eq!(cluster.node(3).core.ordering.held_sessions(), 2);
     let known = cluster.node(3).executed();
     assert!(headers(&mut cluster, 3) < 100, "Paxos has already seen a session");
     // One peer fails during the search, so its session must not be passed to Paxos later.
     cluster.kill(2);
-    cluster.until("it goes on without", |cluster| !cluster.node(3).handoffs.is_asking());
-    assert_eq!(cluster.node(3).handoffs.held_sessions(), 0);
+    cluster.until("it goes on without", |cluster| !cluster.node(3).recovery.phase().is_seeking_donor());
+    assert_eq!(cluster.node(3).core.ordering.held_sessions(), 0);
     cluster.until("it executes", |cluster| cluster.node(3).executed() > known);
     assert!(cluster.node(3).handoff().is_none(), "no donor was available");
     cluster.heal();
@@ -439,7 +446,7 @@ fn interrupted_fast_forward_completes_after_restart() {
     cluster.put_fast_forward(3, &fast_forward);
     write(&mut cluster, &busy(20));
     cluster.heal();
-    assert!(cluster.node(3).handoffs.is_open(), "it goes on with what it was in the middle of");
+    assert!(cluster.node(3).recovery.phase().is_handoff(), "it goes on with what it was in the middle of");
     let told = cluster.touches("busy/300");
     let told = cluster.ask(3, vec![told]);
     let is_answered =
@@ -457,14 +464,17 @@ fn backlog_after_handoff_is_replayed() {
     slow(&mut cluster);
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     let first = report(&mut cluster, 3);
-    cluster.node(3).options.burst = 1;
+    cluster.node(3).core.cx.options.burst = 1;
     let mut answers = Vec::new();
     while !report(&mut cluster, 3).is_done {
         // Appends need the existing value, so they cannot execute during the hand-off.
         answers.extend(busy(60).iter().map(|key| cluster.execute(1, append(key))));
         cluster.tick();
     }
-    assert!(cluster.node(3).execution.delivered.len() >= cluster.node(3).options.handoff.lag, "test precondition");
+    assert!(
+        cluster.node(3).core.execution.backlog().len() >= cluster.node(3).core.cx.options.handoff.lag,
+        "test precondition"
+    );
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(report(&mut cluster, 3).instance, first.instance, "it was handed over once");
 }

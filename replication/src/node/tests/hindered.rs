@@ -3,9 +3,9 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
 use crate::batch::LocalCommand;
+use crate::node::ReadAhead;
 use crate::node::ReadyReads;
 use crate::paxos::{Barrier, CycleNumber, Delivered, DeliveredContent};
-use crate::read_ahead::ReadAhead;
 use skink_engine::command::{Command, Put, PutMode, Transaction};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(super) fn begun() -> Cluster {
 fn begin(mut cluster: Cluster) -> Cluster {
     slow(&mut cluster);
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = 64;
+        cluster.node(number).core.cx.options.handoff.per_tick = 64;
     }
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     cluster
@@ -75,13 +75,13 @@ fn not_ready_while_blocked_on_whole_state() {
 #[test]
 fn no_read_ahead_during_handoff() {
     let mut cluster = begun();
-    let files = Arc::clone(cluster.node(3).engine.log_files());
+    let files = Arc::clone(cluster.node(3).core.cx.engine.log_files());
     cluster.node(3).set_read_ahead(ReadAhead::new(files));
     write(&mut cluster, &busy(400));
     cluster.run(5);
     assert!(!report(&mut cluster, 3).is_done);
-    assert!(cluster.node(3).execution.delivered.len() > 300);
-    assert_eq!(cluster.node(3).execution.ahead.as_ref().map(ReadAhead::last), Some(0));
+    assert!(cluster.node(3).core.execution.backlog().len() > 300);
+    assert_eq!(cluster.node(3).core.execution.read_ahead().map(ReadAhead::last), Some(0));
 }
 
 #[test]
@@ -98,19 +98,19 @@ fn peer_checkpoints_do_not_block_requests() {
 #[test]
 fn checkpoint_requested_during_handoff_is_not_reproposed_forever() {
     let mut cluster = missed(&busy(900));
-    cluster.until("a donor is asked for", |cluster| cluster.node(3).handoffs.is_asking());
+    cluster.until("a donor is asked for", |cluster| cluster.node(3).recovery.phase().is_seeking_donor());
     cluster.node(3).checkpoint(Box::new(drop));
     let mut cluster = begin(cluster);
     cluster.run(5);
-    assert_eq!(cluster.node(3).batches.len(), 1, "it is behind the cut");
+    assert_eq!(cluster.node(3).core.ordering.batches.len(), 1, "it is behind the cut");
     let donor = report(&mut cluster, 3).donor.get();
     cluster.kill(donor);
     // The checkpoint marker is covered by the next donor's cut.
     cluster.until("another donor takes over", |cluster| report(cluster, 3).donor != id(donor));
-    cluster.node(3 - donor).options.handoff.per_tick = 1 << 20;
+    cluster.node(3 - donor).core.cx.options.handoff.per_tick = 1 << 20;
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(cluster.node(3).batches.len(), 0);
+    assert_eq!(cluster.node(3).core.ordering.batches.len(), 0);
 }
 
 /// No replica still has the headers after the cut, and the donor has released its pin.
@@ -125,18 +125,18 @@ fn interrupted_handoff_resumes_from_later_cut() {
     cluster.run(30);
     cluster.heal();
     cluster.until("it goes on", |cluster| {
-        assert!(!cluster.node(3).transfers.is_receiving(), "a whole checkpoint comes");
+        assert!(!cluster.node(3).recovery.download.is_receiving(), "a whole checkpoint comes");
         cluster.node(3).handoff().is_some()
     });
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = 64;
+        cluster.node(number).core.cx.options.handoff.per_tick = 64;
     }
     serves(&mut cluster, "other", "busy/9");
     for number in [1, 2] {
-        cluster.node(number).options.handoff.per_tick = 1 << 20;
+        cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20;
     }
     cluster.until("all of it is handed over", |cluster| {
-        assert!(!cluster.node(3).transfers.is_receiving(), "a whole checkpoint comes");
+        assert!(!cluster.node(3).recovery.download.is_receiving(), "a whole checkpoint comes");
         report(cluster, 3).is_done
     });
     cluster.check_equal(&[1, 2, 3]);
@@ -154,7 +154,7 @@ fn corrupt_donor_is_replaced_and_stops_when_safe() {
         assert!(cluster.runs(donor), "it stops too early: {:?}", cluster.faults);
         report(cluster, 3).donor != id(donor)
     });
-    cluster.node(3 - donor).options.handoff.per_tick = 1 << 20;
+    cluster.node(3 - donor).core.cx.options.handoff.per_tick = 1 << 20;
     cluster.until("it stops", |cluster| !cluster.runs(donor));
     assert!(report(&mut cluster, 3).is_done);
     let fault = cluster.faults[&id(donor)].clone().unwrap();
@@ -188,17 +188,17 @@ fn only_one_of_two_corrupt_replicas_stops() {
 fn full_disk_keeps_handoff_sessions_open() {
     let mut cluster = begun();
     let node = cluster.node(3);
-    let mut instance = node.execution.delivered();
+    let mut instance = node.core.execution.delivered();
     let barrier = Barrier { replica: id(1), incarnation: 1 };
     let delivered = (0..1 << 17).map(|_| {
         instance = instance.next();
         Delivered { instance, cycle: CycleNumber::default(), content: DeliveredContent::Barrier(barrier) }
     });
-    node.execution.deliver(delivered.collect());
-    node.execution.note_room(Some("no room"));
-    assert!(!node.execution.is_stalled());
-    node.execution.set_snapshot_index(None);
-    assert!(node.execution.is_stalled());
+    node.core.execution.deliver(delivered.collect());
+    node.core.execution.set_blocked(Some("no room".into()));
+    assert!(!node.core.execution.is_stalled());
+    node.core.execution.set_snapshot_index(None);
+    assert!(node.core.execution.is_stalled());
 }
 
 /// The commands already executed on the key are also in the next donor's cut.
@@ -231,7 +231,7 @@ fn hot_key_commands_execute_once_across_donor_failover() {
     let second = cluster.ask(3, vec![touches]);
     cluster.until("both are answered", |_| is_read(&first.lock()) && is_read(&second.lock()));
     assert!(!report(&mut cluster, 3).is_done);
-    cluster.node(other).options.handoff.per_tick = 1 << 20;
+    cluster.node(other).core.cx.options.handoff.per_tick = 1 << 20;
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
@@ -239,7 +239,7 @@ fn hot_key_commands_execute_once_across_donor_failover() {
 /// Returns a cluster that takes no size-triggered checkpoints, its leader and followers, and some keys to write.
 fn with_a_log() -> (Cluster, [u8; 3], Vec<String>) {
     let mut cluster = Cluster::new(3);
-    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
+    (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
     cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
     let leader = cluster.leader().unwrap();
     let who = [leader, leader % 3 + 1, (leader + 1) % 3 + 1];
@@ -277,9 +277,9 @@ fn corrupt_batch_at_peer_does_not_block_recovery() {
 fn cuts_are_released_when_recipient_dies_or_hangs() {
     for is_killed in [true, false] {
         let mut cluster = missed(&busy(1000));
-        (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+        (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
         let cuts =
-            |cluster: &mut Cluster| (1..=2).map(|number| cluster.node(number).handoffs.donor.cuts()).sum::<usize>();
+            |cluster: &mut Cluster| (1..=2).map(|number| cluster.node(number).donor.handoff.cuts()).sum::<usize>();
         cluster.until("both donors hold a cut", |cluster| cuts(cluster) == 2);
         if is_killed {
             cluster.kill(3);

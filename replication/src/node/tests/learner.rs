@@ -7,9 +7,9 @@ use super::handoff::{busy, missed, slow};
 fn catching_up() -> Cluster {
     let mut cluster = missed(&busy(1000));
     slow(&mut cluster);
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.run(30);
-    assert!(cluster.node(3).handoffs.is_open());
+    assert!(cluster.node(3).recovery.phase().is_handoff());
     cluster
 }
 
@@ -22,11 +22,11 @@ fn cycles_without_a_tick(cluster: &mut Cluster, replicas: &[u8]) {
 #[test]
 fn answer_before_local_write_survives_power_loss() {
     let mut cluster = catching_up();
-    let durable = cluster.node(3).protocol.durable();
+    let durable = cluster.node(3).core.ordering.paxos.durable();
     let answer = cluster.write(3, "new");
     cycles_without_a_tick(&mut cluster, &[1, 2, 3]);
     assert!(matches!(*answer.lock(), Some(Ok(_))));
-    assert_eq!(cluster.node(3).protocol.durable(), durable);
+    assert_eq!(cluster.node(3).core.ordering.paxos.durable(), durable);
     assert!(!cluster.node(3).has_work(), "its thread may sleep");
     (1..=3).for_each(|number| cluster.power_cut(number));
     cluster.heal();
@@ -67,13 +67,13 @@ fn in_order_execution_waits_for_local_write() {
         cluster.write(leader, &key);
     }
     cycles_without_a_tick(&mut cluster, &[leader, other]);
-    cluster.node(leader).send_all_decisions();
+    cluster.node(leader).core.cx.send_all_decisions();
     cluster.take(id(leader));
     cluster.receive(id(behind)).unwrap();
     let node = cluster.node(behind);
-    node.protocol.learn_ahead(true);
+    node.core.ordering.paxos.learn_ahead(true);
     node.end_cycle().unwrap();
-    assert!(node.execution.delivered() > node.protocol.durable(), "it has learned ahead");
-    assert!(node.executed() <= node.protocol.durable());
+    assert!(node.core.execution.delivered() > node.core.ordering.paxos.durable(), "it has learned ahead");
+    assert!(node.executed() <= node.core.ordering.paxos.durable());
     cluster.check_equal(&[1, 2, 3]);
 }

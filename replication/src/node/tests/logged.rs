@@ -10,11 +10,11 @@ use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 /// The lines that this thread logged: level, message and fields.
 #[derive(Clone, Default)]
-pub(in crate::node) struct Logged(Arc<Mutex<Vec<String>>>);
+pub(crate) struct Logged(Arc<Mutex<Vec<String>>>);
 
 impl Logged {
     /// Captures this thread's log lines until the guard is dropped.
-    pub(in crate::node) fn start() -> (Logged, DefaultGuard) {
+    pub(crate) fn start() -> (Logged, DefaultGuard) {
         // With a single subscriber, the first thread to reach a call site decides for all threads whether it is
         // enabled, even if that thread has no subscriber. A second subscriber prevents this.
         static SECOND: OnceLock<Dispatch> = OnceLock::new();
@@ -24,12 +24,12 @@ impl Logged {
         (logged, guard)
     }
 
-    pub(in crate::node) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         self.0.lock().clone()
     }
 
     /// Returns the number of lines that contain all these words.
-    pub(in crate::node) fn count(&self, words: &[&str]) -> usize {
+    pub(crate) fn count(&self, words: &[&str]) -> usize {
         self.0.lock().iter().filter(|line| words.iter().all(|word| line.contains(word))).count()
     }
 }

@@ -121,7 +121,7 @@ fn partitioned_replica_learns_of_its_removal() {
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     cluster.heal();
     cluster.until("it knows", |cluster| cluster.node(4).is_removed());
-    assert!(cluster.node(4).refusal().unwrap().to_string().contains("removed"));
+    assert!(cluster.node(4).core.refusal().unwrap().to_string().contains("removed"));
     cluster.kill(4);
     cluster.start(4);
     cluster.until("it knows again", |cluster| cluster.node(4).is_removed());
@@ -198,9 +198,9 @@ fn power_loss_around_stop_sign_loses_nothing() {
 fn startup_finds_stop_sign_directly_after_checkpoint() {
     let (mut cluster, keys) = cluster(4);
     // The last frames before the cuts are promises.
-    cluster.node(2).protocol.campaign();
+    cluster.node(2).core.ordering.paxos.campaign();
     cluster.run(50);
-    (1..=3).for_each(|number| cluster.node(number).cut_standalone());
+    (1..=3).for_each(|number| cluster.node(number).cut_locally());
     cluster.run(1);
     cluster.slow_down();
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
@@ -321,8 +321,8 @@ fn removal_waits_briefly_for_remaining_members() {
         let leader = cluster.leader().unwrap();
         let (stays, goes) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         let node = cluster.node(leader);
-        let status = ReplicaStatus { condition: Condition::CatchingUp, ..node.statuses.of(id(stays)) };
-        let time_ms = node.engine.environment().clock.now_ms();
+        let status = ReplicaStatus { condition: Condition::CatchingUp, ..node.core.cx.peers.statuses.of(id(stays)) };
+        let time_ms = node.core.cx.engine.environment().clock.now_ms();
         node.on_peer_status(id(stays), status, time_ms);
         let answer = cluster.begin_change(leader, remove(goes));
         cluster.until("it is answered", |cluster| {
@@ -352,7 +352,7 @@ fn checkpoint_gives_no_vote_after_disk_loss() {
     cluster.run(10);
     cluster.kill(3);
     cluster.start(3);
-    assert!(cluster.node(3).protocol.is_silent(), "O4");
+    assert!(cluster.node(3).core.ordering.paxos.is_silent(), "O4");
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
 }
@@ -364,12 +364,12 @@ fn new_disk_never_reuses_old_batch_ids() {
     cluster.put(3, "before");
     cluster.start_empty(3, 1);
     cluster.check_equal(&[1, 2, 3]);
-    let engine = &cluster.node(3).engine;
+    let engine = &cluster.node(3).core.cx.engine;
     engine.environment().disk.remove_file(&engine.directory().catalog().join("facts")).unwrap();
     cluster.kill(3);
     cluster.start(3);
     let node = cluster.node(3);
-    assert!(node.batches.incarnation() > Some(node.incarnation), "O3");
+    assert!(node.core.ordering.batches.incarnation() > Some(node.core.cx.incarnation), "O3");
 }
 
 #[test]
@@ -378,8 +378,8 @@ fn empty_replica_gets_handoff_after_membership_change() {
         let (mut cluster, keys) = cluster(3);
         assert_eq!(cluster.change(1, add(4)), Ok(()));
         if stops_in_the_middle {
-            (1..=3).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
-            (1..=3).for_each(|number| cluster.node(number).options.handoff.part = 1);
+            (1..=3).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
+            (1..=3).for_each(|number| cluster.node(number).core.cx.options.handoff.part = 1);
         }
         cluster.start_empty(4, 1);
         cluster.until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_ready());
@@ -387,7 +387,7 @@ fn empty_replica_gets_handoff_after_membership_change() {
         if stops_in_the_middle {
             assert!(cluster.node(4).handoff().is_some_and(|report| !report.is_done));
             cluster.power_cut(4);
-            (1..=3).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+            (1..=3).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20);
             cluster.heal();
         }
         cluster.check_equal(&[1, 2, 3, 4]);
@@ -416,8 +416,8 @@ fn added_replica_keeps_vote_after_crash_at_change() {
     assert_eq!(cluster.node(4).configuration().id(), 3);
     cluster.cut_off(4);
     let batch = BatchId { proxy: 1, incarnation: 9, sequence: 1 };
-    cluster.node(4).payload_arrived(batch, "p".into()).unwrap();
-    assert!(cluster.node(4).store_payload(batch).unwrap());
+    cluster.node(4).core.ordering.payload_arrived(batch, "p".into()).unwrap();
+    assert!(cluster.node(4).core.ordering.store_payload(batch).unwrap());
     cluster.cycle(id(4));
     cluster.kill(4);
     cluster.run(20);

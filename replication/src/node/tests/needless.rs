@@ -35,15 +35,15 @@ fn obsolete_handoff_leaves_disk_space_to_checkpoint() {
     }
     cluster.kill(2);
     cluster.loses = Some(lose_parts);
-    cluster.node(1).options.handoff.part = 1;
-    cluster.node(1).options.handoff.per_tick = 64;
+    cluster.node(1).core.cx.options.handoff.part = 1;
+    cluster.node(1).core.cx.options.handoff.per_tick = 64;
     cluster.start(3);
-    cluster.until("a checkpoint comes", |cluster| cluster.node(3).transfers.is_receiving());
-    cluster.node(1).options.handoff.per_tick = 1 << 20;
+    cluster.until("a checkpoint comes", |cluster| cluster.node(3).recovery.download.is_receiving());
+    cluster.node(1).core.cx.options.handoff.per_tick = 1 << 20;
     cluster.run(20);
     let versions = report(&mut cluster, 3).versions;
     cluster.run(300);
-    assert!(cluster.node(3).handoffs.is_open() && cluster.node(3).transfers.is_receiving());
+    assert!(cluster.node(3).recovery.phase().is_handoff() && cluster.node(3).recovery.download.is_receiving());
     assert!(
         versions < 400 && report(&mut cluster, 3).versions == versions,
         "{versions}, {:?}",
@@ -58,40 +58,40 @@ fn redundant_checkpoint_transfer_is_abandoned() {
     let mut cluster = one_of_four_missed_much();
     let allow = |cluster: &mut Cluster, bytes: usize| {
         for number in [1, 2, 4] {
-            let options = &mut cluster.node(number).options.handoff;
+            let options = &mut cluster.node(number).core.cx.options.handoff;
             (options.per_tick, options.part) = (bytes, bytes.min(1 << 10));
         }
     };
     allow(&mut cluster, 1);
     cluster.loses = Some(lose_parts);
     cluster.heal();
-    cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoffs.is_open());
+    cluster.until("the hand-off has begun", |cluster| cluster.node(3).recovery.phase().is_handoff());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     let at_least = cluster.node(1).configuration().start();
-    cluster.until("there is a checkpoint", |cluster| cluster.node(1).engine.last_checkpoint() >= at_least);
+    cluster.until("there is a checkpoint", |cluster| cluster.node(1).core.cx.engine.last_checkpoint() >= at_least);
     // Request a checkpoint, as the replica does when it briefly has no donor.
-    cluster.node(3).send(id(1), Channel::Control, &PeerMessage::Ask(Request::Checkpoint { at_least }));
-    cluster.until("a checkpoint comes", |cluster| cluster.node(3).transfers.is_receiving());
+    cluster.node(3).core.cx.send_on(Channel::Control, id(1), &PeerMessage::Ask(Request::Checkpoint { at_least }));
+    cluster.until("a checkpoint comes", |cluster| cluster.node(3).recovery.download.is_receiving());
     allow(&mut cluster, 1 << 20);
     cluster.until("it has switched configuration", |cluster| cluster.node(3).configuration().id() == 2);
     cluster.run(5);
-    assert!(report(&mut cluster, 3).is_done && !cluster.node(3).transfers.is_receiving());
+    assert!(report(&mut cluster, 3).is_done && !cluster.node(3).recovery.download.is_receiving());
 }
 
 #[test]
 fn full_recipient_pins_no_new_donor_cut() {
     let mut cluster = begun();
     cluster.leave_free(3, 0);
-    cluster.node(3).execution.note_room(Some("no room"));
+    cluster.node(3).core.execution.set_blocked(Some("no room".into()));
     // Release the cuts, as a donor with a full disk does.
-    (1..=2).for_each(|number| cluster.node(number).handoffs.donor.let_go(id(3)));
+    (1..=2).for_each(|number| cluster.node(number).donor.handoff.release(id(3)));
     for _ in 0..200 {
         cluster.run(1);
-        cluster.node(3).execution.note_room(Some("no room"));
-        assert!((1..=2).all(|number| cluster.node(number).handoffs.donor.cuts() == 0));
+        cluster.node(3).core.execution.set_blocked(Some("no room".into()));
+        assert!((1..=2).all(|number| cluster.node(number).donor.handoff.cuts() == 0));
     }
     cluster.leave_free(3, 1 << 30);
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20);
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -107,14 +107,14 @@ fn payloads_covered_by_checkpoint_are_not_fetched() {
     cluster.until("it is handed over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
     cluster.fail_checkpoints_of(3);
     cluster.slow_down();
-    cluster.node(3).options.handoff.cut_after = u64::MAX / 2;
+    cluster.node(3).core.cx.options.handoff.cut_after = u64::MAX / 2;
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     cluster.until("it has switched configuration", |cluster| cluster.node(3).configuration().id() == 2);
     cluster.run(5);
     cluster.kill(3);
     cluster.speed_up();
     cluster.start(3);
-    assert!(cluster.node(3).protocol.missing_payloads() > 100, "test precondition");
+    assert!(cluster.node(3).core.ordering.paxos.missing_payloads() > 100, "test precondition");
     // Simulate peers that have already discarded those payloads.
     cluster.loses = Some(|message| matches!(message, PeerMessage::Payload { .. }));
     cluster.run(30);
@@ -123,5 +123,5 @@ fn payloads_covered_by_checkpoint_are_not_fetched() {
         cluster.node(3).transfer().is_some_and(|it| it.installation.is_some())
     });
     assert_eq!(cluster.node(3).executed(), cluster.node(3).configuration().start());
-    assert_eq!(cluster.node(3).protocol.missing_payloads(), 0);
+    assert_eq!(cluster.node(3).core.ordering.paxos.missing_payloads(), 0);
 }

@@ -31,12 +31,12 @@ fn new_member_votes_before_it_has_state() {
     assert_eq!(cluster.change(1, add(4)), Ok(()));
     cluster.loses = Some(|message| matches!(message, PeerMessage::Transfer(_)));
     cluster.start_empty(4, 1);
-    cluster.until("it has its vote", |cluster| !cluster.node(4).protocol.is_silent());
+    cluster.until("it has its vote", |cluster| !cluster.node(4).core.ordering.paxos.is_silent());
     cluster.run(30);
     let leader = cluster.leader().unwrap();
     cluster.kill(leader);
     cluster.put(leader % 3 + 1, "after");
-    assert!(cluster.node(4).lacks_start() && cluster.leader() != Some(4));
+    assert!(cluster.node(4).core.lacks_start() && cluster.leader() != Some(4));
     cluster.loses = None;
     cluster.heal();
     cluster.check_equal(&[1, 2, 3, 4]);
@@ -45,7 +45,7 @@ fn new_member_votes_before_it_has_state() {
 /// Limits the first three replicas to donating `bytes` per tick.
 fn give(cluster: &mut Cluster, bytes: usize) {
     for number in 1..=3 {
-        let options = &mut cluster.node(number).options.handoff;
+        let options = &mut cluster.node(number).core.cx.options.handoff;
         (options.per_tick, options.part) = (bytes, bytes.min(1 << 10));
     }
 }
@@ -81,5 +81,5 @@ fn status_before_removal_is_discarded() {
     let gone = leader % 4 + 1;
     cluster.begin_change(leader, remove(gone));
     cluster.until("it is no member", |cluster| !cluster.node(leader).configuration().has_member(id(gone)));
-    assert_eq!(cluster.node(leader).statuses.of(id(gone)).condition, Condition::Unreachable);
+    assert_eq!(cluster.node(leader).core.cx.peers.statuses.of(id(gone)).condition, Condition::Unreachable);
 }

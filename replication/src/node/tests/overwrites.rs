@@ -35,7 +35,7 @@ fn missed(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cl
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
     for number in 1..=2 {
-        let options = &mut cluster.node(number).options;
+        let options = &mut cluster.node(number).core.cx.options;
         (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
         options.handoff.per_tick = 1;
     }
@@ -47,23 +47,24 @@ fn missed(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cl
 fn back(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cluster {
     let mut cluster = missed(mode, commands);
     cluster.heal();
-    cluster.node(3).engine.install_all().unwrap();
-    cluster.until("it has the headers", |cluster| cluster.node(3).execution.delivered.len() > OLD / 2);
+    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.until("it has the headers", |cluster| cluster.node(3).core.execution.backlog().len() > OLD / 2);
     cluster
 }
 
 fn catch_up(cluster: &mut Cluster) {
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20);
     cluster.check_equal(&[1, 2, 3]);
 }
 
 fn value(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
-    cluster.node(3).engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).unwrap()
+    cluster.node(3).core.cx.engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).unwrap()
 }
 
 /// Reads a key as a client of replica 3.
 fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
-    let (touches, engine, key) = (vec![cluster.touches(key)], Arc::clone(&cluster.node(3).engine), key.to_owned());
+    let (touches, engine, key) =
+        (vec![cluster.touches(key)], Arc::clone(&cluster.node(3).core.cx.engine), key.to_owned());
     let seen = Arc::new(Mutex::new(None));
     let sees = Arc::clone(&seen);
     let tell = Arc::new(move |passes, _| {
@@ -116,8 +117,8 @@ fn non_blind_commands_are_ordered_with_overwrites() {
     // An old overwrite must not resurrect a deleted key.
     assert_eq!(read(&mut cluster, "key/3").unwrap(), "593");
     reply(&mut cluster, Command::Delete { key: "key/3".into(), condition: None });
-    let (digest, all) = (KeyHash::of(b"key/3", 8).digest(), cluster.node(3).execution.delivered());
-    assert_eq!(cluster.node(3).execution.dependency_log.chain(digest, all).count(), 0);
+    let (digest, all) = (KeyHash::of(b"key/3", 8).digest(), cluster.node(3).core.execution.delivered());
+    assert_eq!(cluster.node(3).recovery.speedy.dependency_log().chain(digest, all).count(), 0);
     assert!(cluster.node(3).lag() > OLD as u64 / 2);
     catch_up(&mut cluster);
     assert_eq!(value(&mut cluster, "key/3"), None);
@@ -191,7 +192,7 @@ fn flush_or_low_disk_disables_newest_first_replay() {
     cluster.heal();
     let room = (0..).map(|step| step << 12).find(|bytes| {
         cluster.leave_free(3, *bytes);
-        cluster.node(3).engine.has_room_for(0)
+        cluster.node(3).core.cx.engine.has_room_for(0)
     });
     // Enough for the payloads, several times.
     cluster.leave_free(3, room.unwrap() + (512 << 10));

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Gives a node three workers.
 fn give_parallel_executor(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
-    let engine = Arc::clone(&node.engine);
+    let engine = Arc::clone(&node.core.cx.engine);
     let executor = OnEngine::new(&engine);
     node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: &[u8]| {
         engine.hash(key)
@@ -55,7 +55,7 @@ fn multi_key_read_blocks_parallel_execution() {
 fn workers_replay_fewer_commands_with_clients() {
     let mut cluster = Cluster::new(1);
     cluster.until("it serves", |cluster| cluster.serves(1));
-    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
     let command = Command::Increment { key: "counter".into(), by: 1 };
     let answers: Vec<_> = (0..60)
         .map(|_| cluster.submit(1, vec![LocalCommand { command: command.clone(), is_ordered: true }; 100]))
@@ -64,15 +64,22 @@ fn workers_replay_fewer_commands_with_clients() {
     cluster.kill(1);
     cluster.heal();
     give_parallel_executor(&mut cluster, 1);
-    cluster.node(1).options.burst = 0;
-    cluster.until("it knows what is old", |cluster| cluster.node(1).is_replaying());
+    cluster.node(1).core.cx.options.burst = 0;
+    cluster.until("it knows what is old", |cluster| cluster.node(1).core.is_replaying());
     let node = cluster.node(1);
-    (node.options.burst, node.execution.are_installed) = (64, true);
-    let engine = Arc::clone(&node.engine);
+    node.core.cx.options.burst = 64;
+    node.core.execution.set_installed(true);
+    let engine = Arc::clone(&node.core.cx.engine);
     let mut reader = BodyReader::new(engine.log_files());
-    assert!(node.execute_in_parallel(&mut reader).unwrap().0 >= 512);
-    node.execution.rest.asked(node.now);
-    assert_eq!(node.execute_in_parallel(&mut reader).unwrap().0, 200);
+    let mut execute = |node: &mut crate::node::Node| {
+        let (core, partial) = (&mut node.core, node.recovery.speedy.dependency_log());
+        let commands = core.execution.totals().commands;
+        core.execution.execute_in_parallel(&mut core.cx, &mut core.ordering, partial, &mut reader).unwrap();
+        core.execution.totals().commands - commands
+    };
+    assert!(execute(node) >= 512);
+    node.core.execution.backoff.asked(node.core.cx.now);
+    assert_eq!(execute(node), 200);
 }
 
 /// A worker pool that is stuck on a full disk.
@@ -103,7 +110,7 @@ fn stuck_execution_times_out_as_uncertain() {
         cluster.put(1, "before");
         let node = cluster.node(1);
         node.set_parallel_executor(Box::new(Stuck(0)));
-        node.options.request_timeout = Duration::from_secs(1);
+        node.core.cx.options.request_timeout = Duration::from_secs(1);
         let answers: Vec<_> = (0..3).map(|number| cluster.write(1, &format!("key {number}"))).collect();
         cluster.run(50);
         assert!(answers.iter().all(|answer| answer.lock().is_none()));
@@ -129,7 +136,7 @@ fn duplicate_batch_executes_once() {
     assert_eq!(cluster.node(leader).executed(), before.next().next());
     cluster.check_equal(&[1, 2, 3]);
     for number in 1..=3 {
-        let count = cluster.node(number).engine.read(b"counter", 0, |stored| stored.unwrap().value.to_vec());
+        let count = cluster.node(number).core.cx.engine.read(b"counter", 0, |stored| stored.unwrap().value.to_vec());
         assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
     }
 }

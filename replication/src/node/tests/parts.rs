@@ -3,8 +3,8 @@
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report};
 use crate::node::ChunkReader;
-use crate::node::handoff::message::Handoff;
 use crate::node::message::PeerMessage;
+use crate::peers::message::handoff::Handoff;
 use crate::wire::WireVersion;
 use parking_lot::Mutex;
 use skink_engine::position::Instance;
@@ -14,7 +14,11 @@ use std::sync::mpsc::{Receiver, sync_channel};
 fn with_thread(cluster: &mut Cluster, number: u8) -> Receiver<()> {
     let (wakes, woken) = sync_channel(0);
     let wakes = Mutex::new(wakes);
-    cluster.node(number).set_chunk_reader(ChunkReader::new(move || (0..2).for_each(|_| _ = wakes.lock().send(()))));
+    cluster
+        .node(number)
+        .donor
+        .handoff
+        .set_reader(ChunkReader::new(move || (0..2).for_each(|_| _ = wakes.lock().send(()))));
     woken
 }
 
@@ -22,9 +26,9 @@ fn with_thread(cluster: &mut Cluster, number: u8) -> Receiver<()> {
 fn finish(cluster: &mut Cluster) {
     cluster.until("it is handed over", |cluster| {
         for number in [1, 2] {
-            while cluster.node(number).chunks_in_flight() > 0 {
+            while cluster.node(number).donor.handoff.chunks_in_flight() > 0 {
                 std::thread::yield_now();
-                cluster.node(number).give().unwrap();
+                cluster.node(number).serve_handoffs().unwrap();
             }
         }
         cluster.node(3).handoff().is_some_and(|report| report.is_done)
@@ -39,7 +43,10 @@ fn donor_serves_while_chunk_is_being_read() {
     let threads = [1, 2].map(|number| with_thread(&mut cluster, number));
     cluster.run(40);
     let donor = report(&mut cluster, 3).donor.get();
-    assert!(cluster.node(donor).chunks_in_flight() > 0 && !cluster.node(donor).gives(), "the donor must not spin");
+    assert!(
+        cluster.node(donor).donor.handoff.chunks_in_flight() > 0 && !cluster.node(donor).has_chunk_to_send(),
+        "the donor must not spin"
+    );
     // The number of chunks in flight stays bounded however many are requested.
     let instance = report(&mut cluster, 3).instance;
     for from in 1..9 {
@@ -47,7 +54,10 @@ fn donor_serves_while_chunk_is_being_read() {
         cluster.say(3, donor, |version| pull.encode(WireVersion::new(version)).0);
     }
     cluster.run(5);
-    assert_eq!((cluster.node(donor).chunks_in_flight(), cluster.node(donor).gives()), (2, false));
+    assert_eq!(
+        (cluster.node(donor).donor.handoff.chunks_in_flight(), cluster.node(donor).has_chunk_to_send()),
+        (2, false)
+    );
     cluster.put(donor, "meanwhile");
     let touches = (0..50).map(|number| cluster.touches(&format!("busy/{number}"))).collect();
     let told = cluster.ask(3, touches);
@@ -92,16 +102,16 @@ fn chunk_for_departed_replica_is_discarded() {
     cluster.until("it has another cut", |cluster| cluster.node(3).handoff().is_some());
     cluster.run(5);
     let node = cluster.node(donor);
-    let begun = node.chunks_in_flight();
+    let begun = node.donor.handoff.chunks_in_flight();
     assert!(begun > 0);
     // Exhaust the throttle so that no new chunk starts, and let the started ones finish.
-    node.recovery_throttle.give(usize::MAX / 2);
+    node.throttle.give(usize::MAX / 2);
     drop(threads);
-    while node.chunks_in_flight() > 0 {
+    while node.donor.handoff.chunks_in_flight() > 0 {
         std::thread::yield_now();
-        node.give().unwrap();
+        node.serve_handoffs().unwrap();
     }
     // One chunk may belong to the new cut.
-    assert!(node.outputs.len() < begun, "{} of {begun} are sent", node.outputs.len());
+    assert!(node.core.cx.outputs().len() < begun, "{} of {begun} are sent", node.core.cx.outputs().len());
     finish(&mut cluster);
 }

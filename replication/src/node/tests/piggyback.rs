@@ -16,7 +16,7 @@ fn untold() -> (Cluster, u8, u8) {
     let answer = cluster.write(leader, "key");
     settle(&mut cluster, leader);
     assert!(matches!(*answer.lock(), Some(Ok(_))));
-    assert_eq!(cluster.node(follower).protocol.decided().next(), cluster.node(leader).executed());
+    assert_eq!(cluster.node(follower).core.ordering.paxos.decided().next(), cluster.node(leader).executed());
     (cluster, leader, follower)
 }
 

@@ -72,7 +72,7 @@ fn keyless_command_does_not_await_old_commands() {
     missed(&mut cluster, &busy(400));
     cluster.check_equal(&[1, 2, 3]);
     // Make the replica fall behind while it is running.
-    cluster.node(3).options.burst = 0;
+    cluster.node(3).core.cx.options.burst = 0;
     let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let put = LocalCommand { command: Command::Put(Put::new(PutMode::Upsert, "new", "")), is_ordered: true };
@@ -83,7 +83,7 @@ fn keyless_command_does_not_await_old_commands() {
         assert!(answer.lock().take().unwrap().is_ok());
     }
     assert!(cluster.node(3).lag() > 300);
-    cluster.node(3).options.burst = 8;
+    cluster.node(3).core.cx.options.burst = 8;
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -92,8 +92,8 @@ fn keyless_command_does_not_await_old_commands() {
 fn partial_batch_executes_once_after_abandoning_clients() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
-    cluster.node(3).options.burst = 0;
-    cluster.node(3).options.out_of_order_lag = usize::MAX;
+    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let read = LocalCommand { command: Command::Read { key: "other".into() }, is_ordered: false };
@@ -102,15 +102,17 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     cluster.run(5);
     let instance = cluster.node(1).executed();
     let node = cluster.node(3);
-    node.options.out_of_order_lag = 1;
-    node.enter_delivered();
-    node.execution.out_of_order.load_for_reads();
-    let engine = Arc::clone(&node.engine);
-    assert!(node.load(instance, &mut BodyReader::new(engine.log_files())).unwrap());
-    assert!(node.execute_one(instance, 1).unwrap());
-    node.execution.dependency_log.get_mut(instance).unwrap().part.as_mut().unwrap().loaded = None;
-    assert_eq!(node.batches.give_up().len(), 1);
-    node.options.burst = 8;
+    node.core.cx.options.out_of_order_lag = 1;
+    node.recovery.enter_delivered(&mut node.core);
+    node.recovery.speedy.begin_reads();
+    let engine = Arc::clone(&node.core.cx.engine);
+    assert!(
+        node.recovery.out_of_order(&mut node.core).load(instance, &mut BodyReader::new(engine.log_files())).unwrap()
+    );
+    assert!(node.recovery.out_of_order(&mut node.core).execute_one(instance, 1).unwrap());
+    node.recovery.speedy.dependency_log().partial_mut(instance).unwrap().unload();
+    assert_eq!(node.core.ordering.batches.give_up().len(), 1);
+    node.core.cx.options.burst = 8;
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -122,7 +124,7 @@ fn whole_state_read_sees_consistent_prefix() {
     let keys = busy(3000);
     missed(&mut cluster, &keys);
     cluster.until("it takes part", |cluster| cluster.node(3).status().leader.is_some());
-    let engine = Arc::clone(&cluster.node(3).engine);
+    let engine = Arc::clone(&cluster.node(3).core.cx.engine);
     let is_there = move |key: &str| engine.read(key.as_bytes(), 0, |stored| stored.is_some()).unwrap();
     let seen: Arc<Mutex<Option<(bool, bool)>>> = Arc::default();
     let seen_when_told = Arc::clone(&seen);
@@ -155,9 +157,9 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     missed(&mut cluster, &keys);
     let node = cluster.node(3);
     // Disable both in-order and out-of-order execution.
-    let (burst, out_of_order_lag) = (node.options.burst, node.options.out_of_order_lag);
-    (node.options.burst, node.options.out_of_order_lag) = (0, usize::MAX);
-    let engine = Arc::clone(&node.engine);
+    let (burst, out_of_order_lag) = (node.core.cx.options.burst, node.core.cx.options.out_of_order_lag);
+    (node.core.cx.options.burst, node.core.cx.options.out_of_order_lag) = (0, usize::MAX);
+    let engine = Arc::clone(&node.core.cx.engine);
     let revision = move |key: &str| engine.read(key.as_bytes(), 0, |it| it.map(|it| it.revision)).unwrap();
     let seen: Arc<Mutex<Vec<_>>> = Arc::default();
     let both = cluster.touches_all(&["x", "y"]);
@@ -179,9 +181,9 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     let single = cluster.touches("x");
     read(&mut cluster, single);
     let node = cluster.node(3);
-    node.options.out_of_order_lag = out_of_order_lag;
+    node.core.cx.options.out_of_order_lag = out_of_order_lag;
     cluster.until("both are answered", |_| seen.lock().len() == 2);
-    cluster.node(3).options.burst = burst;
+    cluster.node(3).core.cx.options.burst = burst;
     cluster.check_equal(&[1, 2, 3]);
     let (x, y) = (revision("x"), revision("y"));
     let seen = std::mem::take(&mut *seen.lock());
@@ -195,7 +197,7 @@ fn read_of_hot_key_is_answered() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &vec!["one".to_owned(); 1500]);
     // Nothing is executed in order.
-    let burst = std::mem::take(&mut cluster.node(3).options.burst);
+    let burst = std::mem::take(&mut cluster.node(3).core.cx.options.burst);
     let touches = cluster.touches("one");
     let told: Vec<_> = (0..100).map(|_| cluster.ask(3, vec![touches.clone()])).collect();
     let written = cluster.write(3, "one");
@@ -206,7 +208,7 @@ fn read_of_hot_key_is_answered() {
     let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     cluster.until("all are answered", |_| written.lock().is_some() && told.iter().all(|told| is_read(&told.lock())));
     assert!(cluster.node(3).out_of_order_counts().commands >= 1500);
-    cluster.node(3).options.burst = burst;
+    cluster.node(3).core.cx.options.burst = burst;
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -260,14 +262,14 @@ fn write_timeout_during_replay_reports_catching_up() {
     let mut cluster = Cluster::new(3);
     let keys = busy(400);
     missed(&mut cluster, &keys);
-    cluster.node(3).options.burst = 0;
+    cluster.node(3).core.cx.options.burst = 0;
     let answer = cluster.write(3, "busy/7");
-    cluster.node(3).options.out_of_order_lag = usize::MAX;
+    cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     cluster.until("it is answered", |_| answer.lock().is_some());
     let answer = answer.lock().take().unwrap();
     assert!(matches!(&answer, Err(WriteError::Uncertain(what)) if what.contains("catching up")), "{answer:?}");
-    assert!(!cluster.node(3).is_down());
-    cluster.node(3).options.burst = 8;
+    assert!(!cluster.node(3).core.ordering.is_down());
+    cluster.node(3).core.cx.options.burst = 8;
     cluster.check_equal(&[1, 2, 3]);
     cluster.has(3, &["busy/7".into()]);
 }
@@ -276,7 +278,7 @@ fn write_timeout_during_replay_reports_catching_up() {
 fn read_timeout_during_replay_is_retryable() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &busy(400));
-    cluster.node(3).options.burst = 0;
+    cluster.node(3).core.cx.options.burst = 0;
     let refusal: Arc<Mutex<Option<Refusal>>> = Arc::default();
     let told = Arc::clone(&refusal);
     let tell = Arc::new(move |_, result: Result<ReadView, Refusal>| *told.lock() = result.err());
@@ -314,19 +316,19 @@ impl Overtaken {
         write(&mut cluster, &busy(300));
         write(&mut cluster, &["later".into()]);
         cluster.heal();
-        cluster.node(3).options.burst = 0;
+        cluster.node(3).core.cx.options.burst = 0;
         Overtaken { cluster }
     }
 
     /// Requests the checkpoint.
     fn overtake(&mut self) {
         let request = Request::Checkpoint { at_least: Instance::ZERO };
-        self.cluster.node(3).ask(id(1), request).unwrap();
+        self.cluster.node(3).fetch(id(1), request).unwrap();
     }
 
     fn until_overtaken(&mut self) {
-        let engine = Arc::clone(&self.cluster.node(3).engine);
-        let checkpoint = self.cluster.node(1).engine.last_checkpoint();
+        let engine = Arc::clone(&self.cluster.node(3).core.cx.engine);
+        let checkpoint = self.cluster.node(1).core.cx.engine.last_checkpoint();
         self.cluster.until("the checkpoint is there", |_| engine.last_checkpoint() >= checkpoint);
     }
 
@@ -335,7 +337,7 @@ impl Overtaken {
         let touches = vec![self.cluster.touches("later")];
         let seen: Arc<Mutex<Seen>> = Arc::default();
         let told = Arc::clone(&seen);
-        let engine = Arc::clone(&self.cluster.node(3).engine);
+        let engine = Arc::clone(&self.cluster.node(3).core.cx.engine);
         let tell = Arc::new(move |passes, result: Result<ReadView, _>| {
             if passes != ReadyReads::Some(Vec::new()) {
                 let is_there = engine.read(b"later", 0, |stored| stored.is_some()).unwrap();
@@ -350,13 +352,13 @@ impl Overtaken {
 #[test]
 fn parked_read_keeps_waiting_across_checkpoint_install() {
     let mut overtaken = Overtaken::new();
-    overtaken.cluster.node(3).options.out_of_order_lag = usize::MAX;
+    overtaken.cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     let seen = overtaken.read();
     overtaken.cluster.until("the read waits", |cluster| cluster.node(3).out_of_order_counts().parked_reads == 1);
     overtaken.overtake();
     overtaken.until_overtaken();
     assert!(seen.lock().is_none(), "what it must see is not executed");
-    overtaken.cluster.node(3).options.burst = 8;
+    overtaken.cluster.node(3).core.cx.options.burst = 8;
     overtaken.cluster.until("the read is answered", |_| seen.lock().is_some());
     assert!(matches!(*seen.lock(), Some((Some(_), true))), "{seen:?}");
     overtaken.cluster.check_equal(&[1, 2, 3]);
@@ -375,7 +377,7 @@ fn early_read_is_answered_before_older_checkpoint_installs() {
     let next = overtaken.read();
     overtaken.cluster.until("the next read is answered", |_| next.lock().is_some());
     assert!(matches!(*next.lock(), Some((Some(_), true))), "{next:?}");
-    overtaken.cluster.node(3).options.burst = 8;
+    overtaken.cluster.node(3).core.cx.options.burst = 8;
     overtaken.cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -384,7 +386,7 @@ fn early_read_is_answered_before_older_checkpoint_installs() {
 fn one_batch_per_slice_until_segments_are_installed() {
     let mut cluster = Cluster::new(3);
     for number in [1, 2, 3] {
-        cluster.node(number).options.checkpoint_log_bytes = 8 << 20;
+        cluster.node(number).core.cx.options.checkpoint_log_bytes = 8 << 20;
     }
     let keys: Vec<String> = (0..60).map(|_| "one".to_owned()).collect();
     let answers: Vec<_> = keys.iter().map(|key| cluster.write(1, key)).collect();
@@ -399,20 +401,20 @@ fn one_batch_per_slice_until_segments_are_installed() {
     cluster.start(3);
     let node = cluster.node(3);
     // Make the backlog too small to trigger out-of-order execution.
-    node.options.out_of_order_lag = 32 * 1000;
-    assert_eq!(node.engine.installed_count(), 0);
+    node.core.cx.options.out_of_order_lag = 32 * 1000;
+    assert_eq!(node.core.cx.engine.installed_count(), 0);
     let mut turns = 0;
     while node.executed() < Instance::new(20).unwrap() {
         let before = node.executed();
         node.begin_cycle().unwrap();
-        node.write().unwrap();
+        node.core.ordering.write().unwrap();
         node.end_cycle().unwrap();
         assert!(node.executed().get() <= before.get() + 1, "turn {turns}");
         turns += 1;
         assert!(turns < 200, "it must know what is decided");
     }
-    assert_eq!(node.engine.installed_count(), 1);
-    node.engine.install_all().unwrap();
+    assert_eq!(node.core.cx.engine.installed_count(), 1);
+    node.core.cx.engine.install_all().unwrap();
     let before = node.executed();
     node.begin_cycle().unwrap();
     node.end_cycle().unwrap();
@@ -423,7 +425,7 @@ fn one_batch_per_slice_until_segments_are_installed() {
 fn restored_quorum_is_noticed_after_many_reads() {
     let mut cluster = Cluster::new(3);
     cluster.put(3, "one");
-    cluster.node(3).options.request_timeout *= 2;
+    cluster.node(3).core.cx.options.request_timeout *= 2;
     cluster.cut_off(3);
     let touches = cluster.touches("one");
     // Submit each read in its own cycle, and more of them than Paxos keeps track of.
@@ -431,9 +433,9 @@ fn restored_quorum_is_noticed_after_many_reads() {
         cluster.ask(3, vec![touches.clone()]);
         cluster.tick();
     }
-    cluster.until("it refuses", |cluster| cluster.node(3).is_down());
+    cluster.until("it refuses", |cluster| cluster.node(3).core.ordering.is_down());
     cluster.heal();
-    cluster.until("it accepts requests", |cluster| !cluster.node(3).is_down());
+    cluster.until("it accepts requests", |cluster| !cluster.node(3).core.ordering.is_down());
     cluster.put(3, "two");
 }
 
@@ -441,7 +443,7 @@ fn restored_quorum_is_noticed_after_many_reads() {
 #[test]
 fn checkpoint_install_ends_wait_for_disk_space() {
     let mut overtaken = Overtaken::new();
-    overtaken.cluster.node(3).execution.note_room(Some("the disk is full"));
+    overtaken.cluster.node(3).core.execution.set_blocked(Some("the disk is full".into()));
     overtaken.overtake();
     overtaken.until_overtaken();
     assert!(!overtaken.cluster.node(3).is_full());

@@ -101,7 +101,8 @@ fn restarted_removed_replica_awaits_no_informed_peer() {
 fn effective_removal_is_not_refused() {
     let (mut cluster, _) = cluster(4);
     let (leader, _, _, answer) = removal_that_two_miss(&mut cluster, false);
-    cluster.node(leader).change_refused(2, "it is no member".into());
+    let node = cluster.node(leader);
+    node.members.on_refused(&mut node.core, 2, "it is no member".into());
     cluster.heal();
     cluster.until("it is answered", |_| answer.lock().is_some());
     assert_eq!(*answer.lock(), Some(Ok(())));

@@ -20,16 +20,16 @@ fn away(missed: usize) -> Cluster {
 #[test]
 fn independent_new_commands_execute_during_replay() {
     let mut cluster = away(500);
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.heal();
-    cluster.node(3).engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.install_all().unwrap();
     cluster.put(3, "own");
     cluster.update(1, "busy/100");
     write(&mut cluster, &["free".into()]);
     cluster.run(5);
     cluster.has(3, &["free".into()]);
     assert_eq!(cluster.node(3).new_commands(), 2);
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20);
     cluster.check_equal(&[1, 2, 3]);
     assert_eq!(cluster.node(3).new_commands(), 3);
 }
@@ -41,12 +41,12 @@ fn answer_before_header_write_survives_power_loss() {
     let mut answer = None;
     for number in [1, 2, 3].repeat(30) {
         cluster.cycle(id(number));
-        if cluster.node(3).log.defers() && answer.is_none() {
+        if cluster.node(3).core.ordering.wal.defers() && answer.is_none() {
             answer = Some(cluster.write(3, "new"));
         }
     }
     assert!(matches!(*answer.unwrap().lock(), Some(Ok(_))));
-    assert!(cluster.node(3).protocol.durable().get() < 500);
+    assert!(cluster.node(3).core.ordering.paxos.durable().get() < 500);
     (1..=3).for_each(|number| cluster.power_cut(number));
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
@@ -77,13 +77,13 @@ fn speedy_empty_replica_answers_before_replay_ends() {
     cluster.put(3, "of the old disk");
     cluster.kill(3);
     write(&mut cluster, &busy(500));
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.start_empty(3, 1);
     cluster.until("it takes requests", |cluster| cluster.node(3).is_ready());
     cluster.put(3, "of the new disk");
     assert!(cluster.node(3).lag() > 300, "{}", cluster.node(3).lag());
     cluster.power_cut(3);
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1 << 20);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20);
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
     cluster.put(3, "of its next start");
@@ -102,17 +102,17 @@ fn cold_replay_pauses_while_client_awaits_payload() {
     let touches = cluster.touches("busy/299");
     cluster.ask(3, vec![touches]);
     for number in [1, 2, 3].repeat(100) {
-        if !cluster.node(3).execution.out_of_order.expects_payload() {
+        if !cluster.node(3).recovery.speedy.expects_payload() {
             cluster.cycle(id(number));
         }
     }
-    cluster.node(3).execution.has_answered = true;
+    cluster.node(3).recovery.speedy.end_reads(true);
     let before = cluster.node(3).executed();
-    cluster.node(3).execution.dependency_log.index(usize::MAX, before);
-    cluster.node(3).execute_ready().unwrap();
+    cluster.node(3).recovery.speedy.dependency_log().index(usize::MAX, before);
+    cluster.node(3).execute_in_order().unwrap();
     assert_eq!(cluster.node(3).executed(), before);
-    cluster.node(3).execution.are_installed = true;
-    cluster.node(3).execute_ready().unwrap();
+    cluster.node(3).core.execution.set_installed(true);
+    cluster.node(3).execute_in_order().unwrap();
     assert!(cluster.node(3).executed() > before);
 }
 
@@ -123,14 +123,14 @@ fn header_write_briefly_yields_to_client_payload() {
     let touches = cluster.touches("busy/499");
     cluster.ask(3, vec![touches]);
     for number in [1, 2, 3].repeat(100) {
-        if !cluster.node(3).execution.out_of_order.expects_payload() {
+        if !cluster.node(3).recovery.speedy.expects_payload() {
             cluster.cycle(id(number));
         }
     }
     let node = cluster.node(3);
-    node.execution.has_answered = true;
+    node.recovery.speedy.end_reads(true);
     let are_due = [(); 4].map(|()| {
-        node.log.tick().unwrap();
+        node.core.ordering.wal.tick().unwrap();
         node.is_write_due()
     });
     assert_eq!(are_due, [false, false, false, true]);
@@ -138,9 +138,9 @@ fn header_write_briefly_yields_to_client_payload() {
 
 /// Restarts replica 3, with payloads that no client needs throttled to one per tick.
 fn back_slowly(cluster: &mut Cluster) {
-    (1..=2).for_each(|number| cluster.node(number).options.handoff.per_tick = 1);
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.heal();
-    cluster.node(3).engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.install_all().unwrap();
 }
 
 fn read(cluster: &mut Cluster, keys: &[impl ToString]) -> Told {
@@ -198,7 +198,7 @@ fn wide_read_requests_payloads_together() {
     cluster.run(30);
     read(&mut cluster, &busy(350)[300..]);
     for number in [1, 2, 3].repeat(100) {
-        if !cluster.node(3).execution.out_of_order.expects_payload() {
+        if !cluster.node(3).recovery.speedy.expects_payload() {
             cluster.cycle(id(number));
         }
     }
@@ -211,8 +211,8 @@ fn few_large_batches_count_as_backlog() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     let node = cluster.node(3);
-    node.execution.are_installed = true;
-    assert!(!node.is_behind() && node.is_up_to_date());
+    node.core.execution.set_installed(true);
+    assert!(!node.core.is_behind() && node.is_up_to_date());
     let mut instance = node.executed();
     let delivered = (1..=10).map(|sequence| {
         instance = instance.next();
@@ -225,8 +225,8 @@ fn few_large_batches_count_as_backlog() {
             content: DeliveredContent::Header { header, payload: None },
         }
     });
-    node.execution.deliver(delivered.collect());
-    assert!(node.is_behind() && !node.is_up_to_date());
-    while node.execution.take_up_to(instance).is_some() {}
-    assert!(!node.is_behind() && node.is_up_to_date());
+    node.core.execution.deliver(delivered.collect());
+    assert!(node.core.is_behind() && !node.is_up_to_date());
+    while node.core.execution.skip_next(instance).is_some() {}
+    assert!(!node.core.is_behind() && node.is_up_to_date());
 }

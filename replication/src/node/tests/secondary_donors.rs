@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
-use crate::node::handoff::message::Handoff;
+use crate::peers::message::handoff::Handoff;
 use skink_engine::command::{Command, Precondition, Put, PutMode, Transaction};
 use skink_engine::position::Instance;
 use std::sync::Arc;
@@ -35,14 +35,14 @@ fn two_donors_with_different_cuts_give_consistent_state() {
 fn secondary_donor_without_tombstones_sends_nothing() {
     let mut cluster = missed(&busy(900));
     for number in [1, 2] {
-        let options = &mut cluster.node(number).options.handoff;
+        let options = &mut cluster.node(number).core.cx.options.handoff;
         (options.part, options.per_tick) = (1, 1);
     }
     cluster.until("both donors send", has_secondary_donors);
     let before = report(&mut cluster, 3);
     let (donor, helper) = (before.donor.get(), 3 - before.donor.get());
     // Pick the last key of its segment, which is transferred late.
-    let engine = Arc::clone(&cluster.node(helper).engine);
+    let engine = Arc::clone(&cluster.node(helper).core.cx.engine);
     let hash = |key: &str| engine.hash(key.as_bytes());
     let last = busy(500).into_iter().max_by_key(|key| hash(key).digest()).unwrap();
     let segment = hash(&last).segment(2);
@@ -65,10 +65,11 @@ fn secondary_donor_without_tombstones_sends_nothing() {
     while engine.maintain(&|_| ()).unwrap() {}
     let tombstone_horizon = engine.pin(before.instance, 0).tombstone_horizon(segment).unwrap();
     assert!(tombstone_horizon > before.instance, "test precondition");
-    cluster.node(helper).options.handoff.per_tick = 1 << 20;
-    cluster.node(3).request_secondary_donor(id(helper));
+    cluster.node(helper).core.cx.options.handoff.per_tick = 1 << 20;
+    let node = cluster.node(3);
+    node.recovery.phase().handoff().unwrap().request_secondary(&mut node.core.cx, id(helper));
     cluster.run(30);
-    cluster.node(donor).options.handoff.per_tick = 1 << 20;
+    cluster.node(donor).core.cx.options.handoff.per_tick = 1 << 20;
     cluster.check_equal(&[1, 2, 3]);
     assert!(engine.read(b"witness", 0, |it| it.is_none()).unwrap());
     assert_eq!(report(&mut cluster, 3).instance, before.instance, "it is the same hand-off");
@@ -86,7 +87,7 @@ fn promoted_secondary_donor_keeps_its_cut() {
     // Its answer to an earlier request arrives late.
     let late = |cluster: &mut Cluster, snapshot_index: Instance| {
         let helps = Handoff::Helps { snapshot_index, instance: executed };
-        cluster.node(3).handoff_arrived(id(helper), helps).unwrap();
+        cluster.node(3).inject(id(helper), helps).unwrap();
         cluster.node(3).take_outputs().len()
     };
     cluster.node(3).take_outputs();

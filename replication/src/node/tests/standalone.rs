@@ -1,15 +1,15 @@
 //! A standalone replica: it serves requests while replaying old commands, and needs no read barrier afterwards.
 
 use super::cluster::Cluster;
+use crate::node::ReadAhead;
 use crate::node::ReadyReads;
-use crate::read_ahead::ReadAhead;
 use skink_engine::command::{Command, Transaction};
 use std::sync::Arc;
 
 #[test]
 fn serves_during_replay_then_skips_read_barrier() {
     let mut cluster = Cluster::new(1);
-    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
     cluster.put(1, "quiet");
     let keys: Vec<String> = (0..3000).map(|number| format!("busy/{}", number % 500)).collect();
     let answers: Vec<_> = keys.iter().map(|key| cluster.write(1, key)).collect();
@@ -57,7 +57,7 @@ fn old_commands_execute_once_with_read_ahead() {
 fn executes_each_once(reads_ahead: bool) {
     const KEYS: usize = 40;
     let mut cluster = Cluster::new(1);
-    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
     // The first key of each group of ten depends on all earlier commands on the other nine.
     let old = |number: usize| {
         let (group, round) = (number % 4 * 10, number / 4);
@@ -69,7 +69,7 @@ fn executes_each_once(reads_ahead: bool) {
     let answers: Vec<_> = (0..400).map(|number| cluster.execute(1, old(number))).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let lens = |cluster: &mut Cluster| {
-        let engine = Arc::clone(&cluster.node(1).engine);
+        let engine = Arc::clone(&cluster.node(1).core.cx.engine);
         let len =
             |key| engine.read(format!("key/{key}").as_bytes(), 0, |it| it.map_or(0, |it| it.value.len())).unwrap();
         (0..KEYS).map(len).collect::<Vec<_>>()
@@ -78,7 +78,7 @@ fn executes_each_once(reads_ahead: bool) {
     cluster.kill(1);
     cluster.heal();
     if reads_ahead {
-        let files = Arc::clone(cluster.node(1).engine.log_files());
+        let files = Arc::clone(cluster.node(1).core.cx.engine.log_files());
         cluster.node(1).set_read_ahead(ReadAhead::new(files));
     }
     let mut answers = Vec::new();
@@ -89,9 +89,9 @@ fn executes_each_once(reads_ahead: bool) {
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     assert!(cluster.node(1).out_of_order_counts().commands > 0);
     cluster.until("it is up to date", |cluster| cluster.node(1).is_current_standalone());
-    assert_eq!(cluster.node(1).execution.ahead.as_ref().is_some_and(|it| it.taken() > 100), reads_ahead);
+    assert_eq!(cluster.node(1).core.execution.read_ahead().is_some_and(|it| it.taken() > 100), reads_ahead);
     assert_eq!(lens(&mut cluster), before.iter().map(|len| len + 2).collect::<Vec<_>>());
-    let engine = Arc::clone(&cluster.node(1).engine);
+    let engine = Arc::clone(&cluster.node(1).core.cx.engine);
     for key in 0..KEYS {
         let is_last = |value: &[u8]| value.ends_with(b"xyy");
         assert!(engine.read(format!("key/{key}").as_bytes(), 0, |it| it.is_some_and(|it| is_last(it.value))).unwrap());
@@ -102,7 +102,7 @@ fn executes_each_once(reads_ahead: bool) {
 #[test]
 fn no_sweep_during_replay() {
     let mut cluster = Cluster::new(1);
-    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+    cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
     super::handoff::write(&mut cluster, &super::handoff::busy(3000));
     cluster.kill(1);
     cluster.heal();
@@ -111,7 +111,7 @@ fn no_sweep_during_replay() {
         cluster.node(1).sweep(vec!["busy/7".into()]);
         cluster.node(1).outstanding()
     };
-    assert!(cluster.node(1).is_behind() && cluster.node(1).leads());
+    assert!(cluster.node(1).core.is_behind() && cluster.node(1).leads());
     assert_eq!(sweeps(&mut cluster), 0);
     cluster.until("it is up to date", |cluster| cluster.node(1).is_current_standalone());
     assert_eq!(sweeps(&mut cluster), 1);
@@ -124,35 +124,35 @@ fn startup_seals_existing_log() {
     cluster.put(1, "last");
     cluster.kill(1);
     cluster.heal();
-    let found = cluster.node(1).log.end();
+    let found = cluster.node(1).core.ordering.wal.end();
     cluster.run(10);
-    assert!(cluster.node(1).log.end() > found);
+    assert!(cluster.node(1).core.ordering.wal.end() > found);
 }
 
 /// This process wrote no frames, and does not know the positions of earlier ones.
 #[test]
 fn replayed_log_is_truncated_without_new_writes() {
     let mut cluster = Cluster::new(1);
-    cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
-    let start = |cluster: &mut Cluster| cluster.node(1).engine.log_files().start().unwrap();
-    while cluster.node(1).engine.log_files().list().unwrap().len() < 4 {
+    cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
+    let start = |cluster: &mut Cluster| cluster.node(1).core.cx.engine.log_files().start().unwrap();
+    while cluster.node(1).core.cx.engine.log_files().list().unwrap().len() < 4 {
         cluster.put(1, "key");
     }
     cluster.run(20);
     for stops_in_order in [true, false] {
         cluster.kill(1);
         cluster.heal();
-        cluster.node(1).options.checkpoint_log_bytes = u64::MAX;
+        cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
         cluster.until("it is up to date", |cluster| cluster.node(1).is_current_standalone());
         if stops_in_order {
             let cut = cluster.node(1).last_cut().unwrap();
-            cluster.node(1).engine.checkpoint(&cut, false).unwrap();
+            cluster.node(1).core.cx.engine.checkpoint(&cut, false).unwrap();
         }
     }
     let before = start(&mut cluster);
     cluster.leave_free(1, 100 << 10);
     for _ in 0..3 {
-        cluster.node(1).make_room();
+        cluster.node(1).checkpoint_soon();
         cluster.run(20);
     }
     assert!(start(&mut cluster) > before);

@@ -10,13 +10,13 @@ use crate::status::Condition;
 
 /// Counts the ballot changes in `ticks` ticks, during which `writer` writes occasionally.
 fn ballots(cluster: &mut Cluster, writer: u8, ticks: usize) -> usize {
-    let mut promises = vec![cluster.node(writer).protocol.promise()];
+    let mut promises = vec![cluster.node(writer).core.ordering.paxos.promise()];
     for tick in 0..ticks {
         if tick % 50 == 0 {
             cluster.write(writer, "now and then");
         }
         cluster.run(1);
-        promises.push(cluster.node(writer).protocol.promise());
+        promises.push(cluster.node(writer).core.ordering.paxos.promise());
     }
     promises.dedup();
     promises.len() - 1
@@ -78,7 +78,7 @@ fn candidate_with_full_disk_does_not_block_election() {
     cluster.heal();
     cluster.until("its disk is full", |cluster| cluster.node(behind).own_status().condition == Condition::DiskFull);
     cluster.kill(leader);
-    cluster.node(behind).protocol.campaign();
+    cluster.node(behind).core.ordering.paxos.campaign();
     cluster.run(150);
     assert!(cluster.leader().is_some_and(|leader| leader != behind), "{:?}", cluster.leader());
     cluster.put(cluster.leader().unwrap(), "after");
@@ -91,12 +91,12 @@ fn candidate_awaiting_checkpoint_does_not_repeat_prepare() {
     cluster.loses = Some(|message| matches!(message, PeerMessage::Transfer(_)));
     cluster.heal();
     cluster.run(5);
-    cluster.node(behind).protocol.campaign();
+    cluster.node(behind).core.ordering.paxos.campaign();
     cluster.run(30);
-    let waiting = cluster.node(behind).protocol.waiting_promises();
+    let waiting = cluster.node(behind).core.ordering.paxos.waiting_promises();
     assert!(waiting >= 4, "{waiting}");
     cluster.run(200);
-    assert!(cluster.node(behind).protocol.waiting_promises() <= waiting);
+    assert!(cluster.node(behind).core.ordering.paxos.waiting_promises() <= waiting);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn leadership_settles_when_takeover_does_not_help() {
     let leader = cluster.leader().unwrap();
     // This replica reports that it cannot reach the leader, regardless of which replica leads.
     let down = cluster.node(leader % 3 + 1);
-    down.down = Some(down.reads.new_id());
+    down.core.ordering.mark_down(down.reads.new_id());
     cluster.loses = Some(
         |message| matches!(message, PeerMessage::Order(it) if matches!(it.message, Message::ReadRequest { .. } | Message::Confirm { .. })),
     );

@@ -11,7 +11,7 @@ fn with_long_logs() -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);
-    (1..=3).for_each(|number| cluster.node(number).options.checkpoint_log_bytes = u64::MAX);
+    (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
     let keys = busy(200);
     keys.chunks(10).for_each(|keys| write(&mut cluster, keys));
     (cluster, keys)
@@ -32,7 +32,8 @@ fn with_one_back() -> (Cluster, Vec<String>) {
 fn fast_forward_skips_deferred_wal_scan() {
     let (mut cluster, keys) = with_one_back();
     cluster.put(3, "new");
-    let (here, there) = (cluster.node(3).log.frame_bytes(), cluster.node(1).log.frame_bytes());
+    let (here, there) =
+        (cluster.node(3).core.ordering.wal.frame_bytes(), cluster.node(1).core.ordering.wal.frame_bytes());
     assert!(cluster.node(3).handoff().is_some() && here < there / 2, "{here} of {there} bytes of frames were seen");
     cluster.check_equal(&[1, 2, 3]);
     cluster.is_there(3, &keys);
@@ -60,7 +61,7 @@ fn isolated_replica_scans_and_replays_wal() {
 #[test]
 fn no_batch_is_sent_before_incarnation_persists() {
     let (mut cluster, _) = with_one_back();
-    let first = cluster.node(3).batches.incarnation();
+    let first = cluster.node(3).core.ordering.batches.incarnation();
     cluster.write(3, "lost");
     cluster.cycle(id(3));
     for bytes in [cluster.on_its_way(3, 1), cluster.on_its_way(3, 2)].concat() {
@@ -69,6 +70,9 @@ fn no_batch_is_sent_before_incarnation_persists() {
     }
     cluster.put(3, "new");
     let node = cluster.node(3);
-    let catalog = skink_engine::catalog::Catalog::open(node.engine.environment(), &node.engine.directory().catalog());
+    let catalog = skink_engine::catalog::Catalog::open(
+        node.core.cx.engine.environment(),
+        &node.core.cx.engine.directory().catalog(),
+    );
     assert_eq!(catalog.unwrap().last_incarnation().unwrap(), first);
 }

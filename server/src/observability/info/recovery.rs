@@ -3,7 +3,7 @@
 use super::Fields;
 use skink_engine::command::{Command, Footprint};
 use skink_engine::engine::Engine;
-use skink_replication::node::{HandoffReport, TransferReport};
+use skink_replication::recovery::{HandoffReport, TransferReport};
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
 use skink_replication::runtime::Statistics;
 use std::sync::atomic::Ordering;

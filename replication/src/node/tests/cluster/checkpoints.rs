@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 impl Cluster {
     pub(super) fn save(&mut self, own: ReplicaId, cut: &Cut) -> CheckpointInfo {
         let node = self.node(own.get());
-        let info = node.engine.checkpoint(cut, false).unwrap();
+        let info = node.core.cx.engine.checkpoint(cut, false).unwrap();
         node.checkpoint_done(Some(&info));
         info
     }
@@ -39,7 +39,7 @@ impl Cluster {
     pub(in crate::node::tests) fn fail_checkpoints_of(&mut self, number: u8) {
         let failed: Vec<_> = self.slow.as_mut().unwrap().extract_if(.., |(own, _)| own.get() == number).collect();
         for (_, cut) in failed {
-            self.node(number).engine.abandon(&cut);
+            self.node(number).core.cx.engine.abandon(&cut);
             self.node(number).checkpoint_done(None);
         }
         self.speed_up();

@@ -36,7 +36,8 @@ impl Cluster {
     /// Submits a batch at a replica.
     pub(in crate::node::tests) fn submit(&mut self, number: u8, commands: Vec<LocalCommand>) -> Answer<BatchOutcome> {
         let node = self.node(number);
-        let (content, payload) = node.encoder.encode(&commands, |key| node.engine.hash(key));
+        let (content, payload) =
+            crate::batch::BatchEncoder::default().encode(&commands, |key| node.core.cx.engine.hash(key));
         let answer: Answer<BatchOutcome> = Answer::default();
         let told = Arc::clone(&answer);
         let batch = LocalBatch { proxy: 1, time_ms: node.machine_ms().max(1), commands, content, payload };
@@ -49,7 +50,7 @@ impl Cluster {
     pub(in crate::node::tests) fn execute_to_repeat(&mut self, leader: u8, command: Command) -> (Arc<Header>, Bytes) {
         let answer = self.execute(leader, command);
         let node = self.node(leader);
-        let batch = node.batches.propose_all(node.now).pop().unwrap();
+        let batch = node.core.ordering.batches.propose_all(node.core.cx.now).pop().unwrap();
         self.until("it is answered", |_| answer.lock().is_some());
         batch
     }
@@ -57,9 +58,9 @@ impl Cluster {
     /// Makes the leader propose a batch a second time.
     pub(in crate::node::tests) fn repeat(&mut self, leader: u8, (header, payload): (Arc<Header>, Bytes)) {
         let node = self.node(leader);
-        node.payloads.insert(header.id, payload);
-        assert!(node.store_payload(header.id).unwrap());
-        node.protocol.try_propose(header).unwrap();
+        node.core.ordering.payloads.insert(header.id, payload);
+        assert!(node.core.ordering.store_payload(header.id).unwrap());
+        node.core.ordering.paxos.try_propose(header).unwrap();
     }
 
     /// Writes a key and waits for success.
@@ -99,7 +100,7 @@ impl Cluster {
 
     /// Returns the read set of a multi-key read.
     pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> ReadSet {
-        let engine = &self.node(1).engine;
+        let engine = &self.node(1).core.cx.engine;
         ReadSet::keys(keys.iter().map(|key| key.to_string().into()), |key| engine.hash(key))
     }
 
@@ -112,7 +113,7 @@ impl Cluster {
     /// Corrupts the records in a replica's segment files.
     pub(in crate::node::tests) fn damage(&mut self, number: u8) {
         let disk = self.machines[&id(number)].disk.clone();
-        let engine = Arc::clone(&self.node(number).engine);
+        let engine = Arc::clone(&self.node(number).core.cx.engine);
         for path in disk.paths().into_iter().filter(|path| path.starts_with("/data/segments")) {
             let length = engine.segment_cuts().iter().map(|cut| cut.length).max().unwrap_or_default();
             for offset in (4096..length).step_by(16) {
@@ -125,9 +126,9 @@ impl Cluster {
     pub(in crate::node::tests) fn damage_log(&mut self, number: u8) {
         let disk = self.machines[&id(number)].disk.clone();
         let node = self.node(number);
-        let engine = Arc::clone(&node.engine);
-        let ids = node.protocol.ids_after(engine.last_checkpoint());
-        let positions: Vec<LogPosition> = ids.iter().filter_map(|id| node.protocol.payload(id)).collect();
+        let engine = Arc::clone(&node.core.cx.engine);
+        let ids = node.core.ordering.paxos.ids_after(engine.last_checkpoint());
+        let positions: Vec<LogPosition> = ids.iter().filter_map(|id| node.core.ordering.paxos.payload(id)).collect();
         assert!(!positions.is_empty());
         for position in positions {
             let Fault::Corrupt { path, offset, .. } = damaged(engine.log_files(), position, "") else { continue };
@@ -139,7 +140,7 @@ impl Cluster {
     pub(in crate::node::tests) fn has(&mut self, number: u8, keys: &[String]) {
         let node = self.node(number);
         for key in keys {
-            let is_there = node.engine.read(key.as_bytes(), 0, |stored| stored.is_some()).unwrap();
+            let is_there = node.core.cx.engine.read(key.as_bytes(), 0, |stored| stored.is_some()).unwrap();
             assert!(is_there, "{key} at replica {number}");
         }
     }

@@ -1,0 +1,205 @@
+//! The outputs of a node, which its runtime must perform in order.
+
+use crate::batch::{BatchOutcome, Refusal, WriteError};
+use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
+use bytes::Bytes;
+use skink_engine::command::{Command, Footprint, Reply};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Incoming};
+use skink_engine::key::KeyHash;
+use skink_engine::position::Instance;
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// Receives the outcome of a batch.
+pub type BatchReply = Box<dyn FnOnce(BatchOutcome) + Send>;
+
+/// Receives the outcome of a checkpoint.
+pub type CheckpointReply = Box<dyn FnOnce(Result<CheckpointInfo, String>) + Send>;
+
+/// Callback for the outcome of a membership change: success once it is in effect on this replica, or an error.
+pub type ChangeReply = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
+
+/// The reply callback of a batch that has an id, and so may reach the log.
+///
+/// Such a batch can no longer be refused: this type only offers the two answers that are still true.
+pub(crate) struct PendingReply(BatchReply);
+
+impl PendingReply {
+    pub(crate) fn new(reply: BatchReply) -> PendingReply {
+        PendingReply(reply)
+    }
+
+    /// Answers with the replies of the executed batch.
+    pub(crate) fn executed(self, replies: Vec<Reply>) -> Output {
+        Output::Answer(self.0, Ok(replies))
+    }
+
+    /// Answers that the outcome of the batch is unknown.
+    pub(crate) fn uncertain(self, cause: &str) -> Output {
+        Output::Answer(self.0, Err(WriteError::Uncertain(cause.to_owned())))
+    }
+}
+
+/// One of the connections of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Channel {
+    /// Carries Paxos messages and other small messages.
+    Control,
+    /// Carries large messages, so that they do not delay control traffic.
+    Payload,
+}
+
+/// The reads of a read batch ([`ReadBatch`]) that a notification applies to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReadyReads {
+    /// All reads not covered by an earlier notification.
+    Rest,
+    /// The reads with these zero-based indexes. An empty list announces that the reads of this batch will be released
+    /// individually.
+    Some(Vec<usize>),
+}
+
+/// The states from which released reads may be answered. Any later state may include out-of-order execution.
+#[derive(Debug, Clone)]
+pub enum ReadView {
+    /// The current state or any later one.
+    Later,
+    /// The current state or a later one, while this guard is held. The guard pauses out-of-order execution, which could
+    /// otherwise show a multi-key read a new version of one key without an earlier write to another.
+    Held(Arc<()>),
+    /// Only the current state, during the callback. The state is ahead of in-order execution, so an older one may
+    /// replace it.
+    Now,
+}
+
+/// Read callback: receives which reads may be answered and from which states, or the reason why they are refused.
+pub type ReadCallback = Arc<dyn Fn(ReadyReads, Result<ReadView, Refusal>) + Send + Sync>;
+
+/// A key that is read.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReadKey {
+    /// The engine's hash of the key.
+    pub hash: KeyHash,
+    /// The key.
+    pub key: Bytes,
+}
+
+/// The read set of a read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReadSet {
+    /// These keys, without duplicates.
+    Keys(SmallVec<[ReadKey; 1]>),
+    /// Potentially any key.
+    Everything,
+}
+
+impl ReadSet {
+    /// Returns the keys that a command accesses.
+    pub fn of(command: &Command, hash: impl Fn(&[u8]) -> KeyHash) -> ReadSet {
+        let mut keys: SmallVec<[&Bytes; 1]> = SmallVec::new();
+        match command.footprint(&mut |key, _| keys.push(key)) {
+            Footprint::Keys => ReadSet::keys(keys.into_iter().cloned(), hash),
+            Footprint::Everything => ReadSet::Everything,
+        }
+    }
+
+    /// Builds a read set from keys, removing duplicates.
+    pub fn keys(keys: impl IntoIterator<Item = Bytes>, hash: impl Fn(&[u8]) -> KeyHash) -> ReadSet {
+        let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey { hash: hash(&key), key }).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        ReadSet::Keys(keys)
+    }
+
+    /// Returns whether the read may access more than one key.
+    pub fn is_wide(&self) -> bool {
+        !matches!(self, ReadSet::Keys(keys) if keys.len() <= 1)
+    }
+}
+
+/// A read batch: reads that are submitted together.
+pub struct ReadBatch {
+    /// The read set of each read.
+    pub touches: Vec<ReadSet>,
+    /// Whether the local, possibly stale, state suffices. The reads then wait only for parallel execution to pause.
+    pub is_present: bool,
+    /// The callback, which is notified exactly once for each read.
+    pub tell: ReadCallback,
+}
+
+/// An action for the runtime to perform.
+pub enum Output {
+    /// Send a message in a session, if the session is still open.
+    Send {
+        /// The recipient.
+        peer: ReplicaId,
+        /// The session.
+        session: SessionNumber,
+        /// The connection of the session to use.
+        channel: Channel,
+        /// The message's first bytes.
+        head: Vec<u8>,
+        /// The remaining bytes.
+        body: Bytes,
+    },
+    /// Send a heartbeat in the open session, if there is one, encoded for that session's wire version.
+    Heartbeat {
+        /// The recipient.
+        peer: ReplicaId,
+        /// The message.
+        heartbeat: Heartbeat,
+    },
+    /// End a session, and open a new one.
+    RestartSession {
+        /// The peer.
+        peer: ReplicaId,
+        /// The session.
+        session: SessionNumber,
+        /// The reason, for the log.
+        reason: &'static str,
+    },
+    /// Reject a peer until it reconnects with a different data directory.
+    RefusePeer {
+        /// The peer.
+        peer: ReplicaId,
+        /// The lowest incarnation that the peer may have.
+        known: u64,
+    },
+    /// A peer's decided log contradicts this replica's; the session with it is suspended.
+    Diverged {
+        /// The peer.
+        peer: ReplicaId,
+        /// The first instance that is known to differ.
+        instance: Instance,
+    },
+    /// Report that a peer has lost data that it had acknowledged as durable.
+    Forgot {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// Answer a batch.
+    Answer(BatchReply, BatchOutcome),
+    /// Invoke a read callback.
+    Pass(ReadCallback, ReadyReads, Result<ReadView, Refusal>),
+    /// Make a cut durable, then call [`Node::checkpoint_done`](crate::node::Node::checkpoint_done).
+    Checkpoint {
+        /// The cut.
+        cut: Cut,
+        /// The callers that wait for the checkpoint.
+        replies: Vec<CheckpointReply>,
+        /// The number of replicas that write this checkpoint first. Writing slows a replica down, so replicas take
+        /// turns to keep a quorum at full speed.
+        turn: u32,
+    },
+    /// Verify a received checkpoint, then call [`Node::incoming_checked`](crate::node::Node::incoming_checked).
+    CheckIncoming(Box<Incoming>),
+    /// [Discard](CheckedIncoming::discard) a received checkpoint that is no longer needed, which can take many seconds,
+    /// then report completion as for `CheckIncoming`.
+    RemoveIncoming(Box<CheckedIncoming>),
+    /// The leader has changed.
+    LeadershipChanged(Leadership),
+    /// The membership has changed: communicate with these members from now on.
+    MembersChanged(Configuration),
+    /// Answer a membership change request. Follows the corresponding `MembersChanged`, if any.
+    AnswerChange(ChangeReply, Result<(), WriteError>),
+}

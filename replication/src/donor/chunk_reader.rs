@@ -1,0 +1,156 @@
+//! Reads segment chunks from a pinned cut on a dedicated thread (R4).
+//!
+//! ```text
+//! peer request --> begin --> reader thread: hundreds of scattered records --> wakes the node --> take and send
+//! ```
+//!
+//! Each record may need a disk read. On the node's thread those reads would delay local clients and heartbeats.
+
+use crate::paxos::ReplicaId;
+use crate::peers::message::handoff::{Chunk, Removals, VersionsWriter};
+use crate::thread::spawn;
+use bytes::Bytes;
+use skink_engine::engine::{Among, Found, PinnedCut};
+use skink_engine::error::Fault;
+use skink_engine::key::SegmentId;
+use skink_engine::position::{Instance, Revision};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::{self, JoinHandle};
+
+/// Approximate minimum and maximum number of keys in a chunk.
+const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
+/// Scanning a few thousand index entries for changes is charged as examining this many records.
+const LOOKS_OF_A_SIFTING: usize = 16;
+
+/// A chunk to read.
+#[derive(Clone)]
+pub(crate) struct Asked {
+    pub(crate) peer: ReplicaId,
+    pub(crate) cut: Arc<PinnedCut>,
+    /// The chunk contains the versions written after `base` and up to `snapshot_index`.
+    pub(crate) base: Instance,
+    pub(crate) snapshot_index: Instance,
+    pub(crate) segment: u16,
+    /// The first digest.
+    pub(crate) from: u32,
+    /// Approximate size of the chunk's versions, in bytes.
+    pub(crate) bytes: usize,
+}
+
+/// A chunk that has been read.
+#[derive(Default)]
+pub(crate) struct Answer {
+    pub(crate) part: Chunk,
+    /// Present if the chunk lists only changes.
+    pub(crate) removals: Option<Removals>,
+    /// Keys that were examined without sending a version.
+    pub(crate) looks: usize,
+}
+
+impl Asked {
+    /// Reads the chunk. Its range is empty if this cut cannot reconstruct the segment as of `snapshot_index`.
+    pub(crate) fn read(&self) -> Result<Answer, Fault> {
+        let Asked { ref cut, base, snapshot_index, segment, from, bytes, .. } = *self;
+        let (id, mut part) = (SegmentId(segment), Chunk { segment, from, to: from.into(), ..Chunk::default() });
+        let tombstone_horizon = cut.tombstone_horizon(id)?;
+        if snapshot_index < cut.instance() && tombstone_horizon > snapshot_index {
+            // A key that is absent now may have existed at `snapshot_index`.
+            return Ok(Answer { part, ..Answer::default() });
+        }
+        // If tombstones may be gone, list all keys so that the receiver can detect deletions by comparison.
+        let among = if tombstone_horizon <= base { Among::ChangedSince(base) } else { Among::All };
+        let mean = cut.mean_version_len(id).max(1);
+        let limit = (bytes as u64 / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
+        let mut versions = VersionsWriter::with_capacity(bytes + mean as usize);
+        let (mut removed, mut removed_len, mut looks, mut seen) = (Vec::new(), 0, 0, 0);
+        let is_unneeded = |revision: Revision| revision.instance() <= base || revision.instance() > snapshot_index;
+        // Unchanged keys cost at most a hash, so keep adding keys. Stop at half full: filling the rest would examine
+        // more keys than it sends.
+        while let Ok(start) = u32::try_from(part.to)
+            && 2 * (versions.len() + removed_len) < bytes
+            && seen < *KEYS.end()
+        {
+            let bounds = (limit, bytes - versions.len() - removed_len);
+            part.to = cut.versions(id, start, among, bounds, &is_unneeded, &mut |hash, revision, found| {
+                looks += usize::from(!matches!(found, Found::Version(_)));
+                match found {
+                    _ if revision.instance() > snapshot_index => part.left_out.push(hash.get()),
+                    Found::Version(version) => versions.add(&version),
+                    Found::Unread if among == Among::All => part.kept.push(hash.get()),
+                    Found::Removed(key) if among != Among::All && !is_unneeded(revision) => {
+                        removed_len += key.len();
+                        removed.push(Bytes::copy_from_slice(key));
+                    }
+                    Found::Unread | Found::Removed(_) => {}
+                }
+            })?;
+            seen += limit as u64;
+            looks += if among == Among::All { 0 } else { LOOKS_OF_A_SIFTING };
+        }
+        let keys_before = |digest: u64| ((u128::from(cut.key_count(id)) * u128::from(digest)) >> 32) as u64;
+        let removals = Removals { removed, keys: keys_before(part.to) - keys_before(from.into()) };
+        part.versions = versions.finish();
+        Ok(Answer { part, removals: (among != Among::All).then_some(removals), looks })
+    }
+}
+
+type Read = (Asked, thread::Result<Result<Answer, Fault>>);
+
+/// Reads chunks for other replicas. Its thread starts with the first chunk and ends when the reader is dropped.
+pub(crate) struct ChunkReader {
+    wake: Arc<dyn Fn() + Send + Sync>,
+    thread: Option<(Sender<Asked>, Receiver<Read>, JoinHandle<()>)>,
+    in_flight: usize,
+}
+
+impl ChunkReader {
+    /// Creates a reader that calls `wake` whenever a chunk is ready.
+    pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> ChunkReader {
+        ChunkReader { wake: Arc::new(wake), thread: None, in_flight: 0 }
+    }
+
+    /// Starts reading a chunk. Returns `false` if no thread is available; the caller must then read it itself.
+    pub(crate) fn begin(&mut self, asked: &Asked) -> bool {
+        if self.thread.is_none() {
+            let ((asks, queue), (results, read)) = (channel::<Asked>(), channel());
+            let wake = Arc::clone(&self.wake);
+            let run = move || {
+                for asked in queue {
+                    let part = catch_unwind(AssertUnwindSafe(|| asked.read()));
+                    if results.send((asked, part)).is_err() {
+                        return;
+                    }
+                    wake();
+                }
+            };
+            self.thread = spawn("skink-parts", run).ok().map(|thread| (asks, read, thread));
+        }
+        let is_begun = self.thread.as_ref().is_some_and(|(asks, ..)| asks.send(asked.clone()).is_ok());
+        self.in_flight += usize::from(is_begun);
+        is_begun
+    }
+
+    /// Returns the number of chunks started but not yet taken.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// Takes the next finished chunk without blocking. Propagates a panic of the reader thread.
+    pub(crate) fn take(&mut self) -> Option<(Asked, Result<Answer, Fault>)> {
+        let (asked, part) = self.thread.as_ref()?.1.try_recv().ok()?;
+        self.in_flight -= 1;
+        Some((asked, part.unwrap_or_else(|panic| resume_unwind(panic))))
+    }
+}
+
+impl Drop for ChunkReader {
+    /// Joins the thread, because a cut holds the data directory, which the caller may want to reopen.
+    fn drop(&mut self) {
+        if let Some((asks, read, thread)) = self.thread.take() {
+            drop((asks, read));
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Prefers a fully connected leader: a follower that reaches all members takes over from a leader that does not.
+//!
+//! ```text
+//! leader --x-- member: no quorum              follower        follower
+//!      \         /                      -->          \         /
+//!       follower                                      leader
+//! ```
+//!
+//! Elections keep any leader that has a quorum. Takeover affects only availability, not safety: a replica may start a
+//! new ballot at any time.
+
+use super::Health;
+use crate::core::Core;
+use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId};
+use crate::recovery::Recovery;
+use crate::status::{Condition, Role};
+
+/// Ticks for which a member must report being cut off from the leader. This is longer than a restarted member needs to
+/// find the quorum.
+const TIMEOUT: u64 = 100;
+/// Additional ticks per member with a lower id, so that its ballot arrives first.
+const TURN: u64 = 50;
+/// Maximum number of takeovers that do not help. The wait doubles after each.
+const MAX_TRIES: u32 = 3;
+/// Ticks without a cut-off member after which the wait is reset.
+const CALM: u64 = 3000;
+
+/// Tracks how long a member has been cut off from the leader.
+#[derive(Default)]
+pub(crate) struct Takeover {
+    /// The leader's ballot, and the first tick at which a member was cut off from it.
+    apart: Option<(Ballot, u64)>,
+    /// The last tick at which a member was cut off.
+    last: u64,
+    /// Takeovers since the wait was last reset.
+    tries: u32,
+}
+
+impl Takeover {
+    pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, health: &Health) {
+        let (now, ballot, apart) = (core.cx.now, core.paxos().promise(), apart_from_leader(core));
+        let wait = (TIMEOUT + core.ordering.members_before() * TURN) << self.tries;
+        if apart.is_some() {
+            self.last = now;
+        } else if now >= self.last + CALM {
+            self.tries = 0;
+        }
+        let Some(member) = apart.filter(|_| self.tries < MAX_TRIES && could_lead_all(core, recovery, health)) else {
+            self.apart = None;
+            return;
+        };
+        let since = self.apart.filter(|(of, _)| *of == ballot).map_or(now, |(_, since)| since);
+        self.apart = Some((ballot, since));
+        if now - since >= wait {
+            (self.apart, self.tries) = (None, self.tries + 1);
+            tracing::warn!(
+                %member,
+                "a member cannot reach the leader; taking over because this replica reaches all members (check the \
+                 network)"
+            );
+            core.ordering.paxos.campaign();
+        }
+    }
+}
+
+fn other_members(core: &Core) -> impl Iterator<Item = ReplicaId> {
+    core.configuration().members().iter().copied().filter(|member| *member != core.cx.id)
+}
+
+/// Returns a member that is cut off from the leader. Ignores members that have not switched to this configuration,
+/// as no leader would help them.
+fn apart_from_leader(core: &Core) -> Option<ReplicaId> {
+    other_members(core).filter(|member| Some(*member) != core.ordering.leader()).find(|member| {
+        let status = core.statuses().of(*member);
+        let is_apart = match status.condition {
+            Condition::NoMajority => true,
+            Condition::Unreachable => false,
+            _ => matches!(status.role, Role::Leader | Role::Candidate),
+        };
+        is_apart && status.executed >= core.configuration().start()
+    })
+}
+
+/// Returns whether this replica follows an active leader and is better connected. A member that is not heard from
+/// may be cut off from this replica alone, and would then cause another takeover.
+fn could_lead_all(core: &Core, recovery: &Recovery, health: &Health) -> bool {
+    matches!(core.paxos().leadership(), Leadership::Follows(_))
+        && core.paxos().accepts()
+        && other_members(core).all(|member| core.statuses().says(member).is_some() && core.statuses().has_vote(member))
+        && recovery.is_up_to_date(core)
+        && health.candidacy(core, recovery) == Candidacy::Stands
+        && health.corruption().is_none()
+}

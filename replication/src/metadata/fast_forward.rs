@@ -1,0 +1,96 @@
+//! The record of a fast-forward: the point at which a recovering replica continues its log after a hand-off.
+
+use super::OrderingMetadata;
+use crate::deduplication::IdWindow;
+use crate::encoding::extend;
+use crate::progress::Progress;
+use serde::{Deserialize, Serialize};
+use skink_engine::catalog::Catalog;
+use skink_engine::error::Fault;
+use skink_engine::manifest::ProxyPosition;
+use skink_engine::position::Instance;
+
+/// The catalog key under which the fast-forward is stored.
+pub(crate) const FACT: &str = "jump";
+const VERSION: u8 = 1;
+
+/// The consensus and execution state at a cut.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FastForward {
+    /// The last instance in the cut.
+    pub instance: Instance,
+    /// The time of that instance, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The deduplication window of batch ids.
+    pub proxies: Vec<ProxyPosition>,
+    /// The encoded consensus state ([`OrderingMetadata`]).
+    pub ordering: Vec<u8>,
+}
+
+impl FastForward {
+    /// Loads a data directory's last fast-forward, unless the checkpoint at `checkpoint` already covers it.
+    ///
+    /// # Errors
+    /// Returns a description if the stored record cannot be decoded.
+    pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<FastForward>, String> {
+        let Some(bytes) = catalog.get(FACT) else { return Ok(None) };
+        let fast_forward = match bytes.split_first() {
+            Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
+            Some((version, _)) => Err(format!("unsupported version {version}")),
+            None => Err("the record is empty".into()),
+        };
+        let fast_forward: FastForward =
+            fast_forward.map_err(|what| format!("cannot decode the hand-off jump record: {what}"))?;
+        Ok(Some(fast_forward).filter(|fast_forward| fast_forward.instance > checkpoint))
+    }
+
+    /// Records this fast-forward durably.
+    pub(crate) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
+        catalog.put(FACT, &self.encode())
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        extend(vec![VERSION], self)
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        Progress { instance: self.instance, time_ms: self.time_ms, ids: IdWindow::from_manifest(&self.proxies) }
+    }
+
+    /// Decodes the consensus state at the cut.
+    ///
+    /// # Errors
+    /// Returns a description if it is missing or cannot be decoded.
+    pub fn facts(&self) -> Result<OrderingMetadata, String> {
+        OrderingMetadata::decode(&self.ordering)?.ok_or_else(|| "the consensus state is missing".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Catalog, FACT, FastForward, Instance};
+    use skink_engine::env::sim::environment;
+    use skink_engine::manifest::ProxyPosition;
+    use std::path::Path;
+
+    #[test]
+    fn fast_forward_applies_until_covered_by_checkpoint() {
+        let (environment, ..) = environment(1, 1 << 20);
+        let catalog = Catalog::open(&environment, Path::new("/catalog")).unwrap();
+        let at = |instance| Instance::new(instance).unwrap();
+        let load = |checkpoint| FastForward::load(&catalog, at(checkpoint));
+        assert_eq!(load(0), Ok(None));
+        let proxies = vec![ProxyPosition { proxy: 1, incarnation: 2, sequence: 3 }];
+        let fast_forward = FastForward { instance: at(9), time_ms: 7, proxies, ordering: vec![1, 2] };
+        fast_forward.store(&catalog).unwrap();
+        assert_eq!(catalog.get(FACT).unwrap(), [1, 9, 7, 1, 1, 2, 3, 2, 1, 2], "format changes need a new version");
+        assert_eq!(load(8), Ok(Some(fast_forward.clone())));
+        assert_eq!(load(9), Ok(None));
+        let progress = fast_forward.progress();
+        assert_eq!((progress.instance, progress.time_ms), (at(9), 7));
+        for bytes in [&[][..], &[2], &[1, 0]] {
+            catalog.put(FACT, bytes).unwrap();
+            assert!(load(0).is_err(), "{bytes:?}");
+        }
+    }
+}

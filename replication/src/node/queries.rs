@@ -1,0 +1,286 @@
+//! What a runtime can ask a node. Nothing here changes its state.
+
+use super::Node;
+use crate::batch::WriteError;
+use crate::parallelizer::executor::ParallelExecutor;
+use crate::parallelizer::pool::TimeSlices;
+use crate::paxos::{Configuration, MembershipChange, ReplicaId};
+use crate::peers::clocks::OrderedTime;
+use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};
+use crate::status::{ClusterStatus, ReplicaStatus};
+use skink_engine::error::Fault;
+use skink_engine::position::{Instance, LogPosition};
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Node {
+    // ---- the cluster ----
+
+    /// Returns the configuration in effect on this replica.
+    pub fn configuration(&self) -> &Configuration {
+        self.core.configuration()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.core.ordering.leads()
+    }
+
+    /// Returns whether this replica has been removed from the cluster.
+    pub fn is_removed(&self) -> bool {
+        self.core.ordering.is_removed()
+    }
+
+    /// Returns whether this replica should query its peers for the membership: it reaches no quorum or no leader, or it
+    /// was removed and does not know which members are aware of that.
+    pub fn is_looking(&self) -> bool {
+        self.members.is_looking(&self.core)
+    }
+
+    /// Returns the members to query for the membership, which also informs them of it. A member without a session may
+    /// know none of the remaining ones.
+    pub fn members_to_query(&self) -> Vec<ReplicaId> {
+        self.members.members_to_query(&self.core)
+    }
+
+    /// Returns the members that this removed replica must still hear from, because a local client waits for them to
+    /// switch configuration or they may need its checkpoint to do so.
+    pub fn awaited(&self) -> Vec<ReplicaId> {
+        self.members.awaited(&self.core)
+    }
+
+    /// Returns whether a local client waits for a change, which is resubmitted periodically.
+    pub fn awaits_change(&self) -> bool {
+        self.members.awaits_change()
+    }
+
+    /// Returns why this replica would reject the change now, if it would.
+    pub fn objection_to(&self, change: &MembershipChange) -> Option<WriteError> {
+        self.members.objection_to(&self.core, &self.recovery, change)
+    }
+
+    /// Returns the incarnations of the members' disks. This replica's own is included only after its barrier.
+    pub(crate) fn known_incarnations(&self) -> Vec<(ReplicaId, u64)> {
+        self.core.ordering.known_incarnations()
+    }
+
+    pub(crate) fn own_status(&self) -> ReplicaStatus {
+        self.recovery.status(&self.core, &self.checkpoints)
+    }
+
+    /// Returns the status of all replicas, as far as this one knows it.
+    pub fn status(&self) -> ClusterStatus {
+        let (own, configuration) = (self.core.cx.id, self.configuration());
+        let of = |member: &ReplicaId| if *member == own { self.own_status() } else { self.core.statuses().of(*member) };
+        ClusterStatus {
+            own,
+            leader: self.core.ordering.leader(),
+            configuration: configuration.id(),
+            start: configuration.start(),
+            replicas: configuration.members().iter().chain(self.is_removed().then_some(&own)).map(of).collect(),
+            peer_alarms: self.core.cx.peers.alarms.of(configuration.members()),
+        }
+    }
+
+    // ---- availability ----
+
+    /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
+    /// and this replica need not replay everything first.
+    pub fn is_ready(&self) -> bool {
+        self.recovery.is_ready(&self.core)
+    }
+
+    /// Returns whether this is a standalone replica whose state, from now on, includes every acknowledged write.
+    pub fn is_current_standalone(&self) -> bool {
+        self.core.execution.is_standalone_replay_complete(&self.core.ordering) && self.is_in_order()
+    }
+
+    /// Returns whether this member has been without a quorum, or without a leader, for a while.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        let (statuses, now) = (self.core.statuses(), self.core.cx.now);
+        (self.core.ordering.is_down() || statuses.is_cut_off(now) || statuses.is_voteless(now)) && !self.is_removed()
+    }
+
+    /// Returns whether the node is stalled on a full disk. It then takes no part in the cluster, and the runtime should
+    /// close its sessions.
+    pub fn is_stalled(&self) -> bool {
+        self.core.is_stalled()
+    }
+
+    /// Returns whether execution is waiting for disk space.
+    pub fn is_full(&self) -> bool {
+        self.core.is_full()
+    }
+
+    /// Returns whether any submitted work is waiting for disk space.
+    pub fn lacks_disk_space(&self) -> bool {
+        self.core.lacks_disk_space()
+    }
+
+    /// Returns the disk-full error that blocks execution.
+    pub(crate) fn execution_blocked_by(&self) -> Option<&str> {
+        self.core.execution.blocked_by()
+    }
+
+    /// Whether the latest state comparison found a difference that no majority settles.
+    pub(crate) fn is_state_disputed(&self) -> bool {
+        self.checkpoints.digests.is_disputed() || self.core.ordering.divergence.has_conflict()
+    }
+
+    /// Returns the first corruption that was found here.
+    pub(crate) fn corruption(&self) -> Option<&Fault> {
+        self.health.corruption()
+    }
+
+    // ---- progress ----
+
+    /// Returns the last instance executed in order.
+    pub fn executed(&self) -> Instance {
+        self.core.executed()
+    }
+
+    /// Returns the last instance up to which the state is complete. During a hand-off, that is where the hand-off
+    /// began.
+    pub fn settled(&self) -> Instance {
+        self.recovery.settled(&self.core)
+    }
+
+    /// Returns whether the state reflects exactly a log prefix, with nothing executed out of order or in part.
+    pub fn is_in_order(&self) -> bool {
+        self.core.execution.is_in_order()
+    }
+
+    /// Returns the last instance with a command executed out of order. Irrelevant once in-order execution has reached
+    /// it.
+    pub fn last_out_of_order(&self) -> Instance {
+        self.core.execution.last_out_of_order()
+    }
+
+    /// Returns the last instance known to be decided on any replica, or `None` until a leader has been heard from.
+    pub fn known_decided(&self) -> Option<Instance> {
+        self.core.known_decided()
+    }
+
+    /// Returns the number of batches that are known to be decided but are not executed here.
+    pub(crate) fn lag(&self) -> u64 {
+        self.core.lag()
+    }
+
+    /// Returns whether the backlog has so many bytes that it is slow to execute, however few batches it has.
+    pub(crate) fn lacks_many_bytes(&self) -> bool {
+        self.core.lacks_many_bytes()
+    }
+
+    /// Returns the number of local batches that are not yet executed.
+    pub fn outstanding(&self) -> usize {
+        self.core.ordering.batches.len() + self.recovery.held_batches()
+    }
+
+    /// Returns the time of the last executed instance, in milliseconds since the Unix epoch.
+    pub fn time_ms(&self) -> u64 {
+        self.core.execution.progress().time_ms
+    }
+
+    /// Like [`Node::time_ms`], but returns `None` during a hand-off, when some keys are still older than that.
+    pub fn settled_time_ms(&self) -> Option<u64> {
+        (!self.recovery.phase().is_handoff()).then(|| self.time_ms())
+    }
+
+    /// Like [`Node::time_ms`], but also covers commands that may have been executed out of order or by a donor. Reads
+    /// must not use an earlier time, or they would find keys that had expired for such a command.
+    pub fn read_time_ms(&self) -> u64 {
+        self.core.execution.read_time_ms()
+    }
+
+    /// Returns the ordered time, for comparison with the members' clocks.
+    pub(crate) fn ordered_time(&self) -> OrderedTime {
+        let elapsed_ms = self.core.cx.elapsed().as_millis() as u64;
+        self.core.cx.peers.clocks.ordered_time(self.read_time_ms(), self.configuration().majority(), elapsed_ms)
+    }
+
+    /// Returns the start position of the next WAL file that will be needed.
+    pub fn next_log_file(&self) -> LogPosition {
+        self.core.ordering.wal.next_file()
+    }
+
+    /// Returns whether a checkpoint is requested or in progress.
+    pub fn is_taking_checkpoint(&self) -> bool {
+        self.checkpoints.is_wanted()
+    }
+
+    /// Returns the handle that tells when the pool's threads are executing, if the pool has threads.
+    pub fn turns(&self) -> Option<Arc<TimeSlices>> {
+        self.core.execution.workers.executor()?.turns()
+    }
+
+    // ---- recovery ----
+
+    /// Returns whether only the tail of the WAL has been read, so that Paxos is paused.
+    pub fn has_unread_log(&self) -> bool {
+        self.core.ordering.has_unread_wal()
+    }
+
+    /// Returns the progress of the current or last hand-off to this replica.
+    pub fn handoff(&self) -> Option<HandoffReport> {
+        self.recovery.handoff_report()
+    }
+
+    /// Returns why the last donor request did not lead to a hand-off.
+    pub fn fallback(&self) -> Option<Fallback> {
+        self.recovery.fallback()
+    }
+
+    /// Returns the progress of the incoming checkpoint, or of the last one that was installed.
+    pub fn transfer(&self) -> Option<TransferReport> {
+        self.recovery.download.report()
+    }
+
+    /// Returns the time taken to install all segments at startup, if they were installed up front.
+    pub(crate) fn installation(&self) -> Option<Duration> {
+        self.recovery.installation()
+    }
+
+    /// Returns the number of batches replayed newest-first that in-order execution has not reached yet.
+    pub(crate) fn executed_newest_first(&self) -> u64 {
+        self.recovery.speedy.executed_newest_first(self.executed())
+    }
+
+    /// Returns the peers that are being sent a checkpoint.
+    pub fn donations(&self) -> Vec<ReplicaId> {
+        self.donor.checkpoint.receivers(self.core.cx.now)
+    }
+
+    // ---- counters ----
+
+    /// Returns the numbers of executed commands, executed batches and WAL writes since startup.
+    pub fn counts(&self) -> (u64, u64, u64) {
+        let totals = self.core.execution.totals();
+        (totals.commands, totals.batches, self.core.ordering.wal.writes_done())
+    }
+
+    /// Returns the number of executed commands, in or out of order, that were decided after this replica rejoined.
+    pub(crate) fn new_commands(&self) -> u64 {
+        self.core.execution.totals().new_commands
+    }
+
+    /// Returns the counters of out-of-order execution.
+    pub fn out_of_order_counts(&self) -> OutOfOrderCounts {
+        self.recovery.speedy.counts(&self.core, &self.reads)
+    }
+
+    /// Returns the number of batches since startup whose commands several workers could execute concurrently.
+    pub fn parallel_batches(&self) -> u64 {
+        self.core.execution.workers.executor().map_or(0, ParallelExecutor::parallel)
+    }
+
+    /// Returns the longest pause that the last checkpoint caused on the consensus thread, for taking the cut or
+    /// trimming the log. Waits for a disk or a segment that the checkpoint keeps busy are not included.
+    pub fn checkpoint_stall(&self) -> Duration {
+        self.checkpoints.stall()
+    }
+
+    /// Returns the number of ticks since startup in which this replica, as leader, held back proposals for a member,
+    /// including itself.
+    pub fn flow_control_ticks(&self) -> u64 {
+        self.flow.held_ticks()
+    }
+}

@@ -1,0 +1,375 @@
+//! Hand-off: a recovering replica fetches the changed keys from a donor instead of executing the commands it missed.
+//! Hand-off is Skink's own technique and is not in the paper. It extends the paper's on-demand state recovery (section
+//! V.B) from segments to single keys.
+//!
+//! ```text
+//! recovering replica, executed up to C: Ask --> the donor pins a cut at F, an instance that it has executed
+//!   a client waits for a key ------ PullKeys --> version at F --> commands after F on that key run, client is answered
+//!   all segments, a few at a time - PullRange -> changes in C..F
+//!   all segments received: the state is that at F, and in-order execution continues after F
+//! ```
+//!
+//! The instance of the cut is the split point (`snapshot_index`): effects up to it arrive as versions, and commands
+//! after it are executed. A key is *handed over* once its version at the cut, or a newer one, is present locally.
+//! Versions carry their revisions and never replace a newer version, so the results of out-of-order execution are
+//! preserved. Until the hand-off completes, the state corresponds to no single instance: the replica executes nothing
+//! in order, takes no cut and does not act as a donor (R3).
+//!
+//! Other up-to-date replicas serve segments as secondary donors.
+//!
+//! If the donor fails, the replica asks another one for a later cut. For segments that were already complete, only the
+//! writes since the earlier cut are transferred. None of this progress is durable: a replica that stops during a
+//! hand-off restarts from its checkpoint.
+
+pub(super) mod active;
+pub(super) mod donor_selection;
+pub(super) mod fast_forward;
+
+use super::{Fallback, HandoffReport, Recovery};
+use crate::batch::LocalCommand;
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::context::output::ReadSet;
+use crate::core::Core;
+use crate::deduplication::Verdict;
+use crate::execution::partial_batch::touches_of;
+use crate::metadata::fast_forward::FastForward;
+use crate::ordering::batches::STATE_REPLACED;
+use crate::paxos::{Delivered, DeliveredContent, ReplicaId, Request, SessionNumber};
+use crate::peers::message::handoff::Handoff;
+use crate::recovery::phase::{Phase, Trigger};
+use active::ActiveHandoff;
+use fast_forward::PendingFastForward;
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+
+/// Ticks to wait for a donor's answer before giving up on it.
+const ANSWER_TICKS: u64 = 20;
+/// Ticks after which an unanswered request is repeated.
+const RETRY_TICKS: u64 = 50;
+/// Ticks without a donor after which a peer that refuses is asked for a full checkpoint instead.
+const LOST_TICKS: u64 = 200;
+/// Ticks without a donor after which a peer that refuses is assumed to need a donor itself.
+const STRANDED_TICKS: u64 = 400;
+
+impl Recovery {
+    // ---- events ----
+
+    pub(crate) fn tick_handoff(&mut self, core: &mut Core) {
+        let (now, accepts_chunks) = (core.cx.now, self.accepts_chunks(core));
+        match &mut self.phase {
+            Phase::Replaying => self.seek_donor_if_behind(core),
+            Phase::SeekingDonor(request) => {
+                if now.saturating_sub(request.since) >= ANSWER_TICKS {
+                    let fallback = if request.peer.is_some() { Fallback::Silence } else { Fallback::Refused };
+                    self.ask_next_donor(core, fallback);
+                }
+            }
+            Phase::Handoff(handoff) => {
+                handoff.tick(&mut core.cx, accepts_chunks);
+                // A donor that released its cut for disk space should not pin a new one while nothing can be fetched.
+                if handoff.donor().is_none()
+                    && accepts_chunks
+                    && self.search.has_waited(now, RETRY_TICKS)
+                    && let Some(peer) = self.search.next_peer(&core.cx.peers)
+                {
+                    self.ask_donor(core, peer, Trigger::Behind);
+                }
+            }
+        }
+    }
+
+    /// Returns whether to request segment chunks: the disk has space, and no checkpoint that is needed anyway will
+    /// replace them.
+    fn accepts_chunks(&self, core: &Core) -> bool {
+        let Some(cut) = self.phase.handoff().map(ActiveHandoff::snapshot_index) else { return false };
+        !core.execution.is_full() && (!self.download.covers(cut) || has_headers_up_to(core, cut))
+    }
+
+    /// Requests the keys that clients wait for, and some background chunks.
+    pub(crate) fn pull(&mut self, core: &mut Core) {
+        let accepts_chunks = self.accepts_chunks(core);
+        if let Some(handoff) = self.phase.handoff_mut() {
+            handoff.pull(&mut core.cx, accepts_chunks, self.speedy.has_answered());
+        }
+    }
+
+    /// Requests the keys of reads that have just arrived, in parallel with their read index.
+    pub(crate) fn prefetch_reads(&mut self, reads: &[ReadSet], now: u64) {
+        let Some(handoff) = self.phase.handoff_mut() else { return };
+        let keys = reads.iter().flat_map(|read| if let ReadSet::Keys(keys) = read { &keys[..] } else { &[] });
+        handoff.prefetch(keys.map(|key| key.hash), now);
+    }
+
+    /// Requests the keys of a new local batch while it is being ordered. Keys that it only overwrites are not needed.
+    pub(crate) fn prefetch_batch(&mut self, cx: &Context, commands: &[LocalCommand]) {
+        let Some(handoff) = self.phase.handoff_mut() else { return };
+        let reading = commands.iter().filter(|local| !local.command.is_blind());
+        handoff.prefetch(
+            reading.filter_map(|local| touches_of(&local.command, &|key| cx.engine.hash(key))).flatten(),
+            cx.now,
+        );
+    }
+
+    /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to
+    /// that peer are not repeated yet.
+    pub(crate) fn hears(&mut self, peer: ReplicaId, now: u64) {
+        self.download.hears(peer, now);
+        if let Some(handoff) = self.phase.handoff_mut() {
+            handoff.hears(peer, now);
+        }
+    }
+
+    /// Handles a new session: passes it to Paxos, either at once or after a donor has answered.
+    pub(crate) fn session_opened(
+        &mut self,
+        core: &mut Core,
+        peer: ReplicaId,
+        session: SessionNumber,
+        incarnation: u64,
+    ) {
+        self.seek_donor_at(core, peer);
+        if let Some(handoff) = self.phase.handoff() {
+            handoff.request_secondary(&mut core.cx, peer);
+        }
+        core.ordering.open_session(peer, session, incarnation, self.phase.holds_sessions());
+    }
+
+    /// Ends what depends on the session with a peer.
+    pub(crate) fn session_ended(&mut self, core: &mut Core, peer: ReplicaId) {
+        self.download.session_ended(&mut core.cx, peer);
+        self.search.session_ended(peer);
+        if self.phase.awaits(peer) {
+            self.search.allow_retry();
+            self.continue_without_donor(core, Fallback::Silence);
+        } else if self.phase.handoff_mut().is_some_and(|handoff| handoff.lose(peer)) {
+            tracing::warn!(donor = %peer, "hand-off donor disconnected; trying another replica");
+            self.search.allow_retry();
+        }
+    }
+
+    /// Handles a message from a donor, or from a peer that was asked to be one.
+    pub(crate) fn handoff_arrived(
+        &mut self,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+        from: ReplicaId,
+        message: Handoff,
+    ) -> Result<(), Fault> {
+        let is_awaited = self.phase.awaits(from);
+        match (message, self.phase.handoff_mut()) {
+            (Handoff::Pinned { instance, time_ms, fast_forward }, _) => {
+                self.pinned(core, checkpoints, from, instance, time_ms, fast_forward)
+            }
+            (Handoff::Helps { snapshot_index, instance }, handoff) => {
+                let may_be_donor = is_awaited
+                    || handoff.as_ref().is_some_and(|it| it.donor().or(self.search.last_asked()) == Some(from));
+                if handoff.is_some_and(|handoff| handoff.add_secondary(from, snapshot_index, instance)) {
+                    core.cx.wake();
+                } else if !may_be_donor {
+                    core.cx.send(from, Handoff::Done { instance });
+                }
+            }
+            (Handoff::Refused, None) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
+            (Handoff::Little, None) if is_awaited => self.continue_without_donor(core, Fallback::Little),
+            (Handoff::Refused, Some(_)) => self.refused_during_handoff(core, from)?,
+            (Handoff::Keys { instance, hashes, versions }, Some(handoff)) => {
+                handoff.apply_keys(core, from, instance, &hashes, &versions)?
+            }
+            (Handoff::Range { instance, part }, Some(handoff)) => {
+                handoff.apply_chunk(core, from, instance, &part, None)?
+            }
+            (Handoff::Changes { instance, part, removals }, Some(handoff)) => {
+                handoff.apply_chunk(core, from, instance, &part, Some(&removals))?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn refused_during_handoff(&mut self, core: &mut Core, from: ReplicaId) -> Result<(), Fault> {
+        // After a fast-forward, a restart needs a donor too: the entries up to the cut are in neither the checkpoint nor
+        // the WAL.
+        let can_replay = self.fast_forwarded <= core.cx.engine.last_checkpoint() && !self.download.is_receiving();
+        let Some(handoff) = self.phase.handoff_mut() else { return Ok(()) };
+        let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(core.cx.now));
+        if without_donor >= STRANDED_TICKS && can_replay {
+            return Err(Fault::StartAgain(format!(
+                "no replica can complete the hand-off at instance {cut}: recovering from the local checkpoint by replay \
+                 instead"
+            )));
+        }
+        if without_donor >= LOST_TICKS && !handoff.is_secondary(from) {
+            // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
+            core.cx.send(from, Request::Checkpoint { at_least: cut.next() });
+        } else if handoff.lose(from) {
+            tracing::warn!(donor = %from, "hand-off donor cannot continue; trying another replica");
+            self.search.allow_retry();
+        }
+        Ok(())
+    }
+
+    // ---- beginning ----
+
+    /// Handles a peer's offer of a pinned cut.
+    fn pinned(
+        &mut self,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+        from: ReplicaId,
+        instance: Instance,
+        time_ms: u64,
+        fast_forward: Option<Box<FastForward>>,
+    ) {
+        let base = core.executed();
+        // A key deleted out of order may have left no tombstone, so an earlier cut would resurrect it.
+        let is_recent = instance > base && instance >= core.execution.last_out_of_order();
+        let trigger = match &self.phase {
+            Phase::SeekingDonor(request)
+                if request.peer == Some(from) && is_recent && !core.execution.is_within_a_batch() =>
+            {
+                request.trigger
+            }
+            Phase::Handoff(handoff) if handoff.donor().is_none() && instance >= handoff.snapshot_index() => {
+                if handoff.awaits_later_cut(core.cx.now, 2 * ANSWER_TICKS) { Trigger::Gap } else { Trigger::Behind }
+            }
+            _ => return core.cx.send(from, Handoff::Done { instance }),
+        };
+        if let Some(record) = fast_forward.filter(|it| it.instance == instance && trigger != Trigger::Behind) {
+            let checked_log_end = self.search.reported_log_end(from);
+            self.pending_fast_forward = Some(PendingFastForward { donor: from, record: *record, checked_log_end });
+            return core.cx.wake();
+        }
+        let objection = if trigger == Trigger::Gap {
+            // Without a fast-forward, the headers up to the cut would never arrive.
+            Some("its headers are trimmed, and no quorum of peers is up to date")
+        } else if core.lacks_start() {
+            Some("the membership has changed, and no quorum of other replicas is up to date")
+        } else {
+            (self.phase.is_seeking_donor() && !core.execution.may_leave_order())
+                .then_some("a multi-key read is in progress")
+        };
+        if let Some(objection) = objection {
+            return self.decline(core, from, instance, objection);
+        }
+        tracing::info!(donor = %from, %instance, base = %self.settled(core), "hand-off started");
+        // Take the time from the cut: reads do not wait for the headers that would supply it.
+        core.execution.note_time_ahead(time_ms);
+        // The effects of those payloads arrive as versions.
+        core.ordering.paxos.skip_payloads(instance);
+        self.begin_handoff(core, checkpoints, Some(from), base, instance);
+        self.release_held(core);
+    }
+
+    /// Starts the hand-off from `base` to a donor's cut. An incomplete earlier one is continued.
+    fn begin_handoff(
+        &mut self,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+        donor: Option<ReplicaId>,
+        base: Instance,
+        cut: Instance,
+    ) {
+        let before = self.phase.handoff();
+        let base = before.map_or(base, ActiveHandoff::base);
+        let mut handoff = ActiveHandoff::new(donor, base, cut, core.cx.engine.segment_count(), core.cx.now);
+        if let Some(before) = before {
+            handoff.resume_from(before);
+        }
+        for peer in core.cx.peers.connected().collect::<Vec<_>>() {
+            handoff.request_secondary(&mut core.cx, peer);
+        }
+        self.phase.begin_handoff(handoff);
+        self.last_handoff = None;
+        self.search.forget_fallback();
+        self.set_snapshot_index(core, Some(cut));
+        checkpoints.handoff_started(cut);
+        core.cx.wake();
+    }
+
+    /// Resumes the hand-off at startup, after a fast-forward whose state had not fully arrived.
+    pub(crate) fn resume_handoff(&mut self, core: &mut Core, checkpoints: &mut Checkpoints, base: Instance) {
+        let cut = core.executed();
+        tracing::info!(%base, %cut, "hand-off is incomplete; it will resume when a donor connects");
+        self.fast_forwarded = cut;
+        self.begin_handoff(core, checkpoints, None, base, cut);
+    }
+
+    fn set_snapshot_index(&mut self, core: &mut Core, snapshot_index: Option<Instance>) {
+        core.cx.engine.set_adopting(snapshot_index.is_some());
+        core.execution.set_snapshot_index(snapshot_index);
+        self.speedy.set_snapshot_index(snapshot_index);
+    }
+
+    /// Releases the sessions and proposals that waited for a donor's answer.
+    fn release_held(&self, core: &mut Core) {
+        core.ordering.release_sessions();
+        self.propose_all(core);
+    }
+
+    fn decline(&mut self, core: &mut Core, donor: ReplicaId, instance: Instance, what: &str) {
+        tracing::warn!(%donor, %instance, what, "declined the donor's cut");
+        core.cx.send(donor, Handoff::Done { instance });
+        // An active hand-off cannot fall back to replay.
+        if !self.phase.is_handoff() {
+            self.continue_without_donor(core, Fallback::Health);
+        }
+    }
+
+    // ---- end ----
+
+    /// Finishes the hand-off if everything has been received. The state is then that of the cut.
+    pub(crate) fn finish_handoff(&mut self, core: &mut Core, checkpoints: &mut Checkpoints) -> Result<(), Fault> {
+        let whole = self.phase.handoff().filter(|it| it.is_whole() && has_headers_up_to(core, it.snapshot_index()));
+        let Some(cut) = whole.map(ActiveHandoff::snapshot_index) else { return Ok(()) };
+        while let Some((delivered, verdict)) = core.execution.skip_next(cut) {
+            skipped(core, &delivered, verdict)?;
+        }
+        self.last_handoff = self.phase.state_is_complete().and_then(|handoff| handoff.finish(&mut core.cx));
+        core.cx.engine.begins_at(cut);
+        self.set_snapshot_index(core, None);
+        self.search.handoff_finished(core.execution.backlog().len());
+        checkpoints.handoff_finished(core);
+        core.cx.wake();
+        Ok(())
+    }
+
+    /// Abandons the hand-off after a checkpoint has replaced the state. Entries after the checkpoint must now be
+    /// executed, so their payloads are needed.
+    pub(super) fn abandon_handoff(&mut self, core: &mut Core) {
+        if let Some(handoff) = self.phase.state_is_complete() {
+            let needed = core.execution.backlog().iter().filter_map(|it| Some((it.instance, it.lacks_payload()?)));
+            core.ordering.paxos.need_payloads(needed);
+            handoff.release_donors(&mut core.cx);
+        }
+        self.search.gap_closed();
+        self.set_snapshot_index(core, None);
+    }
+
+    /// Returns the progress of the current or last hand-off to this replica.
+    pub(crate) fn handoff_report(&self) -> Option<HandoffReport> {
+        self.phase.handoff().map_or(self.last_handoff, ActiveHandoff::report)
+    }
+}
+
+/// Returns whether the local Paxos log has reached the cut. A hand-off cannot finish before that.
+fn has_headers_up_to(core: &Core, snapshot_index: Instance) -> bool {
+    core.execution.covered().min(core.paxos().deliverable()) >= snapshot_index
+}
+
+/// Handles an entry at or before the cut, which is not executed here.
+fn skipped(core: &mut Core, delivered: &Delivered, verdict: Verdict) -> Result<(), Fault> {
+    match &delivered.content {
+        DeliveredContent::Header { header, .. } => {
+            core.ordering.payloads.forget(&header.id);
+            let own = (verdict == Verdict::Execute).then(|| core.ordering.batches.take(&header.id)).flatten();
+            core.cx.answer_uncertain(own.and_then(|own| own.reply), STATE_REPLACED);
+            Ok(())
+        }
+        DeliveredContent::Barrier(barrier) => core.barrier_passed(*barrier),
+        DeliveredContent::StopSign(_) => Err(Fault::Refused(format!(
+            "received a hand-off across the membership change at instance {}: restart this replica",
+            delivered.instance
+        ))),
+    }
+}

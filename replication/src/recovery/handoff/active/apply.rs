@@ -1,0 +1,267 @@
+//! Validates the keys and chunks that a donor sends, and applies them to the state.
+
+use super::{ActiveHandoff, END};
+use crate::core::Core;
+use crate::executor::FORESEEN;
+use crate::paxos::ReplicaId;
+use crate::peers::message::handoff::{Chunk, Removals, Versions};
+use bytes::Bytes;
+use rustc_hash::{FxHashMap, FxHashSet};
+use skink_engine::command::{Access, MAX_KEY_LEN};
+use skink_engine::engine::{Engine, Version};
+use skink_engine::error::Fault;
+use skink_engine::key::{KeyHash, SegmentId};
+use skink_engine::position::Instance;
+use smallvec::SmallVec;
+use std::collections::HashSet;
+use std::ops::Range;
+
+/// Maximum time debt from slow chunks, in per-tick allowances.
+const MAX_TICKS_SPENT: u32 = 50;
+/// Approximate maximum of local keys examined per chunk. The donor knows nothing of keys deleted meanwhile, and
+/// millions may lie between two of its own. The rest of the chunk is requested again.
+const MAX_LOOKED_AT: usize = 4096;
+/// Maximum number of deleted keys in a chunk: several times what a donor ever sends.
+const MAX_REMOVED: usize = 16 << 10;
+
+/// The work that remains for a chunk after its versions are applied.
+struct Settled {
+    /// Local keys that are not in the cut.
+    gone: Vec<Bytes>,
+    /// The digest below which `gone` is complete.
+    end: u64,
+    /// The number of keys in the cut's chunk below `end`.
+    keys: u64,
+}
+
+impl ActiveHandoff {
+    /// Applies the response to a key request.
+    pub(crate) fn apply_keys(
+        &mut self,
+        core: &mut Core,
+        from: ReplicaId,
+        instance: Instance,
+        hashes: &[u64],
+        versions: &Versions,
+    ) -> Result<(), Fault> {
+        if self.donor != Some(from) || self.snapshot_index != instance {
+            return Ok(());
+        }
+        self.heard = core.cx.now;
+        if hashes.is_empty() {
+            return Ok(());
+        }
+        let hashes: FxHashSet<KeyHash> = hashes.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
+        // A key that was requested twice is already present when the second response arrives.
+        if hashes.iter().any(|hash| !self.wanted.contains(hash) && !self.has(*hash)) {
+            self.distrust(from);
+            return Ok(());
+        }
+        if self.adopt(core, from, versions, |hash| hashes.contains(&hash))?.is_none() {
+            return Ok(());
+        }
+        // Delete the local keys with these hashes that the donor does not have.
+        let sent: HashSet<&[u8]> = versions.iter().flatten().map(|version| version.key).collect();
+        for hash in &hashes {
+            let mut gone = core.cx.engine.keys_with(*hash, instance)?;
+            gone.retain(|key| !sent.contains(key.as_ref()));
+            if !self.delete(core, &gone)? {
+                return Ok(());
+            }
+        }
+        self.came(&hashes, versions.len(), core.cx.now);
+        if let Some(report) = &mut self.report {
+            report.pulled_keys += hashes.len() as u64;
+        }
+        core.cx.wake();
+        Ok(())
+    }
+
+    /// Applies a chunk from the donor or a secondary donor, and charges the time taken. With `removals`, the chunk
+    /// lists only changes.
+    pub(crate) fn apply_chunk(
+        &mut self,
+        core: &mut Core,
+        from: ReplicaId,
+        instance: Instance,
+        chunk: &Chunk,
+        removals: Option<&Removals>,
+    ) -> Result<(), Fault> {
+        let started = core.cx.elapsed();
+        if self.all_donors().contains(&(from, instance)) {
+            self.apply(core, from, chunk, removals)?;
+        }
+        // Cap the debt: a long pause in requests would make the donor appear to have failed.
+        let spent = self.spent + core.cx.elapsed().saturating_sub(started);
+        self.spent = spent.min(core.cx.options.handoff.taking * MAX_TICKS_SPENT);
+        Ok(())
+    }
+
+    fn apply(
+        &mut self,
+        core: &mut Core,
+        from: ReplicaId,
+        chunk: &Chunk,
+        removals: Option<&Removals>,
+    ) -> Result<(), Fault> {
+        let is_donor = self.donor == Some(from);
+        if is_donor {
+            self.heard = core.cx.now;
+        }
+        let (segment, digests) = (SegmentId(chunk.segment), u64::from(chunk.from)..chunk.to);
+        let is_next = self.segments.get(segment.index()) == Some(&digests.start);
+        if is_next && digests.is_empty() && !is_donor {
+            self.only_donor.insert(segment.0);
+            self.on_the_way.remove(&segment.0);
+            core.cx.wake();
+            return Ok(());
+        }
+        if !is_next || digests.is_empty() || digests.end > END {
+            return Ok(());
+        }
+        let count = core.cx.engine.segment_count() as u16;
+        let is_in = |hash: KeyHash| hash.segment(count) == segment && digests.contains(&u64::from(hash.digest()));
+        let left_out: FxHashSet<KeyHash> = chunk.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
+        let removed = removals.map_or(&[][..], |removals| &removals.removed);
+        if removed.len() > MAX_REMOVED
+            || !removed.iter().map(|key| core.cx.engine.hash(key)).chain(left_out.iter().copied()).all(is_in)
+        {
+            self.distrust(from);
+            return Ok(());
+        }
+        let Some(received) = self.adopt(core, from, &chunk.versions, is_in)? else {
+            // The chunk must be requested again.
+            self.on_the_way.remove(&segment.0);
+            return Ok(());
+        };
+        let settled = match removals {
+            Some(removals) => Some(Settled {
+                gone: self.still_here(&core.cx.engine, removed)?,
+                end: digests.end,
+                keys: removals.keys,
+            }),
+            None => self.compare(&core.cx.engine, segment, digests, received, &chunk.kept, &left_out)?,
+        };
+        let Some(Settled { gone, end, keys }) = settled else { return Ok(()) };
+        if !self.delete(core, &gone)? {
+            return Ok(());
+        }
+        self.segments[segment.index()] = end;
+        self.on_the_way.remove(&segment.0);
+        let is_missing = |hash: &&KeyHash| u64::from(hash.digest()) < end && !self.pulled.contains(hash);
+        let left_out: Vec<KeyHash> = left_out.iter().filter(is_missing).copied().collect();
+        self.left_out.extend(&left_out);
+        self.require(left_out);
+        if let Some(report) = &mut self.report {
+            report.keys = report.keys.saturating_add(keys);
+            report.segments.0 += u64::from(end >= END);
+            report.helped_bytes += if is_donor { 0 } else { chunk.versions.len() as u64 };
+        }
+        core.cx.wake();
+        Ok(())
+    }
+
+    /// Applies versions and returns their count per key hash, or `None` if they are invalid or the disk is full.
+    fn adopt(
+        &mut self,
+        core: &mut Core,
+        from: ReplicaId,
+        versions: &Versions,
+        is_expected: impl Fn(KeyHash) -> bool,
+    ) -> Result<Option<FxHashMap<KeyHash, u64>>, Fault> {
+        let engine = &core.cx.engine;
+        let max_value_len = engine.format().shape.max_value_len as usize;
+        let mut received: FxHashMap<KeyHash, u64> = FxHashMap::default();
+        let mut ahead = versions.iter().flatten();
+        for (number, version) in versions.iter().enumerate() {
+            if number % FORESEEN == 0 {
+                let next = ahead.by_ref().take(FORESEEN);
+                let keys: SmallVec<[_; FORESEEN]> =
+                    next.map(|version| (engine.hash(version.key), Access::Write)).collect();
+                engine.prefetch_keys(&keys);
+            }
+            let is_valid = |version: &Version<'_>| {
+                let fits = version.key.len() <= MAX_KEY_LEN && version.value.len() <= max_value_len;
+                fits && version.revision.instance() <= self.snapshot_index && is_expected(engine.hash(version.key))
+            };
+            let Some(version) = version.filter(is_valid) else {
+                self.distrust(from);
+                return Ok(None);
+            };
+            if !core.execution.check_space(engine.adopt(&version))? {
+                return Ok(None);
+            }
+            *received.entry(engine.hash(version.key)).or_default() += 1;
+        }
+        core.execution.set_blocked(None);
+        if let Some(report) = &mut self.report {
+            report.versions += received.values().sum::<u64>();
+            report.bytes += versions.len() as u64;
+        }
+        Ok(Some(received))
+    }
+
+    /// Drops a donor or secondary donor that sent an invalid response.
+    fn distrust(&mut self, donor: ReplicaId) {
+        tracing::error!(%donor, "hand-off donor sent unexpected data; trying another replica");
+        self.lose(donor);
+    }
+
+    /// Returns those of `removed` that exist locally and were not written after the cut.
+    fn still_here(&self, engine: &Engine, removed: &[Bytes]) -> Result<Vec<Bytes>, Fault> {
+        let mut here = Vec::new();
+        for key in removed {
+            here.extend(
+                engine.keys_with(engine.hash(key), self.snapshot_index)?.into_iter().filter(|other| other == key),
+            );
+        }
+        Ok(here)
+    }
+
+    /// Finds deleted keys by comparing with a chunk that lists all keys. `known` counts the received versions per hash.
+    /// Returns `None` if the chunk must be requested again.
+    fn compare(
+        &mut self,
+        engine: &Engine,
+        segment: SegmentId,
+        digests: Range<u64>,
+        mut known: FxHashMap<KeyHash, u64>,
+        kept: &[u64],
+        left_out: &FxHashSet<KeyHash>,
+    ) -> Result<Option<Settled>, Fault> {
+        for hash in kept {
+            *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
+        }
+        let (mut gone, mut older) = (Vec::new(), Vec::new());
+        let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
+        let end =
+            engine.keys_between(segment, digests, MAX_LOOKED_AT, self.snapshot_index, &mut |hash, key| match key {
+                // All keys with this hash are fetched from the donor.
+                _ if left_out.contains(&hash) => {}
+                None => drop(newer.insert(hash)),
+                Some(key) => {
+                    older.push(hash);
+                    match known.get_mut(&hash) {
+                        Some(left) if *left > 0 => *left -= 1,
+                        Some(_) => drop(doubtful.insert(hash)),
+                        None => gone.push(Bytes::copy_from_slice(key)),
+                    }
+                }
+            })?;
+        // With colliding hashes, it is unknown whether a locally overwritten key is among those that the donor counted.
+        doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !self.pulled.contains(hash)));
+        // If a hash has more keys here than on the donor, only the full keys can tell which. Request them, then the
+        // chunk again.
+        if !doubtful.is_empty() {
+            self.require(doubtful);
+            return Ok(None);
+        }
+        let keys = known.keys().chain(left_out).filter(|hash| u64::from(hash.digest()) < end).count() as u64;
+        Ok(Some(Settled { gone, end, keys }))
+    }
+
+    /// Deletes keys that are not in the cut. Returns `false` if the disk is full.
+    fn delete(&self, core: &mut Core, keys: &[Bytes]) -> Result<bool, Fault> {
+        core.execution.check_space(core.cx.engine.disown(keys, self.snapshot_index.revision(u16::MAX)))
+    }
+}

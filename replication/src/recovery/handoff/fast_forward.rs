@@ -1,0 +1,116 @@
+//! Fast-forward: a recovering replica advances its Paxos log to the donor's cut. It skips the missed headers, because
+//! the hand-off delivers their effects.
+//!
+//! ```text
+//! session opens, still hidden from Paxos: Ask --> the donor pins a cut at F, sends its consensus and execution state
+//!   that is made durable, and the Paxos log continues after F as if a checkpoint at F had been installed (rule 3)
+//!   the held sessions are passed to Paxos, which receives only the entries after F
+//! ```
+//!
+//! The time to the first answer is therefore the same after a second of downtime as after a day, and the peers' logs
+//! need not reach back. The local log up to F no longer counts, although the state at F has not arrived yet; until it
+//! has, a restart resumes the hand-off from any donor. So that decided data survives the permanent loss of the donor, a
+//! fast-forward is allowed only if a quorum of the other members has all of it.
+
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::core::Core;
+use crate::metadata::fast_forward::FastForward;
+use crate::paxos::{Candidacy, Event, ReplicaId};
+use crate::peers::message::handoff::Handoff;
+use crate::recovery::Recovery;
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+
+/// A donor's offer of a fast-forward, which is performed after the next WAL write.
+pub(in crate::recovery) struct PendingFastForward {
+    pub(super) donor: ReplicaId,
+    pub(super) record: FastForward,
+    /// A lower bound on the local log end that the donor has checked.
+    pub(super) checked_log_end: Instance,
+}
+impl Recovery {
+    /// Returns whether a donor has pinned a cut to which the Paxos log is about to fast-forward.
+    pub(crate) fn is_about_to_fast_forward(&self) -> bool {
+        self.pending_fast_forward.is_some()
+    }
+
+    /// Returns whether entries will survive the pending fast-forward. Their payloads may precede the WAL's tail.
+    pub(crate) fn fast_forward_keeps_entries(&self, core: &Core) -> bool {
+        self.pending_fast_forward.as_ref().is_some_and(|pending| pending.record.instance < core.paxos().accepted())
+    }
+
+    /// Releases the cut of a pending fast-forward.
+    pub(super) fn abandon_fast_forward(&mut self, cx: &mut Context) {
+        if let Some(PendingFastForward { donor, record, .. }) = self.pending_fast_forward.take() {
+            cx.send(donor, Handoff::Done { instance: record.instance });
+        }
+    }
+
+    /// Performs the pending fast-forward, as soon as nothing prevents it. If Paxos was paused, it resumes with this
+    /// `candidacy`.
+    pub(crate) fn fast_forward(
+        &mut self,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+        candidacy: Candidacy,
+    ) -> Result<(), Fault> {
+        let is_possible =
+            !core.ordering.wal.has_work() && core.execution.may_leave_order() && !checkpoints.is_in_flight();
+        let Some(PendingFastForward { donor, record, checked_log_end }) =
+            self.pending_fast_forward.take_if(|_| is_possible)
+        else {
+            return Ok(());
+        };
+        let (base, instance) = (core.executed(), record.instance);
+        // The cut must include everything executed out of order, because the WAL has no record of that afterwards.
+        let ahead = core.execution.last_out_of_order().max(core.execution.snapshot_index().unwrap_or(base));
+        // The donor's quorum check covered only the log as of the request. Entries accepted since may be on too few
+        // replicas.
+        let is_recent = instance > base && instance >= ahead && core.paxos().accepted() <= checked_log_end;
+        let metadata = match record.facts() {
+            Ok(metadata) if is_recent && metadata.configuration.id() == core.configuration().id() => {
+                store(core, &record)?.map(|()| metadata)
+            }
+            Ok(_) => Err("it is stale or belongs to another configuration".into()),
+            Err(what) => Err(what),
+        };
+        let metadata = match metadata {
+            Ok(metadata) => metadata,
+            Err(what) => {
+                self.decline(core, donor, instance, &what);
+                return Ok(());
+            }
+        };
+        tracing::info!(%donor, %instance, %base, "hand-off started; skipping the missed log entries");
+        if core.ordering.has_unread_wal() {
+            core.ordering.resume(&mut core.cx, candidacy);
+        }
+        core.ordering.paxos.handle(Event::CheckpointInstalled { checkpoint: metadata.at(instance) });
+        core.ordering.paxos.learn_incarnations(&metadata.incarnations);
+        self.replace_state(core, record.progress());
+        self.fast_forwarded = instance;
+        self.search.gap_closed();
+        checkpoints.requeue_skipped(&core.execution.progress().ids);
+        core.on_state_received(&metadata)?;
+        self.begin_handoff(core, checkpoints, Some(donor), base, instance);
+        self.release_held(core);
+        Ok(())
+    }
+}
+
+/// Stores the fast-forward in the catalog. This precedes the corresponding WAL frame, and a restart that finds only
+/// the record treats the fast-forward as made. The inner error reports a full disk.
+fn store(core: &Core, record: &FastForward) -> Result<Result<(), String>, Fault> {
+    let catalog = core.cx.catalog()?;
+    let stored = match core.ordering.has_unread_wal() {
+        true => {
+            core.ordering.store_incarnation(&catalog, Some((crate::metadata::fast_forward::FACT, &record.encode())))
+        }
+        false => record.store(&catalog),
+    };
+    match stored {
+        Err(fault) if fault.is_transient() => Ok(Err(fault.to_string())),
+        result => result.map(Ok),
+    }
+}

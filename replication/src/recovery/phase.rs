@@ -1,0 +1,117 @@
+//! The state machine of recovery.
+//!
+//! ```text
+//!          start --> Replaying <-- no donor, or little was missed --.
+//!                      |   ^                                        |
+//!                      |   '-- complete, or replaced by --.         |
+//!                      |       a full checkpoint          |         |
+//!                      |                               Handoff      |
+//!                      |                                  ^         |
+//!                      |                   a donor pins a cut       |
+//!                      v                                  |         |
+//!   first session, log gap or large backlog --------> SeekingDonor -'
+//! ```
+//!
+//! | Phase | Proposes | Executes in order | Executes out of order | Cuts, donates |
+//! | --- | --- | --- | --- | --- |
+//! | `Replaying` | Yes | Yes | If far behind | While in order |
+//! | `SeekingDonor` | No | No | No | While in order |
+//! | `Handoff` | Yes | No | Yes | No (R3) |
+//!
+//! A [checkpoint transfer](super::checkpoint_transfer) has its own states, because it runs beside any phase: it is the
+//! fallback when a hand-off cannot complete.
+
+use crate::paxos::ReplicaId;
+use crate::recovery::handoff::active::ActiveHandoff;
+
+/// What a replica does to obtain the effects of decided commands.
+pub(crate) enum Phase {
+    /// It executes the log.
+    Replaying,
+    /// It waits for a peer to pin a cut. Nothing is proposed or executed meanwhile, because it must come after that cut.
+    SeekingDonor(DonorRequest),
+    /// It fetches the state at a donor's cut.
+    Handoff(Box<ActiveHandoff>),
+}
+
+/// An outstanding request for a donor.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DonorRequest {
+    /// The peer that was asked; `None` if all connected peers have refused, and the next to connect will be asked.
+    pub(super) peer: Option<ReplicaId>,
+    /// The tick of the request.
+    pub(super) since: u64,
+    pub(super) trigger: Trigger,
+}
+
+/// The trigger of a donor request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// The replica has just started, and its sessions are still hidden from Paxos.
+    Start,
+    /// The peers' logs do not reach back far enough, or the local disk is empty.
+    Gap,
+    /// The replica has a large backlog to execute.
+    Behind,
+}
+
+impl Phase {
+    // ---- transitions ----
+
+    /// Starts or continues the search for a donor.
+    pub(super) fn seek_donor(&mut self, request: DonorRequest) {
+        assert!(!self.is_handoff(), "R3: an incomplete state is never given up for replay");
+        *self = Phase::SeekingDonor(request);
+    }
+
+    /// Falls back to replay because no donor was found.
+    pub(super) fn give_up_search(&mut self) {
+        assert!(!self.is_handoff(), "R3: an incomplete state is never given up for replay");
+        *self = Phase::Replaying;
+    }
+
+    /// Starts a hand-off, or continues one with a later cut.
+    pub(super) fn begin_handoff(&mut self, handoff: ActiveHandoff) {
+        *self = Phase::Handoff(Box::new(handoff));
+    }
+
+    /// Continues from a complete state: that of the hand-off, which is returned, or a received checkpoint.
+    pub(super) fn state_is_complete(&mut self) -> Option<Box<ActiveHandoff>> {
+        match std::mem::replace(self, Phase::Replaying) {
+            Phase::Handoff(handoff) => Some(handoff),
+            Phase::Replaying | Phase::SeekingDonor(_) => None,
+        }
+    }
+
+    // ---- queries ----
+
+    pub(crate) fn executes_in_order(&self) -> bool {
+        matches!(self, Phase::Replaying)
+    }
+
+    pub(crate) fn is_seeking_donor(&self) -> bool {
+        matches!(self, Phase::SeekingDonor(_))
+    }
+
+    /// Returns whether sessions are hidden from Paxos, as they are during the first donor request.
+    pub(crate) fn holds_sessions(&self) -> bool {
+        matches!(self, Phase::SeekingDonor(DonorRequest { trigger: Trigger::Start, .. }))
+    }
+
+    /// Returns whether the answer of this peer is awaited.
+    pub(super) fn awaits(&self, peer: ReplicaId) -> bool {
+        matches!(self, Phase::SeekingDonor(request) if request.peer == Some(peer))
+    }
+
+    pub(crate) fn is_handoff(&self) -> bool {
+        self.handoff().is_some()
+    }
+
+    pub(crate) fn handoff(&self) -> Option<&ActiveHandoff> {
+        if let Phase::Handoff(handoff) = self { Some(handoff) } else { None }
+    }
+
+    pub(super) fn handoff_mut(&mut self) -> Option<&mut ActiveHandoff> {
+        if let Phase::Handoff(handoff) = self { Some(handoff) } else { None }
+    }
+}

@@ -1,0 +1,472 @@
+//! The background thread: checkpoints, write-behind, compaction, index images, expiry sweeps and scrubbing.
+
+mod scrubber;
+mod space;
+
+use crate::recovery::RecoveryState;
+use crate::runtime::{CheckpointReply, Job, Shared};
+use crate::thread::spawn;
+use parking_lot::{Condvar, Mutex};
+use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind, disown_linked_copies};
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use space::{Maintenance, SpaceWatch};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Polling interval while no job is queued.
+const STEP: Duration = Duration::from_millis(50);
+/// Time after startup during which segments are installed only on demand.
+const HEAD_START: Duration = Duration::from_millis(100);
+/// Time after which the previous process's obsolete files are removed even if the replica is not yet up to date.
+const OBSOLETE_FILE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time that a checkpoint waits for the checkpoints of other replicas.
+const MAX_TURNS: Duration = Duration::from_secs(10);
+/// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
+const CHECKPOINT_RATE: f64 = 5e8;
+/// Keys visited by one scan for expired keys.
+const SWEEP_LOOK: usize = 2000;
+/// Maximum consecutive scans while many keys have expired.
+const MAX_LOOKS: usize = 8;
+/// Scanning for expired keys uses at most `1 / SWEEP_SHARE` of the thread's time.
+const SWEEP_SHARE: u32 = 3;
+/// Maximum keys in one sweep command.
+const SWEEP_KEYS: usize = 500;
+/// Maximum bytes of records that a segment installation has to index after a graceful shutdown.
+const LAST_IMAGE_TAIL: u64 = 256 << 10;
+
+pub(crate) enum BackgroundJob {
+    Checkpoint {
+        cut: Cut,
+        replies: Vec<CheckpointReply>,
+        /// The number of replicas that take this checkpoint before this one.
+        turn: u32,
+    },
+    /// The final checkpoint of a graceful shutdown; nothing more is written to the WAL.
+    LastCheckpoint(Cut),
+    CheckIncoming(Box<Incoming>),
+    RemoveIncoming(Box<CheckedIncoming>),
+}
+
+struct State {
+    jobs: Vec<BackgroundJob>,
+    is_closed: bool,
+}
+
+impl State {
+    /// Moves the callers waiting for a checkpoint at `instance` to the next job, if that job is a later checkpoint, and
+    /// returns whether it did. The later checkpoint no longer waits for other replicas; otherwise it could be
+    /// superseded as well, indefinitely.
+    fn leave_to_later(&mut self, instance: Instance, waiting: &mut Vec<CheckpointReply>) -> bool {
+        match self.jobs.first_mut() {
+            Some(BackgroundJob::Checkpoint { cut, replies, turn }) if cut.instance > instance => {
+                replies.append(waiting);
+                *turn = 0;
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
+struct Common {
+    state: Mutex<State>,
+    wake: Condvar,
+    wants_checkpoint: AtomicBool,
+}
+
+/// The replica thread's handle to the background thread.
+#[derive(Clone)]
+pub(crate) struct Handle {
+    common: Arc<Common>,
+}
+
+impl Handle {
+    pub(crate) fn push(&self, job: BackgroundJob) {
+        self.common.state.lock().jobs.push(job);
+        self.common.wake.notify_all();
+    }
+
+    /// Closes the queue. The thread exits after finishing the queued jobs.
+    pub(crate) fn close(&self) {
+        self.common.state.lock().is_closed = true;
+        self.common.wake.notify_all();
+    }
+
+    /// Cancels the jobs that have not started and fails the callers waiting for them.
+    pub(crate) fn give_up(&self) {
+        for job in std::mem::take(&mut self.common.state.lock().jobs) {
+            if let BackgroundJob::Checkpoint { replies, .. } = job {
+                replies.into_iter().for_each(|reply| reply(Err("a fault has stopped the replica".into())));
+            }
+        }
+    }
+
+    /// Returns whether a checkpoint would free disk space.
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.common.wants_checkpoint.load(Ordering::Relaxed)
+    }
+}
+
+/// Starts the background thread.
+pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<(), Fault>>), Fault> {
+    let common = Arc::new(Common {
+        state: Mutex::new(State { jobs: Vec::new(), is_closed: false }),
+        wake: Condvar::new(),
+        wants_checkpoint: AtomicBool::new(false),
+    });
+    let handle = Handle { common: Arc::clone(&common) };
+    let thread = spawn("skink-background", move || {
+        let closes = Arc::clone(&common);
+        let must_stop = Arc::clone(&shared);
+        let worker = Worker {
+            write_behind: WriteBehind::new(&shared.engine),
+            shared,
+            common,
+            sweep_cursor: 0,
+            sweep_due: Instant::now(),
+            scrub_segment: 0,
+            scrub_due: Instant::now(),
+            space: SpaceWatch::new(Instant::now()),
+            has_more_work: false,
+            uninstallable: 0,
+            pause: STEP,
+            obsolete_files_due: Instant::now() + OBSOLETE_FILE_TIMEOUT,
+            checkpoint_time: None,
+        };
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
+            Err(Fault::Refused("the background thread panicked on a broken invariant; see the message above".into()))
+        });
+        if let Err(fault) = &result {
+            tracing::error!(%fault, "background work failed");
+        }
+        // Wake all waiters so that none blocks forever on this thread.
+        must_stop.must_stop.store(result.is_err() || must_stop.must_stop.load(Ordering::Acquire), Ordering::Release);
+        closes.state.lock().is_closed = true;
+        closes.wake.notify_all();
+        must_stop.wake_up();
+        result
+    })?;
+    Ok((handle, thread))
+}
+
+struct Worker {
+    shared: Arc<Shared>,
+    common: Arc<Common>,
+    sweep_cursor: u64,
+    sweep_due: Instant,
+    scrub_segment: usize,
+    scrub_due: Instant,
+    space: SpaceWatch,
+    /// The number of segments that failed to install in the last attempt.
+    uninstallable: usize,
+    /// The last poll found work, so poll again immediately.
+    has_more_work: bool,
+    /// Time until the next poll otherwise.
+    pause: Duration,
+    write_behind: WriteBehind,
+    /// When to start removing obsolete files even if the replica is not up to date.
+    obsolete_files_due: Instant,
+    /// Duration of the last checkpoint.
+    checkpoint_time: Option<Duration>,
+}
+
+impl Worker {
+    fn run(mut self) -> Result<(), Fault> {
+        let engine = Arc::clone(&self.shared.engine);
+        self.remove_obsolete_files_for_room()?;
+        if engine.backup_backed_count() == 0 {
+            self.delay_bulk_installation();
+        }
+        self.has_more_work = !self.install_waiting();
+        loop {
+            self.remove_obsolete_files_for_room()?;
+            allow_full(disown_linked_copies(&engine))?;
+            let job = {
+                let mut state = self.common.state.lock();
+                if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
+                    self.common.wake.wait_for(&mut state, self.pause);
+                }
+                if state.jobs.is_empty() && state.is_closed {
+                    break;
+                }
+                if state.jobs.is_empty() { None } else { Some(state.jobs.remove(0)) }
+            };
+            match job {
+                Some(BackgroundJob::CheckIncoming(incoming)) => {
+                    let _ = self.shared.push(Job::IncomingChecked(incoming.finish().map(Box::new)));
+                }
+                Some(BackgroundJob::RemoveIncoming(checked)) => {
+                    let _ = self.shared.push(Job::IncomingChecked(Err(checked.discard())));
+                }
+                Some(BackgroundJob::Checkpoint { cut, mut replies, turn }) => {
+                    self.await_turn(turn)?;
+                    // Markers arrive at the pace of the leader's disk, and each queued cut pins its segment files and
+                    // its WAL.
+                    if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
+                        self.abandon(&cut);
+                    } else {
+                        allow_denied(self.checkpoint(&cut, replies))?;
+                    }
+                }
+                Some(BackgroundJob::LastCheckpoint(_)) if engine.backup_backed_count() > 0 => {
+                    let segments = engine.backup_backed_count();
+                    tracing::warn!(
+                        segments,
+                        "shutting down without waiting for the restore to finish: the newest checkpoint lacks any \
+                         writes acknowledged after it; the next start resumes from that checkpoint and the WAL"
+                    );
+                }
+                // A checkpoint that was in flight already covers this cut.
+                Some(BackgroundJob::LastCheckpoint(cut)) if cut.instance <= engine.last_checkpoint() => {
+                    self.abandon(&cut)
+                }
+                Some(BackgroundJob::LastCheckpoint(cut)) => {
+                    engine.hurry();
+                    match engine.refresh_images(LAST_IMAGE_TAIL) {
+                        // Index images only speed up the next start, so corruption here is not fatal.
+                        Err(fault @ Fault::Corrupt { .. }) => {
+                            self.shared.report_corruption("a segment is damaged", fault)
+                        }
+                        result => result?,
+                    }
+                    // A full disk is an error here: the operator may rely on the final checkpoint being complete.
+                    self.checkpoint(&cut, Vec::new())?;
+                }
+                None if self.shared.must_stop.load(Ordering::Acquire) => {
+                    (self.has_more_work, self.pause) = (false, STEP);
+                }
+                None => self.poll_for_work()?,
+            }
+        }
+        allow_full(disown_linked_copies(&engine)).map(drop)
+    }
+
+    /// Delays bulk installation after startup, because the first requests need the CPU and only a few segments.
+    fn delay_bulk_installation(&self) {
+        let end = Instant::now() + HEAD_START;
+        let mut state = self.common.state.lock();
+        while !state.is_closed && state.jobs.is_empty() && !self.common.wake.wait_until(&mut state, end).timed_out() {}
+    }
+
+    /// Installs the segments that no command has needed yet, so that later commands do not wait. Runs after startup and
+    /// after a checkpoint from another replica has replaced the state. Returns whether it finished: this can take
+    /// minutes on a cold disk, so it yields to jobs and to shutdown.
+    fn install_waiting(&mut self) -> bool {
+        let engine = Arc::clone(&self.shared.engine);
+        // Segments that are still in a backup (lazy restore) are copied one at a time by maintenance.
+        if engine.backup_backed_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
+            return true;
+        }
+        self.uninstallable = 0;
+        for segment in 0..engine.segment_count() {
+            let state = self.common.state.lock();
+            if state.is_closed || !state.jobs.is_empty() {
+                return false;
+            }
+            drop(state);
+            // Report failures here, because the scrubber skips segments that are not installed.
+            if let Err(fault) = engine.install_segment(segment) {
+                self.uninstallable += 1;
+                match fault {
+                    Fault::Corrupt { .. } => self.shared.report_corruption("a segment can't be installed", fault),
+                    fault => tracing::warn!(segment, %fault, "a segment can't be installed"),
+                }
+            }
+        }
+        true
+    }
+
+    /// Copies the segments that exist only in the backup (lazy restore), because a checkpoint needs all of them.
+    fn bring_backup_backed(&self) -> Result<(), Fault> {
+        while self.shared.engine.backup_backed_count() > 0 && !self.common.state.lock().is_closed {
+            self.shared.engine.maintain(&|_| ())?;
+        }
+        Ok(())
+    }
+
+    /// Waits for other replicas to checkpoint the same cut first. A checkpoint slows a replica down, so staggering them
+    /// keeps a quorum at full speed. Compaction continues during the wait.
+    fn await_turn(&mut self, turn: u32) -> Result<(), Fault> {
+        let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.live_bytes());
+        loop {
+            let is_hurried = self.shared.must_stop.load(Ordering::Acquire) || self.shared.engine.is_disk_full();
+            if is_hurried || Instant::now() >= end {
+                return Ok(());
+            }
+            let has_worked = self.tend()?;
+            let mut state = self.common.state.lock();
+            if state.is_closed || !state.jobs.is_empty() {
+                return Ok(());
+            }
+            if !has_worked {
+                self.common.wake.wait_until(&mut state, end.min(Instant::now() + self.pause));
+            }
+        }
+    }
+
+    fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>) -> Result<(), Fault> {
+        let brought = self.bring_backup_backed();
+        if brought.is_err() || self.shared.engine.backup_backed_count() > 0 {
+            let why = match &brought {
+                Err(fault) => fault.to_string(),
+                Ok(()) => "the server is shutting down before the restore from its backup has finished".into(),
+            };
+            replies.into_iter().for_each(|reply| reply(Err(why.clone())));
+            self.common.wants_checkpoint.store(false, Ordering::Relaxed);
+            self.abandon(cut);
+            return brought;
+        }
+        let engine = &self.shared.engine;
+        let result = engine.checkpoint(cut, false);
+        let answer: Result<CheckpointInfo, String> = match &result {
+            Ok(info) => {
+                let ms = info.duration.as_millis() as u64;
+                tracing::info!(
+                    instance = info.instance.get(),
+                    keys = info.live_records,
+                    new_bytes = info.new_bytes,
+                    digest = format_args!("{:016x}", info.digest),
+                    ms,
+                    "checkpoint"
+                );
+                self.checkpoint_time = Some(info.duration);
+                self.shared.statistics.checkpoints.fetch_add(1, Ordering::Relaxed);
+                let now_ms = engine.environment().clock.now_ms();
+                self.shared.statistics.last_checkpoint_ms.store(now_ms, Ordering::Relaxed);
+                Ok(*info)
+            }
+            Err(fault) => {
+                tracing::error!(%fault, "the checkpoint failed");
+                engine.abandon(cut);
+                Err(fault.to_string())
+            }
+        };
+        for reply in replies {
+            reply(answer.clone());
+        }
+        self.common.wants_checkpoint.store(false, Ordering::Relaxed);
+        let _ = self.shared.push(Job::CheckpointDone(result.as_ref().ok().copied()));
+        result.map(drop)
+    }
+
+    fn abandon(&self, cut: &Cut) {
+        self.shared.engine.abandon(cut);
+        let _ = self.shared.push(Job::CheckpointDone(None));
+    }
+
+    fn is_up_to_date(&self) -> bool {
+        self.shared.recovery.lock().as_ref().is_some_and(|it| it.state == RecoveryState::UpToDate)
+    }
+
+    /// Writes back some dirty segment data and runs one maintenance step. Returns whether there was a step to run.
+    fn tend(&mut self) -> Result<bool, Fault> {
+        let engine = &Arc::clone(&self.shared.engine);
+        if let Some(fault) = engine.take_damage() {
+            self.shared.report_corruption("a segment is damaged", fault);
+        }
+        let is_up_to_date = self.is_up_to_date();
+        if !is_up_to_date {
+            engine.expect_lasting_load();
+        }
+        if is_up_to_date || Instant::now() >= self.obsolete_files_due {
+            self.write_behind.take_on_obsolete_files();
+        }
+        let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
+        self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
+        match engine.maintain_with(disk_is, &|_| ()) {
+            // Keep running: no command has needed the segment, and the quorum may need this replica. During a lazy
+            // restore the fault is fatal, because no checkpoint is possible without the whole backup.
+            Err(fault @ Fault::Corrupt { .. }) if engine.backup_backed_count() == 0 => {
+                self.shared.report_corruption("a segment can't be compacted or indexed", fault);
+                Ok(true)
+            }
+            result => Ok(allow_full(result)?.unwrap_or(false)),
+        }
+    }
+
+    fn remove_obsolete_files_for_room(&self) -> Result<(), Fault> {
+        let engine = &self.shared.engine;
+        if engine.has_obsolete_files() && !engine.can_keep_obsolete_files() {
+            while allow_denied(engine.remove_obsolete_file())? == Some(true) {}
+        }
+        Ok(())
+    }
+
+    fn poll_for_work(&mut self) -> Result<(), Fault> {
+        let engine = Arc::clone(&self.shared.engine);
+        // Segments must be installed before they can be scrubbed or compacted.
+        if !self.install_waiting() {
+            self.has_more_work = true;
+            return Ok(());
+        }
+        // Run one step only, so that queued jobs keep priority.
+        let has_worked = self.tend()?;
+        let had_worked = std::mem::replace(&mut self.has_more_work, has_worked);
+        let (is_disk_full, has_obsolete_files) = (engine.is_disk_full(), engine.has_obsolete_files());
+        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full, has_obsolete_files }, Instant::now())
+            && engine.backup_backed_count() == 0
+            && engine.wants_space()
+            && !self.common.wants_checkpoint.swap(true, Ordering::Relaxed)
+        {
+            self.shared.wake_up();
+            self.space.asked(Instant::now());
+        }
+        // Sweep even while compaction has work left, which can last for hours.
+        allow_full(self.sweep())?;
+        if self.has_more_work { Ok(()) } else { self.scrub() }
+    }
+
+    fn sweep(&mut self) -> Result<(), Fault> {
+        let engine = &self.shared.engine;
+        let begun = Instant::now();
+        // Only the leader proposes sweeps.
+        if engine.expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
+        let now_ms = engine.environment().clock.now_ms();
+        for _ in 0..MAX_LOOKS {
+            let (keys, cursor) = engine.expired_keys(self.sweep_cursor, now_ms, SWEEP_LOOK)?;
+            self.sweep_cursor = cursor;
+            for keys in keys.chunks(SWEEP_KEYS) {
+                let _ = self.shared.push(Job::Sweep(keys.to_vec()));
+            }
+            if keys.len() < SWEEP_LOOK / 4 || cursor == 0 {
+                break;
+            }
+        }
+        // Throttle the scan, which would otherwise occupy the whole thread when keys are read from disk.
+        self.sweep_due = begun + STEP.max(SWEEP_SHARE * begun.elapsed());
+        Ok(())
+    }
+}
+
+/// Returns how long to wait for the checkpoints of `turns` other replicas.
+fn time_of_turns(turns: u32, last: Option<Duration>, live_bytes: u64) -> Duration {
+    let each = last.unwrap_or_else(|| Duration::from_secs_f64(live_bytes as f64 / CHECKPOINT_RATE));
+    (each * turns).min(MAX_TURNS)
+}
+
+/// Maps a full disk to `None`, which only postpones the work.
+fn allow_full<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(fault) if fault.is_transient() => Ok(None),
+        Err(fault) => Err(fault),
+    }
+}
+
+/// Like `allow_full`, but also tolerates a permission error. For work that can wait because the WAL still holds the
+/// data.
+fn allow_denied<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match result {
+        Err(fault) if fault.is_permission_denied() => Ok(None),
+        result => allow_full(result),
+    }
+}
+
+#[cfg(test)]
+mod tests;

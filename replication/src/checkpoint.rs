@@ -38,7 +38,6 @@ const FRAMES_DUE: u64 = 1;
 const FRAMES_FULL: u64 = 4;
 const FRAMES_UNSAVED: u64 = 6;
 /// Intervals between two checkpoints while a member is catching up, because a checkpoint trims the log that it needs.
-/// The stricter replay throttle applies only during the first interval.
 const INTERVALS_DEFERRED: u64 = 2;
 const _: () = assert!(INTERVALS_DEFERRED * FRAMES_DUE < FRAMES_FULL, "a postponed checkpoint must not block clients");
 /// Ticks for which a follower that needs disk space waits for a marker. The leader has the same state, and needs the
@@ -193,7 +192,7 @@ impl Checkpoints {
 
     /// Returns whether the time, WAL bytes or header bytes since the last cut have reached `times` times the checkpoint
     /// threshold.
-    pub(crate) fn is_interval_over(&self, core: &Core, times: u64) -> bool {
+    fn is_interval_over(&self, core: &Core, times: u64) -> bool {
         let (options, wal) = (&core.cx.options, &core.ordering.wal);
         core.cx.now.saturating_sub(self.taken) / times >= options.ticks(options.checkpoint_interval)
             || wal.end().since(self.log_position) / times >= options.checkpoint_log_bytes

@@ -92,7 +92,6 @@ impl Context {
 
     /// Like `send`, on a given channel.
     pub(crate) fn send_on(&mut self, channel: Channel, peer: ReplicaId, message: &PeerMessage) {
-        self.send_decisions(peer);
         if let Some(&Session { number: session, version, .. }) = self.peers.session(peer) {
             let (head, body) = message.encode(version);
             self.emit(Output::Send { peer, session, channel, head, body });
@@ -109,20 +108,6 @@ impl Context {
     pub(crate) fn send_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
         let channel = if bytes.len() <= SMALL_PAYLOAD { Channel::Control } else { Channel::Payload };
         self.send_on(channel, peer, &PeerMessage::Payload { id, bytes });
-    }
-
-    /// Sends the decisions held for a peer. Must precede any other message to that peer.
-    fn send_decisions(&mut self, peer: ReplicaId) {
-        for envelope in self.peers.piggybacks.take(peer) {
-            self.send(peer, PeerMessage::Order(envelope));
-        }
-    }
-
-    /// Sends the decisions held for all peers.
-    pub(crate) fn send_all_decisions(&mut self) {
-        for peer in self.peers.connected().collect::<Vec<_>>() {
-            self.send_decisions(peer);
-        }
     }
 
     /// Sends this replica's active alarms to the peers that do not have them yet.

@@ -48,7 +48,6 @@ use crate::health::Health;
 use crate::health::takeover::Takeover;
 use crate::membership::{Discovery, Members};
 use crate::ordering::divergence::check_not_diverged;
-use crate::ordering::latency::OrderLatency;
 use crate::ordering::proposals::{OWN_PROXY, ProposalGate};
 use crate::ordering::start::StartPoint;
 use crate::ordering::{Ordering, rollback_detection};
@@ -91,7 +90,6 @@ pub struct Node {
     flow: FlowControl,
     donor: Donor,
     throttle: RecoveryThrottle,
-    order_latency: OrderLatency,
 }
 impl Node {
     /// Starts a node. Nothing is executed or sent before the first cycle.
@@ -140,7 +138,6 @@ impl Node {
             flow: FlowControl::default(),
             donor: Donor::default(),
             throttle: RecoveryThrottle::default(),
-            order_latency: OrderLatency::default(),
         })
     }
 
@@ -156,12 +153,11 @@ impl Node {
         self.core.execution.set_read_ahead(read_ahead);
     }
 
-    /// Moves long WAL writes, and reads for recovering peers, to other threads. They call `wake` when a read is done.
+    /// Moves reads for recovering peers to other threads. They call `wake` when a read is done.
     pub(crate) fn use_io_threads(&mut self, wake: impl Fn() + Clone + Send + Sync + 'static) {
         let files = self.core.cx.engine.log_files();
         self.donor.payloads.set_readers(|| PayloadReader::new(Arc::clone(files), wake.clone()));
         self.donor.handoff.set_reader(ChunkReader::new(wake));
-        self.core.ordering.wal.allow_thread();
     }
 
     /// Splits off the donor from what it borrows.
@@ -199,19 +195,13 @@ impl Node {
         if core.ordering.is_repeat_due(core.cx.now) {
             recovery.propose_all(core);
         }
-        core.cx.send_all_decisions();
         self.tick_status();
         let gate = self.gate();
         let Node { core, checkpoints, recovery, donor, throttle, .. } = self;
         self.takeover.tick(core, recovery, &self.health);
         self.flow.tick(core, recovery, checkpoints);
-        if checkpoints.is_interval_over(core, 1) {
-            throttle.hurry();
-        }
         checkpoints.tick(core, gate);
-        // A checkpoint transfer must finish before the next checkpoint, so only local client latency throttles it.
-        let of_order = self.order_latency.tick().filter(|_| donor.checkpoint.receivers(0).is_empty());
-        throttle.tick([core.ordering.batches.tick_latency(), of_order], core.cx.options.handoff.per_tick);
+        throttle.tick(&core.cx.options, core.cx.elapsed());
         recovery.download.tick(core);
         checkpoints.save_received_state(core);
         donor.handoff.tick(core);
@@ -623,7 +613,6 @@ impl Node {
     /// Fails all waiting requests after the last cycle, so that clients need not wait for the final checkpoint.
     pub fn shut_down(&mut self) {
         let cause = "the server is shutting down";
-        self.core.cx.send_all_decisions();
         requests::fail_all(&mut self.core, &mut self.reads, &mut self.recovery, &Refusal::ShuttingDown, cause);
         self.checkpoints.refuse(cause);
         self.members.answer(&mut self.core.cx, Err(WriteError::Uncertain(cause.into())));

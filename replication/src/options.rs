@@ -43,8 +43,6 @@ pub struct NodeOptions {
     pub out_of_order_bytes: usize,
     /// Approximate number of payload bytes that a member may have left to execute before the leader waits for it.
     pub flow_window: u64,
-    /// Minimum size in bytes of a WAL write that runs in the background while batches are executed.
-    pub long_write: usize,
 }
 
 impl NodeOptions {
@@ -69,26 +67,15 @@ pub struct HandoffOptions {
     pub busy_keys: usize,
     /// Approximate bytes of versions per chunk. The default takes a few tenths of a millisecond to read and apply.
     pub part: usize,
-    /// Approximate rate limit, in chunk bytes per tick, that protects the donor's clients. Old payloads and checkpoints
-    /// may be sent at twice this rate.
+    /// The rate limit of all transfers to recovering peers, in bytes per tick (R4).
     pub per_tick: usize,
-    /// Time per tick that the receiver spends applying background chunks; the rest is left to its clients. The
-    /// allowance grows as the hand-off goes on, and triples when no clients are active.
-    pub taking: Duration,
     /// Ticks after a hand-off at which the received state is made durable, unless a checkpoint has done so already.
     pub cut_after: u64,
 }
 
 impl Default for HandoffOptions {
     fn default() -> HandoffOptions {
-        HandoffOptions {
-            lag: 1024,
-            busy_keys: 64 << 10,
-            part: 128 << 10,
-            per_tick: 2 << 20,
-            taking: Duration::from_millis(5),
-            cut_after: 100,
-        }
+        HandoffOptions { lag: 1024, busy_keys: 64 << 10, part: 128 << 10, per_tick: 2 << 20, cut_after: 100 }
     }
 }
 
@@ -122,11 +109,6 @@ impl RecoveryMode {
     /// Returns whether a donor is asked for the writes of old commands.
     pub fn uses_handoff(self) -> bool {
         self == RecoveryMode::Handoff
-    }
-
-    /// Whether a replay may start with the newest overwrites. The paper's modes replay in log order.
-    pub fn replays_newest_first(self) -> bool {
-        matches!(self, RecoveryMode::OnDemand | RecoveryMode::Handoff)
     }
 
     /// Returns whether commands may be executed out of order.

@@ -9,7 +9,6 @@
 
 pub(crate) mod batches;
 pub(crate) mod divergence;
-pub(crate) mod latency;
 pub(crate) mod payloads;
 pub(crate) mod proposal_queue;
 pub(crate) mod proposals;

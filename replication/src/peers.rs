@@ -3,14 +3,12 @@
 pub(crate) mod alarms;
 pub(crate) mod clocks;
 pub mod message;
-pub(crate) mod piggyback;
 pub(crate) mod statuses;
 
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use alarms::PeerAlarms;
 use clocks::Clocks;
-use piggyback::Piggybacks;
 use statuses::PeerStatuses;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,19 +36,16 @@ pub(crate) struct Peers {
     pub(crate) statuses: PeerStatuses,
     pub(crate) clocks: Clocks,
     pub(crate) alarms: PeerAlarms,
-    pub(crate) piggybacks: Piggybacks,
 }
 
 impl Peers {
     pub(crate) fn open(&mut self, peer: ReplicaId, session: Session) {
         self.sessions.insert(peer, session);
-        self.piggybacks.forget(peer);
         self.alarms.on_connect(peer);
     }
 
     pub(crate) fn close(&mut self, peer: ReplicaId) {
         self.sessions.remove(&peer);
-        self.piggybacks.forget(peer);
         self.statuses.lost(peer);
         self.alarms.on_disconnect(peer);
     }

@@ -55,8 +55,6 @@ const CONTACT_TICKS: u64 = 20;
 /// The recovery of a node.
 pub(crate) struct Recovery {
     phase: Phase,
-    /// Whether this replica has been up to date since startup or since its last stall.
-    has_served: bool,
     pub(crate) speedy: Speedy,
     segments: SegmentWait,
     pub(crate) download: Download,
@@ -76,7 +74,6 @@ impl Recovery {
     pub(crate) fn new(installation: Option<Duration>) -> Recovery {
         Recovery {
             phase: Phase::Replaying,
-            has_served: false,
             speedy: Speedy::default(),
             segments: SegmentWait::default(),
             download: Download::default(),
@@ -134,17 +131,17 @@ impl Recovery {
 
     /// Returns whether this replica is recovering: it has yet to fetch or execute what it missed.
     pub(crate) fn is_recovering(&self) -> bool {
-        !self.has_served || self.phase.is_handoff()
+        !matches!(self.phase, Phase::Live)
     }
 
     /// Records that this replica is up to date.
     pub(crate) fn caught_up(&mut self) {
-        self.has_served = true;
+        self.phase.caught_up();
     }
 
     /// Records that the peers may have moved on without this replica.
     pub(crate) fn fell_behind(&mut self) {
-        self.has_served = false;
+        self.phase.fell_behind();
     }
 
     /// Returns whether this replica has just started with a large backlog and has not answered a client yet. Contacting

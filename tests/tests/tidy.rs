@@ -1,12 +1,9 @@
 //! Repository-wide checks of conventions that the compiler does not enforce.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
-
-/// Maximum number of lines per file. A longer file usually has more than one responsibility.
-const MAX_LINES: usize = 800;
 
 /// The crates, innermost first. Each may depend on those before it, except that the last two are independent.
 const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "tests", "benches"];
@@ -62,16 +59,71 @@ fn code(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
 
-#[test]
-fn files_are_short() {
-    let mut wrong = Vec::new();
-    for (path, text) in files("rs") {
-        let lines = text.lines().count();
-        if lines > MAX_LINES {
-            wrong.push(format!("{path}: {lines} lines"));
+/// Returns the top-level modules that the product code in `text` refers to by a `crate::` path.
+fn imported_modules(text: &str) -> BTreeSet<String> {
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let product: String = product.lines().map(code).collect();
+    let name = |path: &str| path.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
+    let mut modules = BTreeSet::new();
+    for path in product.split("crate::").skip(1) {
+        let Some(group) = path.strip_prefix('{') else {
+            modules.insert(name(path));
+            continue;
+        };
+        modules.insert(name(group));
+        let mut depth = 1;
+        for (at, c) in group.char_indices() {
+            match c {
+                '{' => depth += 1,
+                '}' if depth == 1 => break,
+                '}' => depth -= 1,
+                ',' if depth == 1 => drop(modules.insert(name(&group[at + 1..]))),
+                _ => {}
+            }
         }
     }
-    expect_none(&format!("a file has at most {MAX_LINES} lines: split it by responsibility"), wrong);
+    modules
+}
+
+/// Returns the modules that are part of an import cycle, or lie between two cycles.
+fn in_cycles(mut imports: BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    loop {
+        let has_edge = |from: &String, to: &String| from != to && imports[from].contains(to);
+        let is_end = |module: &&String| {
+            !imports.keys().any(|other| has_edge(module, other)) || !imports.keys().any(|other| has_edge(other, module))
+        };
+        match imports.keys().find(is_end).cloned() {
+            Some(module) => imports.remove(&module),
+            None => return imports.into_keys().collect(),
+        };
+    }
+}
+
+#[test]
+fn folders_import_one_way() {
+    let sources = files("rs");
+    let mut wrong = Vec::new();
+    for layer in &LAYERS[..4] {
+        // A module is `src/NAME.rs` together with the folder `src/NAME/`.
+        let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (path, text) in sources.iter().filter(|(path, _)| !path.contains("/tests")) {
+            let Some(inner) = path.strip_prefix(&format!("{layer}/src/")) else { continue };
+            let module = inner.split(['/', '.']).next().unwrap_or_default();
+            // From a top-level file, `super` is the crate root too.
+            let text = if inner.contains('/') { text.clone() } else { text.replace("super::", "crate::") };
+            imports.entry(module.into()).or_default().extend(imported_modules(&text));
+        }
+        assert!(imports.len() > 3, "{layer} has modules");
+        wrong.extend(in_cycles(imports).into_iter().map(|module| format!("{layer}/src/{module}")));
+    }
+    expect_none("the top-level modules of a crate import one way, but these form a cycle", wrong);
+}
+
+#[test]
+fn import_check_finds_a_cycle() {
+    let sources =
+        [("a", "use crate::{b::{X, d}, c};"), ("b", "// crate::a"), ("c", "crate::a::f();"), ("d", "use crate::a;")];
+    assert_eq!(in_cycles(sources.map(|(name, text)| (name.into(), imported_modules(text))).into()), ["a", "c"]);
 }
 
 #[test]

@@ -177,7 +177,7 @@ impl CheckpointDonor {
                 (donation.file, donation.offset) = (donation.file + 1, 0);
             }
             sent += len;
-            source.throttle.charge_checkpoint_bytes(len);
+            source.throttle.charge(len);
             send(&mut source.core.cx, peer, Transfer::Chunk { instance, segment: segment.0, offset, bytes });
         }
         Ok(())

@@ -341,7 +341,7 @@ impl HandoffDonor {
         {
             let look = (source.core.cx.options.handoff.part / KEYS_PER_CHUNK).max(size_of::<u64>());
             let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.len()).sum();
-            source.throttle.give(part.versions.len() + removed + looks * look);
+            source.throttle.charge(part.versions.len() + removed + looks * look);
         }
         // The peer may have disconnected, or received another cut, while the chunk was read.
         let Some(donated) = self.cuts.get_mut(&peer).filter(|donated| Arc::ptr_eq(&donated.cut, &asked.cut)) else {
@@ -402,7 +402,7 @@ impl HandoffDonor {
             let versions = versions.finish();
             let channel = if versions.len() <= SMALL_ANSWER { Channel::Control } else { Channel::Payload };
             if channel == Channel::Payload {
-                source.throttle.give(versions.len());
+                source.throttle.charge(versions.len());
             }
             cx.send_on(channel, peer, &Handoff::Keys { instance, hashes, versions }.into());
         }

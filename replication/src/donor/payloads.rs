@@ -122,7 +122,7 @@ impl PayloadDonor {
 }
 
 fn send(source: &mut Source<'_>, wanted: Wanted, bytes: Bytes) {
-    source.throttle.charge_log_bytes(bytes.len());
+    source.throttle.charge(bytes.len());
     source.core.cx.send_payload(wanted.peer, wanted.id, bytes);
 }
 

@@ -6,9 +6,6 @@
 //!            frames to the     execute and answer    one durable    a follower     execute, answer,   checkpoint
 //!            WAL, early sends  what is durable       WAL write      votes first    cut, recover       chunks
 //! ```
-//!
-//! A long WAL write starts before decided batches are executed and continues in the background, so that the two
-//! overlap.
 
 use super::Node;
 use crate::context::output::Output;
@@ -19,6 +16,7 @@ use crate::execution::budget::MAX_SLICE_COMMANDS;
 use crate::execution::slice::Boundary;
 use crate::header::Content;
 use crate::paxos::{Configuration, Delivered, DeliveredContent, Effect, Event, Leadership, ReplicaId, Rule, StopSign};
+use crate::peers::message::PeerMessage;
 use crate::recovery::learner;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -108,7 +106,6 @@ impl Node {
         }
         self.flow.order_proposals(core, recovery, &self.checkpoints)?;
         self.perform_effects()?;
-        self.order_latency.accepted(self.core.paxos().accepted(), self.core.cx.clock());
         let (donor, mut source) = self.donor();
         donor.handoff.serve_before_write(&mut source)
     }
@@ -139,13 +136,8 @@ impl Node {
         {
             return Ok(());
         }
-        let (has_backlog, is_large) = (backlog.len() > 0, core.ordering.wal.gathered() >= core.cx.options.long_write);
-        let is_long = is_large && self.is_write_due();
-        // Peers are waiting for a short write, so do not delay it. A long write overlaps with execution.
-        if has_backlog && (is_long || self.is_execution_urgent()) {
-            if is_long {
-                self.core.ordering.wal.begin_write()?;
-            }
+        // Peers are waiting for the write, so delay it only for good reason.
+        if backlog.len() > 0 && self.is_execution_urgent() {
             self.execute_in_order()?;
             self.recovery.extend_dependency_log(&mut self.core, &self.reads);
         }
@@ -181,7 +173,6 @@ impl Node {
         self.recovery.admit_new_replica(&mut self.core)?;
         self.install_checkpoint()?;
         self.perform_effects()?;
-        self.order_latency.decided(self.core.paxos().decided(), self.core.cx.clock());
 
         self.recovery.finish_handoff(&mut self.core, &mut self.checkpoints)?;
         self.execute_in_order()?;
@@ -204,7 +195,6 @@ impl Node {
         let mut out_of_order = recovery.out_of_order(core);
         out_of_order.execute_own_batches()?;
         out_of_order.execute_new_commands()?;
-        out_of_order.execute_newest_first()?;
         reads.release(core, recovery)?;
         // Writes and reads have now named the keys that they wait for.
         recovery.pull(core);
@@ -321,7 +311,11 @@ impl Node {
                 let is_deferred = learner::would_delay_first_answer(core, recovery, &frame);
                 core.ordering.wal.append_frame(cycle, frame, is_deferred)?;
             }
-            Effect::Send { peer, envelope } => core.ordering.send(&mut core.cx, peer, envelope),
+            Effect::Send { peer, envelope } if core.cx.peers.is_open(peer, envelope.session) => {
+                core.cx.send(peer, PeerMessage::Order(envelope))
+            }
+            // Its session has ended.
+            Effect::Send { .. } => {}
             Effect::SendHeartbeat { peer, heartbeat } => core.cx.emit(Output::Heartbeat { peer, heartbeat }),
             Effect::Ask { peer, request } => recovery.fetch(core, peer, request)?,
             Effect::SendPayload { peer, id, position } => {

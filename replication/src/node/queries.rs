@@ -239,11 +239,6 @@ impl Node {
         self.recovery.installation()
     }
 
-    /// Returns the number of batches replayed newest-first that in-order execution has not reached yet.
-    pub(crate) fn executed_newest_first(&self) -> u64 {
-        self.recovery.speedy.executed_newest_first(self.executed())
-    }
-
     /// Returns the peers that are being sent a checkpoint.
     pub fn donations(&self) -> Vec<ReplicaId> {
         self.donor.checkpoint.receivers(self.core.cx.now)

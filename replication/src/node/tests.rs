@@ -29,7 +29,6 @@ mod newcomers;
 mod overwrites;
 mod parallel;
 mod parts;
-mod piggyback;
 mod reads;
 mod removals;
 mod replay;

@@ -11,13 +11,10 @@
 use crate::batch::{LocalBatch, LocalCommand};
 use crate::context::output::{BatchReply, PendingReply};
 use crate::header::{BatchId, Header};
-use crate::ordering::latency::Latency;
 use bytes::Bytes;
-use skink_engine::env::Clock;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Bytes of unexecuted batches without a waiting client at which new writes are rejected.
 const MAX_UNAWAITED: usize = 32 << 20;
@@ -32,8 +29,6 @@ pub(crate) struct Outstanding {
     /// The reply callback; `None` if the client has already been answered or there is none.
     pub(crate) reply: Option<PendingReply>,
     submitted: u64,
-    /// The submission time, more precisely than `submitted`.
-    came: Duration,
     proposed: u64,
     /// Whether the batch has been decided.
     is_decided: bool,
@@ -85,14 +80,12 @@ pub(crate) struct OwnBatches {
     incarnation: Option<u64>,
     sequences: HashMap<u32, u64>,
     outstanding: BTreeMap<BatchId, Outstanding>,
-    clock: Arc<dyn Clock>,
-    latency: Latency,
 }
 
 impl OwnBatches {
-    pub(crate) fn new(incarnation: Option<u64>, clock: Arc<dyn Clock>) -> OwnBatches {
+    pub(crate) fn new(incarnation: Option<u64>) -> OwnBatches {
         let (sequences, outstanding) = (HashMap::new(), BTreeMap::new());
-        OwnBatches { incarnation, sequences, outstanding, clock, latency: Latency::default() }
+        OwnBatches { incarnation, sequences, outstanding }
     }
 
     pub(crate) fn incarnation(&self) -> Option<u64> {
@@ -129,7 +122,6 @@ impl OwnBatches {
             commands,
             reply: reply.map(PendingReply::new),
             submitted: now,
-            came: self.clock.elapsed(),
             proposed: now,
             is_decided: false,
             is_given_up: false,
@@ -148,16 +140,9 @@ impl OwnBatches {
         self.outstanding.get(id)
     }
 
-    /// Removes a batch that is being executed, and records its latency.
+    /// Removes a batch that is being executed.
     pub(crate) fn take(&mut self, id: &BatchId) -> Option<Outstanding> {
-        let outstanding = self.outstanding.remove(id)?;
-        self.latency.note(self.clock.elapsed().saturating_sub(outstanding.came));
-        Some(outstanding)
-    }
-
-    /// Ends a tick and returns the recent average time from submission to execution, or `None` if there are no batches.
-    pub(crate) fn tick_latency(&mut self) -> Option<Duration> {
-        self.latency.tick(!self.outstanding.is_empty())
+        self.outstanding.remove(id)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -257,11 +242,10 @@ mod tests {
     use super::{LocalBatch, LocalCommand, OwnBatches};
     use crate::header::{BatchId, Content, Header};
     use skink_engine::command::{Command, Put, PutMode};
-    use skink_engine::env::Environment;
 
     #[test]
     fn batch_stays_given_up_until_decided() {
-        let mut own = OwnBatches::new(Some(4), Environment::real().clock);
+        let mut own = OwnBatches::new(Some(4));
         let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
         let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content, payload };
         let id = own.add(7, batch, Some(Box::new(drop)), 0).unwrap();
@@ -274,7 +258,7 @@ mod tests {
 
     #[test]
     fn unawaited_decided_batches_are_bounded() {
-        let mut own = OwnBatches::new(Some(4), Environment::real().clock);
+        let mut own = OwnBatches::new(Some(4));
         for _ in 0..2 {
             assert!(!own.are_given_up());
             let put = Put::new(PutMode::Upsert, "k", vec![0; super::MAX_UNAWAITED / 2]);
@@ -290,7 +274,7 @@ mod tests {
 
     #[test]
     fn detects_batches_this_replica_did_not_create() {
-        let mut own = OwnBatches::new(Some(4), Environment::real().clock);
+        let mut own = OwnBatches::new(Some(4));
         let batch = |time_ms| {
             let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
             LocalBatch { proxy: 7, time_ms, commands, content, payload }
@@ -310,7 +294,7 @@ mod tests {
         drop(own.take(&first));
         assert!(can_have_made(&own, 4, 1, 10), "executed");
         assert!(own.can_have_used(&first) && !own.can_have_used(&BatchId { sequence: 3, ..first }));
-        let silent = OwnBatches::new(None, Environment::real().clock);
+        let silent = OwnBatches::new(None);
         assert!(can_have_made(&silent, 9, 9, 9), "from the previous disk");
     }
 }

@@ -4,9 +4,7 @@
 //! Otherwise the leader would send all the missed headers, only for a fast-forward to discard them.
 
 use super::Ordering;
-use crate::context::Context;
 use crate::paxos::{Envelope, Event, ReplicaId, SessionNumber};
-use crate::peers::message::PeerMessage;
 use crate::peers::{Peers, Session};
 
 /// A session that is hidden from Paxos, and the messages received in it.
@@ -67,19 +65,5 @@ impl Ordering {
         let was_silent = self.paxos.is_silent();
         self.paxos.handle(Event::Received { peer, envelope });
         was_silent
-    }
-
-    /// Sends a Paxos message, unless the session that it belongs to has ended.
-    pub(crate) fn send(&self, cx: &mut Context, peer: ReplicaId, envelope: Envelope) {
-        if !cx.peers.is_open(peer, envelope.session) {
-            return;
-        }
-        // A recovering replica, or its donor, waits for more than the messages show, and every replica waits for a stop
-        // sign.
-        let may_hold =
-            || cx.peers.statuses.all_serve(self.id, self.configuration()) && self.paxos.stop_sign().is_none();
-        if let Some(envelope) = cx.peers.piggybacks.hold(peer, envelope, self.paxos.accepted(), may_hold) {
-            cx.send(peer, PeerMessage::Order(envelope));
-        }
     }
 }

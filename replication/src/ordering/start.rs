@@ -35,7 +35,6 @@ use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal;
 use skink_engine::wal::{FrameKind, LogFiles, LogScan};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Ticks to wait for a donor's answer before reading the whole WAL.
 const TIMEOUT: u64 = 3;
@@ -197,7 +196,7 @@ impl Ordering {
             paxos,
             wal: Wal::new(writer, manifest.log_position, &scan, last),
             payloads: Payloads::default(),
-            batches: OwnBatches::new(incarnation_of_batches, Arc::clone(&engine.environment().clock)),
+            batches: OwnBatches::new(incarnation_of_batches),
             divergence,
             queue: ProposalQueue::default(),
             encoder: BatchEncoder::default(),

@@ -183,16 +183,6 @@ impl Wal {
         self.writer.pending()
     }
 
-    /// Allows started writes to continue on a separate thread.
-    pub(crate) fn allow_thread(&mut self) {
-        self.writer.allow_thread();
-    }
-
-    /// Starts the write that [`Wal::write`] waits for.
-    pub(crate) fn begin_write(&mut self) -> Result<(), Fault> {
-        if self.defers() { Ok(()) } else { self.writer.begin_flush() }
-    }
-
     /// Writes the buffered records durably. Returns the newly durable cycle, or `None` if there was nothing to write.
     pub(crate) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
         if self.defers() {

@@ -126,8 +126,6 @@ pub struct Protocol {
     pub(super) learns_ahead: bool,
     /// Delivered headers whose payloads are missing locally.
     pub(super) incomplete: BTreeMap<Instance, BatchId>,
-    /// The payloads to fetch first, in this order. Some may have arrived already.
-    pub(super) preferred: Vec<(Instance, BatchId)>,
     /// Payloads up to this instance are not needed.
     pub(super) skipped: Instance,
     pub(super) effects: Vec<Effect>,
@@ -176,7 +174,6 @@ impl Protocol {
             delivered: checkpoint,
             learns_ahead: false,
             incomplete: BTreeMap::new(),
-            preferred: Vec::new(),
             skipped: Instance::ZERO,
             effects: Vec::new(),
             leadership: Leadership::Unknown,

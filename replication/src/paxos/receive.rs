@@ -296,11 +296,9 @@ impl Protocol {
             urgent = needs.len();
             let first = self.role.promise.replica().filter(|leader| *leader != self.own);
             let is_here = |id: &BatchId| state.payload(id).is_some();
-            let most = if self.preferred.is_empty() { MAX_INCOMPLETE } else { 1 };
-            let oldest = first_incomplete(&mut self.incomplete, most, is_here);
-            let preferred = self.preferred.iter().copied().filter(|(_, id)| !is_here(id));
+            let oldest = first_incomplete(&mut self.incomplete, MAX_INCOMPLETE, is_here);
             let mut bytes = 0;
-            for (number, (instance, id)) in oldest.into_iter().chain(preferred).take(MAX_INCOMPLETE).enumerate() {
+            for (number, (instance, id)) in oldest.into_iter().enumerate() {
                 let entry = self.configuration.len_at(instance).and_then(|len| state.entry(len.checked_sub(1)?));
                 bytes += entry.map_or(0, |(entry, _)| entry.payload_len());
                 if number >= 2 && bytes > MAX_INCOMPLETE_BYTES {

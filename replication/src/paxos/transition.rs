@@ -126,18 +126,9 @@ impl Protocol {
     }
 
     /// Returns an upper bound on the number of delivered entries whose payloads are missing.
-    pub fn missing_payloads(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn missing_payloads(&self) -> usize {
         self.incomplete.len()
-    }
-
-    /// Prioritizes fetching `payloads`. Of the others, only the oldest is requested, to detect when the peers' logs no
-    /// longer reach back far enough. An empty list restores log order. Returns whether the list changed.
-    pub fn fetch_first(&mut self, payloads: &[(Instance, BatchId)]) -> bool {
-        let is_new = self.preferred != payloads;
-        if is_new {
-            payloads.clone_into(&mut self.preferred);
-        }
-        is_new
     }
 
     /// Cancels skipping and adds `payloads` to those being fetched.

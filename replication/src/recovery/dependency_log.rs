@@ -385,14 +385,6 @@ impl DependencyLog {
         })
     }
 
-    /// Returns whether an indexed batch only overwrites keys and conflicts with no earlier batch in the dependency log.
-    pub(crate) fn is_free(&self, instance: Instance) -> bool {
-        let (Some(log_entry), Some(place)) = (self.get(instance), self.at(instance)) else { return false };
-        let is_free = |link: &Cell<Link>| link.get().among(Among::Ordered).is_none_or(|back| back > place as u64);
-        let links = log_entry.links();
-        !links.is_empty() && !log_entry.may_be(Among::Ordered) && links.iter().all(is_free)
-    }
-
     /// Returns whether all commands of a batch that access a key have been executed.
     pub(crate) fn has_settled(&self, instance: Instance, digest: u32) -> bool {
         self.get(instance).is_none_or(|log_entry| log_entry.is_settled(digest))

@@ -58,7 +58,7 @@ impl Recovery {
     pub(crate) fn tick_handoff(&mut self, core: &mut Core) {
         let (now, accepts_chunks) = (core.cx.now, self.accepts_chunks(core));
         match &mut self.phase {
-            Phase::Replaying => self.seek_donor_if_behind(core),
+            Phase::Replaying | Phase::Live => self.seek_donor_if_behind(core),
             Phase::SeekingDonor(request) => {
                 if now.saturating_sub(request.since) >= ANSWER_TICKS {
                     let fallback = if request.peer.is_some() { Fallback::Silence } else { Fallback::Refused };

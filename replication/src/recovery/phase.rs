@@ -1,22 +1,23 @@
 //! The state machine of recovery.
 //!
 //! ```text
-//!          start --> Replaying <-- no donor, or little was missed --.
-//!                      |   ^                                        |
-//!                      |   '-- complete, or replaced by --.         |
-//!                      |       a full checkpoint          |         |
-//!                      |                               Handoff      |
-//!                      |                                  ^         |
-//!                      |                   a donor pins a cut       |
-//!                      v                                  |         |
-//!   first session, log gap or large backlog --------> SeekingDonor -'
+//!  start                        up to date
+//!    '------> Replaying <=======================> Live
+//!              ^ ^   |      stalled, or deposed    |
+//!              | |   '--------------.  .-----------'   first session, log gap or large backlog
+//!              | |                  v  v
+//!              | '------------- SeekingDonor           no donor, or little was missed
+//!              |                     |
+//!              |                     v                 a donor pins a cut
+//!              '----------------- Handoff              complete, or replaced by a full checkpoint
 //! ```
 //!
-//! | Phase | Proposes | Executes in order | Executes out of order | Cuts, donates |
-//! | --- | --- | --- | --- | --- |
-//! | `Replaying` | Yes | Yes | If far behind | While in order |
-//! | `SeekingDonor` | No | No | No | While in order |
-//! | `Handoff` | Yes | No | Yes | No (R3) |
+//! | Phase | Proposes | Executes in order | Out of order | Cuts, donates | Campaigns (R3) |
+//! | --- | --- | --- | --- | --- | --- |
+//! | `Replaying` | Yes | Yes | If far behind | While in order | If no peer serves |
+//! | `SeekingDonor` | No | No | No | While in order | If no peer serves |
+//! | `Handoff` | Yes | No | Yes | No | If no peer serves |
+//! | `Live` | Yes | Yes | If far behind | While in order | Yes |
 //!
 //! A [checkpoint transfer](super::checkpoint_transfer) has its own states, because it runs beside any phase: it is the
 //! fallback when a hand-off cannot complete.
@@ -26,12 +27,14 @@ use crate::recovery::handoff::active::ActiveHandoff;
 
 /// What a replica does to obtain the effects of decided commands.
 pub(crate) enum Phase {
-    /// It executes the log.
+    /// It executes the log, and has missed part of it or does not know yet.
     Replaying,
     /// It waits for a peer to pin a cut. Nothing is proposed or executed meanwhile, because it must come after that cut.
     SeekingDonor(DonorRequest),
     /// It fetches the state at a donor's cut.
     Handoff(Box<ActiveHandoff>),
+    /// It has caught up, and executes the log as it is decided.
+    Live,
 }
 
 /// An outstanding request for a donor.
@@ -79,14 +82,26 @@ impl Phase {
     pub(super) fn state_is_complete(&mut self) -> Option<Box<ActiveHandoff>> {
         match std::mem::replace(self, Phase::Replaying) {
             Phase::Handoff(handoff) => Some(handoff),
-            Phase::Replaying | Phase::SeekingDonor(_) => None,
+            Phase::Replaying | Phase::SeekingDonor(_) | Phase::Live => None,
+        }
+    }
+
+    pub(super) fn caught_up(&mut self) {
+        if let Phase::Replaying = self {
+            *self = Phase::Live;
+        }
+    }
+
+    pub(super) fn fell_behind(&mut self) {
+        if let Phase::Live = self {
+            *self = Phase::Replaying;
         }
     }
 
     // ---- queries ----
 
     pub(crate) fn executes_in_order(&self) -> bool {
-        matches!(self, Phase::Replaying)
+        matches!(self, Phase::Replaying | Phase::Live)
     }
 
     pub(crate) fn is_seeking_donor(&self) -> bool {

@@ -135,8 +135,6 @@ pub struct OutOfOrderCounts {
     pub reads: u64,
     /// Commands executed out of order since startup.
     pub commands: u64,
-    /// Old batches executed by newest-first replay since startup.
-    pub backward_batches: u64,
     /// The longest wait of a request since startup, in ticks, while old commands were outstanding.
     pub longest_wait: u64,
 }

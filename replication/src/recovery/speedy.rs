@@ -17,7 +17,6 @@
 //! order, no cut is taken (R3), and multi-key reads see the log at least up to the last such command.
 
 mod new_commands;
-mod newest_first;
 pub(crate) mod out_of_order;
 
 use super::OutOfOrderCounts;
@@ -27,7 +26,6 @@ use crate::execution::partial_batch::{LocalReads, PartialBatch};
 use crate::header::BatchId;
 use crate::reads::WaitingReads;
 use crate::recovery::dependency_log::DependencyLog;
-use newest_first::NewestFirst;
 use rustc_hash::FxHashMap;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
@@ -64,7 +62,6 @@ pub(crate) struct Speedy {
     has_clients: bool,
     /// Whether a read, or a write executed out of order, has been answered since startup.
     has_answered: bool,
-    newest_first: NewestFirst,
     /// Cached chains of keys with many old batches: the unexecuted batches as of the last lookup, latest first.
     long_chains: FxHashMap<u32, Vec<Instance>>,
     /// Postponed closures that were too large, keyed by their first goal, with the tick at which to retry.
@@ -125,11 +122,6 @@ impl Speedy {
         OutOfOrderCounts { parked_reads: reads.parked(), parked_batches, ..self.counts }
     }
 
-    /// Returns the number of batches replayed newest-first that in-order execution has not reached yet.
-    pub(crate) fn executed_newest_first(&self, executed: Instance) -> u64 {
-        self.newest_first.executed_after(executed)
-    }
-
     /// Updates the longest request wait, if old commands may be its cause.
     pub(crate) fn note_waits(&mut self, core: &Core, reads: &WaitingReads) {
         if core.is_behind() {
@@ -169,7 +161,6 @@ impl Speedy {
 
     /// Discards everything derived from the dependency chains, after they have changed.
     fn forget_chains(&mut self) {
-        self.newest_first = NewestFirst::default();
         self.long_chains.clear();
         self.deferred.clear();
     }
@@ -200,10 +191,7 @@ impl Speedy {
             reads.highest_index(core.execution.covered()).is_some_and(|index| index > executed) || reads.parked() > 0;
         let is_behind = core.is_behind();
         self.has_clients |= is_read || is_behind && core.ordering.batches.len() > 0;
-        self.has_clients
-            || is_behind && newest_first::is_worthwhile(core)
-            || core.execution.snapshot_index().is_some()
-            || self.log.entered().is_some()
+        self.has_clients || core.execution.snapshot_index().is_some() || self.log.entered().is_some()
     }
 
     /// Enters delivered batches into the dependency log, up to the per-cycle limit.

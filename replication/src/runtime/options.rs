@@ -28,6 +28,8 @@ pub struct ReplicaOptions {
     pub pin_workers: bool,
     /// The recovery mode.
     pub recovery: RecoveryMode,
+    /// The rate at which this replica sends data to recovering peers, in bytes per second; `None` for no limit.
+    pub recovery_rate: Option<u64>,
     /// The scrubber's read rate in bytes per second; 0 disables it.
     pub scrub_bytes_per_second: u64,
     /// The cluster settings; `None` for a standalone server.
@@ -74,6 +76,7 @@ impl Default for ReplicaOptions {
             workers: 0,
             pin_workers: false,
             recovery: RecoveryMode::default(),
+            recovery_rate: Some(200 << 20),
             scrub_bytes_per_second: 4 << 20,
             cluster: None,
         }

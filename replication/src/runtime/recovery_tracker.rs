@@ -90,7 +90,7 @@ impl RecoveryTracker {
                 std::mem::replace(&mut self.told_answer, self.report.first_answer) != self.report.first_answer;
             return has_news.then(|| self.report.clone());
         }
-        let (now, executed) = (Instant::now(), progress_of(node).get() + node.executed_newest_first());
+        let (now, executed) = (Instant::now(), progress_of(node).get());
         // The target falls if the peer that reported it turns out to have diverged.
         if self.target.is_none_or(|target| node.known_decided().is_some_and(|known| known < target))
             && let Some(target) = node.known_decided()
@@ -110,9 +110,7 @@ impl RecoveryTracker {
         (self.report.handoff, self.report.transfer) = (handoff, transfer);
         self.report.fallback = node.fallback();
         if let Some(target) = self.target {
-            // Newest-first replay may have counted batches beyond the target, so at least one is left until it is
-            // settled.
-            let left = target.get().saturating_sub(executed).max(u64::from(node.settled() < target));
+            let left = target.get().saturating_sub(executed);
             let (here, all) = handoff.filter(|it| !it.is_done).map_or((0, 1), |it| it.segments);
             self.report.left_batches = (left * all.saturating_sub(here)).div_ceil(all);
             if now - self.looked.0 >= STEP {
@@ -128,7 +126,7 @@ impl RecoveryTracker {
                     self.backlog = Backlog::default();
                     download.or_else(|| self.handoff_left(now))
                 } else {
-                    self.backlog.time_left(now - self.began, node.lag().saturating_sub(node.executed_newest_first()))
+                    self.backlog.time_left(now - self.began, node.lag())
                 };
             }
             if left == 0 {

@@ -49,8 +49,6 @@ pub struct Recoveries {
     pub out_of_order_reads: u64,
     /// Commands that were executed before older ones.
     pub out_of_order_commands: u64,
-    /// Batches replayed newest first.
-    pub backward_batches: u64,
 }
 
 impl Recoveries {
@@ -61,7 +59,6 @@ impl Recoveries {
             transfers: node.transfer().is_some_and(|it| it.installation.is_some()).into(),
             out_of_order_reads: counts.reads,
             out_of_order_commands: counts.commands,
-            backward_batches: counts.backward_batches,
         });
     }
 
@@ -71,7 +68,6 @@ impl Recoveries {
             transfers: self.transfers + other.transfers,
             out_of_order_reads: self.out_of_order_reads + other.out_of_order_reads,
             out_of_order_commands: self.out_of_order_commands + other.out_of_order_commands,
-            backward_batches: self.backward_batches + other.backward_batches,
         }
     }
 }

@@ -169,7 +169,7 @@ fn whole_replicas_uphold_invariants() {
         let [classic, speedy, on_demand, handoff] = by_mode;
         assert!(classic.transfers > 0 && classic.out_of_order_commands == 0 && classic.handoffs == 0);
         assert!(speedy.out_of_order_reads > 0 && speedy.out_of_order_commands > 0 && speedy.handoffs == 0);
-        assert!(on_demand.out_of_order_reads > 0 && on_demand.backward_batches > 0);
+        assert!(on_demand.out_of_order_reads > 0);
         assert!(handoff.out_of_order_reads > 0 && handoff.handoffs > 0);
     }
 }

@@ -67,7 +67,6 @@ fn in_order_execution_waits_for_local_write() {
         cluster.write(leader, &key);
     }
     cycles_without_a_tick(&mut cluster, &[leader, other]);
-    cluster.node(leader).core.cx.send_all_decisions();
     cluster.take(id(leader));
     cluster.receive(id(behind)).unwrap();
     let node = cluster.node(behind);

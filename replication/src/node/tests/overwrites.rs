@@ -1,5 +1,4 @@
-//! Blind overwrites need no mutual order: new ones overtake old ones, a read needs only the last one, and missed
-//! commands can be replayed newest first.
+//! Blind overwrites need no mutual order: new ones overtake old ones, and a read needs only the last one.
 
 use super::cluster::Cluster;
 use crate::batch::LocalCommand;
@@ -155,72 +154,4 @@ fn read_skips_colliding_or_failed_overwrite() {
     assert_eq!(read(&mut cluster, &one).unwrap(), "one");
     assert_eq!(read(&mut cluster, "key/1").unwrap(), "591");
     assert!(cluster.node(3).lag() > OLD as u64 / 2);
-}
-
-#[test]
-fn newest_first_replay_is_not_observable() {
-    for mode in [RecoveryMode::Classic, RecoveryMode::Speedy, RecoveryMode::OnDemand] {
-        let commands = overwrites(0..OLD / 2).chain([increment("key/1")]).chain(overwrites(OLD / 2..OLD));
-        let mut cluster = back(mode, commands);
-        cluster.run(200);
-        let is_backwards = mode == RecoveryMode::OnDemand;
-        assert!(cluster.node(3).lag() > OLD as u64 / 3);
-        assert_eq!(value(&mut cluster, "key/2").unwrap() == "592", is_backwards, "{mode}");
-        assert_ne!(value(&mut cluster, "key/1").unwrap(), "591", "it waits for the counter");
-        assert_eq!(cluster.node(3).executed_newest_first() > 50, is_backwards, "{mode}");
-        catch_up(&mut cluster);
-        assert_eq!(cluster.node(3).executed_newest_first(), 0);
-        assert_eq!(cluster.node(3).out_of_order_counts().backward_batches > OLD as u64 / 3, is_backwards, "{mode}");
-    }
-}
-
-#[test]
-fn flush_or_low_disk_disables_newest_first_replay() {
-    let mut cluster =
-        back(RecoveryMode::OnDemand, overwrites(0..OLD / 2).chain([Command::Flush]).chain(overwrites(0..5)));
-    cluster.run(100);
-    assert_eq!(value(&mut cluster, "key/2").unwrap(), "292");
-    catch_up(&mut cluster);
-
-    let mut cluster = missed(
-        RecoveryMode::OnDemand,
-        (0..OLD).map(|number| Command::PutMany {
-            entries: vec![(number.to_string().into(), vec![0; 1000].into()); 8],
-            only_if_none_exists: false,
-        }),
-    );
-    cluster.heal();
-    let room = (0..).map(|step| step << 12).find(|bytes| {
-        cluster.leave_free(3, *bytes);
-        cluster.node(3).core.cx.engine.has_room_for(0)
-    });
-    // Enough for the payloads, several times.
-    cluster.leave_free(3, room.unwrap() + (512 << 10));
-    cluster.run(50);
-    cluster.put(1, "new");
-    cluster.run(50);
-    assert!(cluster.node(3).is_in_order() && cluster.node(3).lag() > OLD as u64 / 2);
-    cluster.leave_free(3, 1 << 30);
-    catch_up(&mut cluster);
-    assert_eq!(cluster.node(3).out_of_order_counts().backward_batches, 0);
-}
-
-#[test]
-fn newest_first_replay_survives_crash_and_truncation() {
-    for crashes in [true, false] {
-        let mut cluster = back(RecoveryMode::OnDemand, overwrites(0..OLD));
-        cluster.until("some are executed", |cluster| cluster.node(3).executed_newest_first() > 100);
-        assert!(!cluster.node(3).is_in_order(), "R3");
-        if crashes {
-            cluster.power_cut(3);
-            cluster.heal();
-        } else {
-            for _ in 0..3 {
-                (0..2000).for_each(|_| drop(cluster.execute(1, set("filler", "x".repeat(500)))));
-                cluster.check_equal(&[1, 2]);
-            }
-        }
-        catch_up(&mut cluster);
-        assert_eq!(value(&mut cluster, "key/9").unwrap(), "599");
-    }
 }

@@ -105,7 +105,7 @@ fn chunk_for_departed_replica_is_discarded() {
     let begun = node.donor.handoff.chunks_in_flight();
     assert!(begun > 0);
     // Exhaust the throttle so that no new chunk starts, and let the started ones finish.
-    node.throttle.give(usize::MAX / 2);
+    node.throttle.charge(usize::MAX / 2);
     drop(threads);
     while node.donor.handoff.chunks_in_flight() > 0 {
         std::thread::yield_now();

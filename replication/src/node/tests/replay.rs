@@ -178,7 +178,6 @@ fn key_of_wide_command_is_read_early() {
 fn unservable_early_read_is_not_retried_every_cycle() {
     let mut cluster = away(500);
     let keys: Vec<String> = (0..120).map(|number| format!("deleted/{number}")).collect();
-    // Avoid blind overwrites, which would be replayed newest first.
     keys.iter().for_each(|key| drop(cluster.update(1, key)));
     execute(&mut cluster, Command::DeleteMany { keys: keys.iter().cloned().map(Into::into).collect() });
     execute(&mut cluster, Command::Increment { key: "last".into(), by: 1 });

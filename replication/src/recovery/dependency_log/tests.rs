@@ -258,10 +258,6 @@ proptest! {
         let of = |number: u64| batches[number as usize - 1];
         let conflict = |one: u64, other: u64| other < one && of(one).0 == of(other).0 && !(of(one).1 && of(other).1);
         let mut left: Vec<u64> = (executed + 1..=batches.len() as u64).rev().collect();
-        for number in executed + 1..=planning.dependency_log.indexed.get().min(batches.len() as u64) {
-            let is_free = of(number).1 && !left.iter().any(|other| conflict(number, *other));
-            prop_assert_eq!(planning.dependency_log.is_free(at(number)), is_free);
-        }
         let mut written = [0; 2];
         for number in tries {
             let Some(place) = left.iter().position(|it| *it == number) else { continue };

@@ -11,7 +11,6 @@ use rustc_hash::FxHashSet;
 use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 /// Donor timeout: ticks of silence after which another replica is asked.
 const TIMEOUT: u64 = 200;
@@ -26,7 +25,7 @@ const MAX_SECONDARY_DONORS: usize = 2;
 const MAX_BEHIND: u64 = 1000;
 /// Ticks without a request after which local clients count as inactive.
 const QUIET_TICKS: u64 = 20;
-/// Ticks after which the time allowance for chunks reaches its maximum with active clients: 2.5 times the initial one.
+/// Ticks after which active clients no longer limit the number of chunks in flight.
 const IMPATIENT_TICKS: u64 = 450;
 /// Maximum ticks for which a large message in flight can postpone the retry of a chunk request.
 const LONG_TICKS: u64 = 6000;
@@ -99,8 +98,6 @@ pub(crate) struct ActiveHandoff {
     gap: Option<u64>,
     /// The tick of the last request from a local client.
     served: u64,
-    /// Time spent applying chunks that the per-tick allowance has not yet covered.
-    spent: Duration,
     /// The tick at which the hand-off began.
     opened: u64,
     /// The tick of the donor's last message.
@@ -135,7 +132,6 @@ impl ActiveHandoff {
             asked: Vec::new(),
             gap: None,
             served: now,
-            spent: Duration::ZERO,
             opened: now,
             heard: now,
             report: donor.map(|donor| HandoffReport {
@@ -401,7 +397,6 @@ impl ActiveHandoff {
     pub(crate) fn tick(&mut self, cx: &mut Context, accepts_chunks: bool) {
         let now = cx.now;
         self.forget_late(now);
-        self.spent = self.spent.saturating_sub(self.time_for_chunks(now, cx.options.handoff.taking));
         if !accepts_chunks {
             self.heard = now;
         }
@@ -424,8 +419,7 @@ impl ActiveHandoff {
         }
         // Background chunks would delay the first client requests, both here and on the donor.
         let may_begin = has_answered || now.saturating_sub(self.opened) >= FIRST_TICKS;
-        let has_time = self.spent < self.time_for_chunks(now, cx.options.handoff.taking);
-        let window = if may_begin && accepts_chunks && has_time { self.window(now) } else { 0 };
+        let window = if may_begin && accepts_chunks { self.window(now) } else { 0 };
         let load = |peer| self.on_the_way.values().filter(|way| way.source_donor == peer).count();
         let mut donors: Vec<_> = self.all_donors().into_iter().map(|(peer, cut)| (load(peer), peer, cut)).collect();
         for (number, next) in self.segments.iter().enumerate() {
@@ -448,16 +442,6 @@ impl ActiveHandoff {
                 Handoff::PullRange { instance: *instance, base: self.bases[number], segment, from: *next as u32 },
             );
         }
-    }
-
-    /// Returns this tick's time allowance for background chunks. It is highest without active clients. Otherwise it
-    /// grows over time, because the replica is of no use to its peers until its state is complete.
-    fn time_for_chunks(&self, now: u64, taking: Duration) -> Duration {
-        if now.saturating_sub(self.served) >= QUIET_TICKS {
-            return taking * 3;
-        }
-        let ticks = now.saturating_sub(self.opened).min(IMPATIENT_TICKS) as u32;
-        taking + taking * ticks / 300
     }
 
     /// Returns how many chunks may be in flight per donor. Local clients may have to wait for all of them, so the

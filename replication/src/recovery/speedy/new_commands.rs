@@ -80,7 +80,7 @@ impl OutOfOrder<'_> {
 
     /// Executes the ready commands of a batch. Returns their number and the batch's size in bytes, or `None` if the
     /// batch cannot be loaded or the disk is full.
-    pub(super) fn execute_ready_commands(
+    fn execute_ready_commands(
         &mut self,
         instance: Instance,
         reader: &mut BodyReader<'_>,

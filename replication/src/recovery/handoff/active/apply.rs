@@ -16,8 +16,6 @@ use smallvec::SmallVec;
 use std::collections::HashSet;
 use std::ops::Range;
 
-/// Maximum time debt from slow chunks, in per-tick allowances.
-const MAX_TICKS_SPENT: u32 = 50;
 /// Approximate maximum of local keys examined per chunk. The donor knows nothing of keys deleted meanwhile, and
 /// millions may lie between two of its own. The rest of the chunk is requested again.
 const MAX_LOOKED_AT: usize = 4096;
@@ -77,8 +75,8 @@ impl ActiveHandoff {
         Ok(())
     }
 
-    /// Applies a chunk from the donor or a secondary donor, and charges the time taken. With `removals`, the chunk
-    /// lists only changes.
+    /// Applies a chunk from the cut at `instance` of the donor or a secondary donor. With `removals`, the chunk lists only
+    /// changes.
     pub(crate) fn apply_chunk(
         &mut self,
         core: &mut Core,
@@ -87,23 +85,9 @@ impl ActiveHandoff {
         chunk: &Chunk,
         removals: Option<&Removals>,
     ) -> Result<(), Fault> {
-        let started = core.cx.elapsed();
-        if self.all_donors().contains(&(from, instance)) {
-            self.apply(core, from, chunk, removals)?;
+        if !self.all_donors().contains(&(from, instance)) {
+            return Ok(());
         }
-        // Cap the debt: a long pause in requests would make the donor appear to have failed.
-        let spent = self.spent + core.cx.elapsed().saturating_sub(started);
-        self.spent = spent.min(core.cx.options.handoff.taking * MAX_TICKS_SPENT);
-        Ok(())
-    }
-
-    fn apply(
-        &mut self,
-        core: &mut Core,
-        from: ReplicaId,
-        chunk: &Chunk,
-        removals: Option<&Removals>,
-    ) -> Result<(), Fault> {
         let is_donor = self.donor == Some(from);
         if is_donor {
             self.heard = core.cx.now;

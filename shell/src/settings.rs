@@ -63,6 +63,9 @@ pub struct Settings {
     /// Take a checkpoint after this many MiB of WAL [default: 512]
     #[arg(long, value_name = "N")]
     pub checkpoint_log_mb: Option<Bounded<1, { u32::MAX }>>,
+    /// Send recovering replicas at most this many MiB per second: at least 8, or 0 for no limit [default: 200]
+    #[arg(long, value_name = "N")]
+    pub recovery_rate_mb: Option<Bounded<0, { u32::MAX }>>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,
@@ -204,6 +207,7 @@ impl Settings {
             log_file_mb,
             max_value_mb,
             checkpoint_log_mb,
+            recovery_rate_mb,
             checkpoint_seconds,
             parallelizer,
             bitmap_bits,
@@ -226,6 +230,7 @@ impl Settings {
             log_file_mb: log_file_mb.or(other.log_file_mb),
             max_value_mb: max_value_mb.or(other.max_value_mb),
             checkpoint_log_mb: checkpoint_log_mb.or(other.checkpoint_log_mb),
+            recovery_rate_mb: recovery_rate_mb.or(other.recovery_rate_mb),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
             parallelizer: parallelizer.or(other.parallelizer),
             bitmap_bits: bitmap_bits.or(other.bitmap_bits),

@@ -225,6 +225,7 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("parallelizer", config.replica.parallelizer.to_string()),
         ("pin_workers", config.replica.pin_workers.to_string()),
         ("port", server.address.port().to_string()),
+        ("recovery.rate_bytes", config.replica.recovery_rate.unwrap_or(0).to_string()),
         ("proto-max-bulk-len", shape.max_value_len.to_string()),
         ("save", String::new()),
         ("recovery.mode", config.replica.recovery.to_string()),

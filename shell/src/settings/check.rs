@@ -21,6 +21,8 @@ use thiserror::Error;
 
 /// The default time that a request waits for a quorum.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The lowest recovery rate in MiB per second. Data is sent in chunks, which a lower limit could not spread out.
+const MIN_RECOVERY_RATE_MB: u32 = 8;
 
 /// An error in the settings.
 #[derive(Debug, Error)]
@@ -31,6 +33,9 @@ pub enum SettingsError {
     /// No data directory was given.
     #[error("no data directory given: pass --data DIR, or set data = \"DIR\" in the configuration file")]
     NoData,
+    /// The recovery rate limit is too low.
+    #[error("--recovery-rate-mb {0} is too low: use at least {MIN_RECOVERY_RATE_MB}, or 0 for no limit")]
+    RecoveryRate(u32),
     /// A cluster setting was given without the others that it requires.
     #[error(
         "{given} needs {missing}: a clustered replica requires both --replica and --cluster, or `replica` in \
@@ -181,6 +186,12 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     }
     if let Some(mb) = settings.checkpoint_log_mb {
         config.replica.checkpoint_log_bytes = u64::from(mb.get()) << 20;
+    }
+    if let Some(mb) = settings.recovery_rate_mb.map(|mb| mb.get()) {
+        if (1..MIN_RECOVERY_RATE_MB).contains(&mb) {
+            return Err(SettingsError::RecoveryRate(mb));
+        }
+        config.replica.recovery_rate = (mb > 0).then_some(u64::from(mb) << 20);
     }
     if let Some(seconds) = settings.checkpoint_seconds {
         config.replica.checkpoint_interval = Duration::from_secs(u64::from(seconds.get()));

@@ -47,6 +47,13 @@ fn defaults_apply_without_flags() {
 }
 
 #[test]
+fn recovery_rate_is_bounded_or_unlimited() {
+    let rate = |flags| checked(flags).unwrap().config.replica.recovery_rate;
+    assert_eq!(["", "--recovery-rate-mb 8", "--recovery-rate-mb 0"].map(rate), [Some(200 << 20), Some(8 << 20), None]);
+    assert!(error("--recovery-rate-mb 7").contains("use at least 8, or 0 for no limit"));
+}
+
+#[test]
 fn cluster_flags_build_cluster_options() {
     let checked = checked(&format!("--replica 2 --cluster {LOCAL} --request-timeout-ms 250")).unwrap();
     assert_eq!(checked.warnings, []);

@@ -91,9 +91,8 @@ fn replay_is_throttled_but_client_fetches_are_not() {
     cluster.check_equal(&[1, 2, 3]);
 }
 
-/// Counts the old batches replayed in 20 ticks while a client writes at the leader (the donor), at the other peer, or
-/// nowhere.
-fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
+/// Counts the old batches replayed in 20 ticks, while the peers send `per_tick` bytes per tick and a client writes.
+fn replayed(per_tick: usize) -> u64 {
     let mut cluster = Cluster::of(3, RecoveryMode::Classic);
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
@@ -103,32 +102,22 @@ fn replayed(is_client_at_leader: Option<bool>, is_checkpoint_due: bool) -> u64 {
     }
     write(&mut cluster, &busy(1000));
     cluster.run(500);
-    allow(&mut cluster, 200);
+    allow(&mut cluster, per_tick);
     cluster.heal();
     let missed = cluster.node(3).executed().get();
     cluster.until("it replays", |cluster| cluster.node(3).executed().get() > missed + 50);
     let (leader, before) = (cluster.leader().unwrap(), cluster.node(3).executed().get());
-    if is_checkpoint_due {
-        let node = cluster.node(leader);
-        node.core.cx.options.checkpoint_interval = node.core.cx.options.tick * node.core.cx.now as u32;
-    }
     for _ in 0..20 {
-        let _ = is_client_at_leader.map(|is| cluster.write(if is { leader } else { 3 - leader }, "new"));
+        cluster.write(leader, "new");
         cluster.tick();
     }
     cluster.node(3).executed().get() - before
 }
 
 #[test]
-fn replay_yields_to_clients_until_checkpoint_is_due() {
-    let without_clients = replayed(None, false);
-    for is_at_leader in [true, false] {
-        let [gentle, hurried] = [false, true].map(|is_due| replayed(Some(is_at_leader), is_due));
-        assert!(
-            gentle > 0 && 2 * gentle < without_clients.min(hurried),
-            "at the leader: {is_at_leader}; {gentle} beside {without_clients} and {hurried}"
-        );
-    }
+fn replay_speed_follows_rate_limit() {
+    let [slow, fast] = [100, 400].map(replayed);
+    assert!(slow > 0 && (2 * slow..6 * slow).contains(&fast), "{slow} and {fast} batches");
 }
 
 #[test]

@@ -14,6 +14,14 @@
 //! incoming/     a donor's checkpoint while it is being received; not part of the state
 //! ```
 
+pub(crate) mod create;
+mod hard_links;
+pub(crate) mod names;
+mod open;
+
+pub(crate) use hard_links::disown_linked_copies;
+pub(crate) use open::{OpenDirectory, place};
+
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
@@ -255,7 +263,8 @@ impl Directory {
         ))
     }
 
-    /// Removes everything that a restore wrote. `FORMAT` goes last, so that a crash leaves a directory that is empty or marked as half restored.
+    /// Removes everything that a restore wrote. `FORMAT` goes last, so that a crash leaves a directory that is empty or
+    /// marked as half restored.
     pub(crate) fn erase(&self, environment: &Environment) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
         if self.has_format(environment)? {

@@ -8,283 +8,514 @@
 //! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::go_on`] on a single
 //! background thread. A replica that is far behind fetches a donor's checkpoint: the donor calls
 //! [`Engine::newest_checkpoint`], and the receiver calls [`Engine::begin_incoming`] and [`Engine::install`].
+//!
+//! # Components
+//!
+//! [`Engine`] is a facade. Each component owns its state and uses only components listed above it. Their methods
+//! document the errors of each operation; [`Fault`] says what a caller must do about each kind.
+//!
+//! | module | owns |
+//! | --- | --- |
+//! | `directory` | the lock on the data directory, its format and the WAL files |
+//! | `store` | segments, pins, pending cuts and replaced files |
+//! | `disk_space` | the reserves of free space, and a transfer's request for more |
+//! | `writeback` | the backlog of dirty data and the estimate of the WAL's load |
+//! | `checkpoint` | retained, held and retired checkpoints; index images |
+//! | `transfer` | the checkpoint that is being received |
+//! | `backup` | copies to and from backups |
+//! | `maintenance` | the choice of the next compaction, corruption reports and obsolete files |
+//!
+//! # Lock order
+//!
+//! 1. The checkpoint lock, while a checkpoint is written, installed or held.
+//! 2. The retention lock, on the list of checkpoints.
+//! 3. The image lock, while an index image is rewritten.
+//! 4. Segment locks, in ascending order.
+//! 5. The layout lock, while a cut is taken or a segment switches to another file.
+//!
+//! All other locks guard one list, path or counter, and none of the above is taken while one of them is held.
 
-mod backlog;
-mod backup;
-mod checkpoint;
-mod create;
-mod disk_cache;
-mod disk_space;
-mod donor;
-mod execute;
-mod handoff;
-mod hard_links;
-mod holds;
-mod images;
-mod incoming;
-mod install;
-mod lazy_restore;
-mod maintenance;
-mod names;
-mod obsolete_files;
 mod open;
-mod pins;
-mod prefetch;
-mod quick_check;
-mod range;
 mod restore;
-mod retention;
-mod source;
-mod view;
-mod write_behind;
-mod writeback_throttle;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-pub use backup::BackupInfo;
-pub use checkpoint::{CheckpointInfo, Cut};
-pub use donor::PinnedCheckpoint;
-pub use handoff::{Among, Found, Version};
-pub use hard_links::disown_linked_copies;
-pub use holds::MAX_HOLD;
-pub(crate) use holds::held_instances;
-pub use incoming::{CheckedIncoming, Incoming};
-pub(crate) use lazy_restore::lazy_restore_of;
-pub use maintenance::{DiskIs, SpaceReport};
-pub(crate) use names::check as check_names;
-pub(crate) use open::place;
-pub use open::{EngineOptions, Identity, Opened};
-pub use range::PinnedCut;
+pub use crate::backup::BackupInfo;
+pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, SpaceReport};
+pub use crate::directory::create::{EngineOptions, Identity};
+pub use crate::store::{Among, Found, PinnedCut, Version};
+pub use crate::transfer::{CheckedIncoming, Incoming};
+pub use crate::writeback::{Behind, DiskIs};
+pub use open::Opened;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
-pub use write_behind::{Behind, WriteBehind};
 
-use crate::directory::{Directory, Format};
+use crate::backup::Backups;
+use crate::checkpoint::Checkpoints;
+use crate::command::{Access, Command, Reply};
+use crate::directory::{self, Directory, Format, OpenDirectory};
+use crate::disk_space::DiskSpace;
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::key::{Generation, KeyHash};
-use crate::position::Instance;
-use crate::segment::{Guard, Place, Segment, SegmentCut};
+use crate::evaluate::{Context, ReadTime, Stored};
+use crate::key::{KeyHash, SegmentId};
+use crate::maintenance::Maintenance;
+use crate::manifest::{Manifest, ProxyPosition};
+use crate::position::{Instance, LogPosition, Revision};
+use crate::segment::SegmentCut;
+use crate::store::{self, Store};
+use crate::transfer::Receiver;
 use crate::wal::LogFiles;
-use parking_lot::Mutex;
-use pins::Pins;
-use retention::{CheckpointFolder, RetainedCheckpoint};
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
-use std::path::PathBuf;
+use crate::writeback::{Pacer, Writeback};
+use bytes::Bytes;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// The state of one replica.
 pub struct Engine {
-    environment: Environment,
-    directory: Directory,
-    format: Format,
-    place: Place,
-    segments: Vec<Segment>,
-    /// Held while taking a cut and while switching a segment to another file.
-    layout: Arc<Mutex<()>>,
-    pins: Pins,
-    /// The next segment file generation. All segments share one counter, which keeps file names unique.
-    next_generation: AtomicU32,
-    log_files: Arc<LogFiles>,
-    /// Held while a checkpoint is written or installed. Lock it before `background`.
-    checkpointing: Mutex<()>,
-    background: Mutex<Background>,
-    /// Held while an index image is rewritten. Lock it before the segment.
-    imaging: Mutex<()>,
-    /// The last checkpoint's instance.
-    last_checkpoint: AtomicU64,
-    /// Replaced segment files, to be removed by a later checkpoint.
-    garbage: Mutex<Garbage>,
-    /// Files replaced by a flush command that no checkpoint needs.
-    flushed: Mutex<Vec<PathBuf>>,
-    /// No checkpoint or pending cut references this generation or a later one. Changed under `layout`.
-    first_unnamed: AtomicU32,
-    obsolete_files: Mutex<obsolete_files::ObsoleteFiles>,
-    /// Cuts that are neither checkpointed nor abandoned yet. The files they reference are kept. Changed under `layout`.
-    pending_cuts: Mutex<Vec<PendingCut>>,
-    /// Whether a donor's checkpoint is being received.
-    is_receiving: Arc<AtomicBool>,
-    /// Whether a donor has offered a checkpoint since obsolete files were last fully removed.
-    expects_checkpoint: AtomicBool,
-    /// Free bytes needed by the last offered checkpoint, if it did not fit. 0 once no more space can be reclaimed for
-    /// it.
-    room_wanted: AtomicU64,
-    /// See [`Engine::set_catching_up`].
-    is_catching_up: AtomicBool,
-    /// The highest instance with a command that was executed out of order. See [`Engine::note_ahead`].
-    ahead: AtomicU64,
-    unwritten: Mutex<write_behind::Unwritten>,
-    disk_cache: Arc<disk_cache::DiskCache>,
-    /// Whether checkpoints bypass the writeback throttle because no client waits for the WAL any more.
-    hurries: AtomicBool,
-    /// Whether this engine is receiving a hand-off. See [`Engine::set_adopting`].
-    is_adopting: AtomicBool,
-    /// The tombstone horizon: keys deleted at or before this instance may have no tombstone in any segment.
-    tombstone_horizon: AtomicU64,
-}
-
-/// A cut that is waiting for its checkpoint.
-struct PendingCut {
-    instance: Instance,
-    segments: Vec<SegmentCut>,
-    /// Segments that were compacted after the cut and whose old index image is still valid for it.
-    left_images: BTreeSet<usize>,
-}
-
-/// State shared by checkpoints and maintenance. Only one checkpoint is written at a time.
-struct Background {
-    /// The retained checkpoints, oldest first.
-    checkpoints: Vec<RetainedCheckpoint>,
-    holds: holds::Holds,
-    /// Checkpoints that were unreadable at startup. They stay until startup is certain to succeed without them.
-    unreadable: Vec<PathBuf>,
-    /// Folders of retired checkpoints that still have readers or are waiting to be removed.
-    given_up: Vec<Arc<CheckpointFolder>>,
-    /// The remaining files of the retired checkpoint that is being removed incrementally.
-    to_remove: Vec<PathBuf>,
-    /// The highest sequence number in the name of a retired checkpoint.
-    retired_count: u64,
-    /// The segment at which the search for maintenance work resumes.
-    next_segment: usize,
-    /// Segments in which maintenance found corruption, with the segment's cut and the time at that point.
-    damaged: Vec<(usize, SegmentCut, std::time::Duration)>,
-    /// Corruption that has not been reported to a caller yet.
-    untold: Option<Fault>,
-}
-
-/// Replaced files, in order of replacement. A cut needs none of the files replaced before it was taken, but may need
-/// those replaced while it waits for its checkpoint.
-#[derive(Default)]
-struct Garbage {
-    files: VecDeque<(PathBuf, u64)>,
-    /// The number of files removed from the queue so far.
-    taken: u64,
-}
-
-impl Garbage {
-    /// Queues a file of length `bytes`.
-    fn push(&mut self, path: PathBuf, bytes: u64) {
-        self.files.push_back((path, bytes));
-    }
-
-    /// Returns the number of files ever queued.
-    fn pushed(&self) -> u64 {
-        self.taken + self.files.len() as u64
-    }
-
-    /// Dequeues the files that were among the first `pushed` ever queued.
-    fn take(&mut self, pushed: u64) -> Vec<PathBuf> {
-        let count = pushed.saturating_sub(self.taken).min(self.files.len() as u64);
-        self.taken += count;
-        self.files.drain(..count as usize).map(|(path, _)| path).collect()
-    }
+    data: Arc<OpenDirectory>,
+    store: Arc<Store>,
+    space: Arc<DiskSpace>,
+    writeback: Arc<Writeback>,
+    checkpoints: Arc<Checkpoints>,
+    receiver: Receiver,
+    backups: Arc<Backups>,
+    maintenance: Maintenance,
 }
 
 impl Engine {
+    // The data directory
+
     /// Returns the data directory's format.
     pub fn format(&self) -> &Format {
-        &self.format
+        &self.data.format
     }
 
     /// Returns the data directory.
     pub fn directory(&self) -> &Directory {
-        &self.directory
+        &self.data.directory
     }
 
     /// Returns the engine's environment.
     pub fn environment(&self) -> &Environment {
-        &self.environment
+        &self.data.environment
     }
 
     /// Returns the WAL files of the data directory.
     pub fn log_files(&self) -> &Arc<LogFiles> {
-        &self.log_files
+        &self.data.log_files
     }
+
+    // Commands
 
     /// Hashes a key with the cluster's seed.
     #[inline]
     pub fn hash(&self, key: &[u8]) -> KeyHash {
-        KeyHash::of(key, self.place.seed)
+        self.store.hash(key)
     }
+
+    /// Executes a command atomically: if it returns a fault, the command had no effect.
+    ///
+    /// Commands that touch the same keys must be executed in revision order (E1); others may run concurrently. See
+    /// [`Engine::note_ahead`] for an exception.
+    #[inline]
+    pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
+        self.store.execute(command, context)
+    }
+
+    /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose
+    /// expiry is [uncertain](ReadTime::doubts).
+    #[inline]
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        self.store.read_local(command, time)
+    }
+
+    /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
+    /// earlier instances may then follow it on the same keys, and leave newer versions unchanged (Thomas' write rule).
+    pub fn note_ahead(&self, instance: Instance) {
+        self.store.note_ahead(instance);
+    }
+
+    /// Reads one key without copying, passing the version visible at `now_ms` to `f`.
+    #[inline]
+    pub fn read<T>(&self, key: &[u8], now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+        self.store.read(key, now_ms, f)
+    }
+
+    /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
+    /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
+    /// promptly.
+    pub fn value_len(&self, key: &[u8]) -> usize {
+        self.store.value_len(key)
+    }
+
+    /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
+    /// no version or it cannot be read.
+    pub fn revision_of(&self, key: &[u8]) -> Option<Revision> {
+        self.store.revision_of(key)
+    }
+
+    /// Prefetches the memory needed by the commands that this thread will execute next.
+    pub fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c Command>) {
+        store::prefetch(&self.store, commands);
+    }
+
+    /// Like [`Engine::prefetch`], but takes key hashes.
+    pub fn prefetch_keys(&self, keys: &[(KeyHash, Access)]) {
+        store::prefetch_keys(&self.store, keys);
+    }
+
+    /// Pins the current state, which is at the given instance and time. No command may be in flight.
+    pub fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        self.store.pin(instance, now_ms)
+    }
+
+    /// Like [`Engine::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
+    /// the engine compacts less, since that would free nothing, and allows more dirty bytes. Do not use it for client
+    /// reads, which may keep some cut pinned at all times.
+    pub fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        self.store.pin_lasting(instance, now_ms)
+    }
+
+    // Segments
 
     /// Returns the number of segments.
     pub fn segment_count(&self) -> usize {
-        self.segments.len()
+        self.store.segments().len()
     }
 
     /// Returns the number of segments installed since startup.
     pub fn installed_count(&self) -> usize {
-        self.segments.iter().filter(|segment| segment.is_installed()).count()
+        self.store.installed_count()
     }
 
     /// Returns the number of keys, including expired keys that have not been swept.
     pub fn key_count(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().totals.live_records).sum()
+        self.store.key_count()
     }
 
     /// Like [`Engine::key_count`], but counts installed segments only.
     pub fn installed_key_count(&self) -> u64 {
-        self.segments
-            .iter()
-            .filter(|segment| segment.is_installed())
-            .map(|segment| segment.cut().totals.live_records)
-            .sum()
+        self.store.installed_key_count()
     }
 
     /// Returns the number of keys that have an expiry.
     pub fn expiring_count(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().totals.expiring_records).sum()
+        self.store.expiring_count()
     }
 
     /// Returns the total size of the live records, in bytes.
     pub fn live_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().totals.live_bytes).sum()
+        self.store.live_bytes()
     }
 
     /// Returns the current generation, length and totals of each segment.
     pub fn segment_cuts(&self) -> Vec<SegmentCut> {
-        self.segments.iter().map(Segment::cut).collect()
+        self.store.segment_cuts()
     }
 
-    /// Like [`Engine::segment_cuts`], but also makes the bytes below each length immutable (S1). The caller must hold
-    /// `layout`, and no command may be in flight.
-    fn freeze(&self) -> Vec<SegmentCut> {
-        self.segments.iter().map(Segment::freeze).collect()
+    /// Installs a segment unless it is already installed.
+    pub fn install_segment(&self, segment: usize) -> Result<(), Fault> {
+        self.store.lock_segment(segment).map(drop)
+    }
+
+    /// Installs all segments that are not installed yet.
+    pub fn install_all(&self) -> Result<(), Fault> {
+        self.store.install_all()
+    }
+
+    /// Returns the mean installation time of the installed segments.
+    pub fn usual_installation(&self) -> Duration {
+        self.store.usual_installation()
+    }
+
+    /// Verifies a segment's record checksums, up to its current length, and its totals (S3). Holds no lock while
+    /// reading.
+    pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
+        self.store.scrub(segment)
+    }
+
+    /// Returns the number of segments that an on-demand restore has yet to copy from the backup.
+    pub fn backup_backed_count(&self) -> usize {
+        self.store.backup_backed_count()
+    }
+
+    // Receiving a hand-off
+
+    /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
+    /// [retained](Engine::set_adopting).
+    pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
+        self.store.adopt(version)
+    }
+
+    /// Deletes keys by writing tombstones with the given revision.
+    pub fn disown(&self, keys: &[Bytes], revision: Revision) -> Result<(), Fault> {
+        self.store.disown(keys, revision)
+    }
+
+    /// Returns the keys with the given hash that were last written at or before `upto`, including expired keys.
+    pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<Bytes>, Fault> {
+        self.store.keys_with(hash, upto)
+    }
+
+    /// Visits the keys of a segment whose digests are in a range, including expired keys. For keys written or deleted
+    /// after `upto`, passes only the hash. Stops after about `limit` keys and returns the exclusive end of the digests
+    /// visited.
+    pub fn keys_between(
+        &self,
+        segment: SegmentId,
+        digests: Range<u64>,
+        limit: usize,
+        upto: Instance,
+        visit: &mut dyn FnMut(KeyHash, Option<&[u8]>),
+    ) -> Result<u64, Fault> {
+        self.store.keys_between(segment, digests, limit, upto, visit)
+    }
+
+    /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
+    pub fn begins_at(&self, instance: Instance) {
+        self.store.begins_at(instance);
+    }
+
+    /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
+    /// suspended, so that tombstones survive and older versions cannot resurrect deleted keys.
+    pub fn set_adopting(&self, is_adopting: bool) {
+        self.store.set_adopting(is_adopting);
+    }
+
+    // Disk space
+
+    /// Checks that there is space for a new write, for the writes in flight and for the next WAL file.
+    pub fn check_disk_space(&self, only_deletes: bool) -> Result<(), Fault> {
+        self.space.check_disk_space(only_deletes)
+    }
+
+    /// Checks that a WAL file can be preallocated without using the space reserved for accepted writes.
+    pub fn check_disk_space_for_log_file(&self) -> Result<(), Fault> {
+        self.space.check_disk_space_for_log_file()
+    }
+
+    /// Returns whether writes would still be accepted after using another `bytes` bytes.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        self.space.has_room_for(bytes)
+    }
+
+    /// Returns whether writes are refused for lack of space.
+    pub fn is_disk_full(&self) -> bool {
+        self.space.is_disk_full()
+    }
+
+    /// Returns whether removing obsolete files can be deferred. That requires space for a second copy of the live data,
+    /// which a hand-off or a replay may write, and that no checkpoint transfer needs the space.
+    pub fn can_keep_obsolete_files(&self) -> bool {
+        self.space.can_keep_obsolete_files()
+    }
+
+    /// Measures the state's disk usage.
+    pub fn space(&self) -> Result<SpaceReport, Fault> {
+        self.checkpoints.space()
+    }
+
+    /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint
+    /// should be taken to free them.
+    pub fn wants_space(&self) -> bool {
+        self.checkpoints.wants_space()
+    }
+
+    // Writeback
+
+    /// Returns the number of dirty segment bytes. The WAL makes their contents recoverable.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.store.unwritten_bytes()
+    }
+
+    /// Stops treating large WAL writes as a burst for the next second. Used during replay, whose load is sustained.
+    pub fn expect_lasting_load(&self) {
+        self.writeback.expect_lasting_load();
+    }
+
+    /// Disables the writeback throttle for all later checkpoints. Used at shutdown.
+    pub fn hurry(&self) {
+        self.writeback.hurry();
+    }
+
+    // Checkpoints
+
+    /// Takes a cut by reading one length per segment, without locking any segment. No command may be in flight.
+    /// `ordering` is opaque consensus state to store with the checkpoint.
+    pub fn cut(
+        &self,
+        instance: Instance,
+        time_ms: u64,
+        log_position: LogPosition,
+        proxies: Vec<ProxyPosition>,
+        ordering: Vec<u8>,
+    ) -> Cut {
+        self.checkpoints.cut(instance, time_ms, log_position, proxies, ordering)
+    }
+
+    /// Makes a cut durable as a checkpoint, then removes older checkpoints and the segment and WAL files that no
+    /// retained checkpoint needs. Call it from a single background thread. `is_clean_stop` records that the WAL ends at
+    /// the cut's position.
+    pub fn checkpoint(&self, cut: &Cut, is_clean_stop: bool) -> Result<CheckpointInfo, Fault> {
+        self.checkpoints.checkpoint(cut, is_clean_stop, &self.maintenance)
+    }
+
+    /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.
+    pub fn abandon(&self, cut: &Cut) {
+        self.store.layout().abandon_cut(cut.instance);
     }
 
     /// Returns the instance of the last durable checkpoint.
     pub fn last_checkpoint(&self) -> Instance {
-        Instance::new(self.last_checkpoint.load(Ordering::Acquire)).unwrap_or_default()
+        self.checkpoints.last_checkpoint()
     }
 
     /// Returns the instances and folders of the retained and held checkpoints, oldest first.
     pub fn retained_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
-        let background = self.background.lock();
-        let kept = background.checkpoints.iter().map(|checkpoint| (checkpoint.instance, &checkpoint.folder));
-        background.holds.detached().chain(kept).map(|(instance, folder)| (instance, folder.path())).collect()
+        self.checkpoints.retained_checkpoints()
     }
 
-    fn lock_segment(&self, index: usize) -> Result<Guard<'_>, Fault> {
-        self.segments[index].lock(&self.place)
+    /// Retires the checkpoints that were unreadable at startup. Call it once startup is certain to succeed without
+    /// them.
+    pub fn retire_unreadable(&self) -> Result<(), Fault> {
+        self.checkpoints.retire_unreadable()
     }
 
-    /// Records that a checkpoint may reference any existing generation. The caller must hold `layout`.
-    fn name_generations(&self) {
-        self.first_unnamed.store(self.next_generation.load(Ordering::Relaxed), Ordering::Relaxed);
+    /// Checks that a checkpoint could be held now, so that a refused request need not take one.
+    pub fn check_hold(&self) -> Result<(), Fault> {
+        self.checkpoints.check_hold()
     }
 
-    /// Allocates an unused generation. Never returns `u32::MAX`, because startup continues after the highest one on
-    /// disk.
-    fn new_generation(&self) -> Result<Generation, Fault> {
-        let taken = self.next_generation.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| next.checked_add(1));
-        taken.map(Generation).map_err(|_| {
-            Fault::Refused(format!(
-                "{} has run out of file generation numbers after billions of flushes and compactions; in a cluster, \
-                 restart this replica with an empty data directory",
-                self.directory.root().display()
-            ))
-        })
+    /// Keeps the newest checkpoint's folder in place for at most `timeout`, capped at [`MAX_HOLD`], and returns it.
+    pub fn hold_checkpoint(&self, timeout: Duration) -> Result<PathBuf, Fault> {
+        self.checkpoints.hold_checkpoint(timeout)
     }
+
+    /// Ends all holds.
+    pub fn release_holds(&self) -> Result<(), Fault> {
+        self.checkpoints.release_holds()
+    }
+
+    /// Rebuilds the index image of every installed segment with more than `tail` unindexed bytes, however small the
+    /// benefit.
+    pub fn refresh_images(&self, tail: u64) -> Result<(), Fault> {
+        self.checkpoints.images().refresh_images(tail)
+    }
+
+    // Checkpoint transfer and backup
+
+    /// Pins the newest checkpoint.
+    pub fn newest_checkpoint(&self) -> Result<PinnedCheckpoint, Fault> {
+        self.checkpoints.newest_checkpoint()
+    }
+
+    /// Non-blocking version of [`Engine::newest_checkpoint`]. Returns `None` while a checkpoint is being committed and
+    /// old files are being removed, which can take seconds.
+    pub fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
+        self.checkpoints.newest_checkpoint_at_once()
+    }
+
+    /// Starts receiving the checkpoint described by a donor's manifest.
+    pub fn begin_incoming(&self, manifest: Manifest) -> Result<Incoming, Fault> {
+        self.receiver.begin_incoming(manifest)
+    }
+
+    /// Installs a donor's checkpoint as the newest one and replaces the state with its contents.
+    ///
+    /// No command may be in flight. Waits for a checkpoint in progress and abandons any pending cuts. No segment is
+    /// read here; each is installed by the first command that needs it.
+    pub fn install(
+        &self,
+        incoming: CheckedIncoming,
+        log_position: LogPosition,
+        ordering: Vec<u8>,
+    ) -> Result<CheckpointInfo, Fault> {
+        self.receiver.install(incoming, log_position, ordering)
+    }
+
+    /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an
+    /// interrupted copy is never mistaken for a backup.
+    pub fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
+        self.backups.backup(folder)
+    }
+
+    /// Like [`Engine::backup`], but calls `take_checkpoint` first. The call happens only after the folder is created
+    /// and the free space is checked, so a refused backup does not rotate the retained checkpoints.
+    pub fn backup_after(
+        &self,
+        folder: &Path,
+        take_checkpoint: impl FnOnce() -> Result<(), Fault>,
+    ) -> Result<BackupInfo, Fault> {
+        self.backups.backup_after(folder, take_checkpoint)
+    }
+
+    // Maintenance
+
+    /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
+    /// bytes copied, so that the caller can throttle.
+    pub fn maintain(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.maintain_with(DiskIs::Free, pause)
+    }
+
+    /// Like [`Engine::maintain`], but takes the disk's load into account.
+    pub fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.maintenance.maintain_with(disk_is, pause)
+    }
+
+    /// Marks the start or end of catch-up, during which old commands write each key at most once and no checkpoint can
+    /// be taken. In between, only mostly dead files are compacted: compaction would free no space, and much of its
+    /// output would be dead by the end.
+    pub fn set_catching_up(&self, is_catching_up: bool) {
+        self.maintenance.set_catching_up(is_catching_up);
+    }
+
+    /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
+    /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
+    pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<Bytes>, u64), Fault> {
+        self.maintenance.expired_keys(cursor, now_ms, limit)
+    }
+
+    /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran
+    /// during a checkpoint.
+    pub fn take_damage(&self) -> Option<Fault> {
+        self.maintenance.take_damage()
+    }
+
+    /// Performs one step of removing obsolete files and returns whether work remains. Call it from a background thread.
+    pub fn remove_obsolete_file(&self) -> Result<bool, Fault> {
+        self.maintenance.remove_obsolete_file()
+    }
+
+    /// Returns whether [`Engine::remove_obsolete_file`] has work to do.
+    pub fn has_obsolete_files(&self) -> bool {
+        self.maintenance.has_obsolete_files()
+    }
+}
+
+/// Drives write-behind. Use it on the thread that runs [maintenance](Engine::maintain).
+pub struct WriteBehind(Pacer);
+
+impl WriteBehind {
+    /// Creates the driver for `engine`.
+    pub fn new(engine: &Engine) -> WriteBehind {
+        WriteBehind(Pacer::new(&engine.writeback))
+    }
+
+    /// Makes write-behind also remove [obsolete files](Engine::remove_obsolete_file), under the same throttle.
+    pub fn take_on_obsolete_files(&mut self) {
+        self.0.take_on_obsolete_files();
+    }
+
+    /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue. A fault is fatal.
+    pub fn go_on(&mut self, engine: &Engine) -> Result<Behind, Fault> {
+        self.0.go_on(&engine.writeback, || engine.remove_obsolete_file())
+    }
+}
+
+/// Marks hard-link copies of the data directory made since the engine was opened, so that they refuse to start.
+pub fn disown_linked_copies(engine: &Engine) -> Result<(), Fault> {
+    directory::disown_linked_copies(&engine.data)
 }

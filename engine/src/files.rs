@@ -1,4 +1,4 @@
-//! File system helpers: grouped syncs, atomic writes and incremental removal.
+//! File system helpers: grouped syncs, atomic writes, copies and incremental removal.
 
 use crate::env::{BLOCK, Disk, DiskFile, Open};
 use crate::error::Fault;
@@ -10,6 +10,9 @@ use std::sync::Arc;
 
 /// Bytes freed per step. Freeing gigabytes at once stalls all syncs on the file system for tens of milliseconds.
 const REMOVE_STEP: u64 = 4 << 20;
+
+/// The size of the copy buffer, in bytes.
+const COPY_STEP: usize = 1 << 20;
 
 /// The most files synced concurrently.
 const SYNC_GROUP: usize = 16;
@@ -192,6 +195,43 @@ pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_
         between()?;
     }
     disk.remove_folder(folder).map_err(Fault::io("removing", folder))
+}
+
+/// An open file and its path at the time it was opened.
+pub(crate) type OpenFile = (PathBuf, Arc<dyn DiskFile>);
+
+/// Opens a file for reading.
+pub(crate) fn open(disk: &dyn Disk, path: PathBuf) -> Result<OpenFile, Fault> {
+    let file = disk.open(&path, Open::Read).map_err(Fault::io("opening", &path))?;
+    Ok((path, file))
+}
+
+/// Copies a file and syncs the copy.
+pub(crate) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
+    let len = source.len().map_err(Fault::io("reading", from))?;
+    let target = disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
+    allocate_copy(target.as_ref(), len, to)?;
+    let mut buffer = vec![0; COPY_STEP.min(usize::try_from(len).unwrap_or(COPY_STEP))];
+    let mut at = 0;
+    while at < len {
+        let step = (len - at).min(buffer.len() as u64) as usize;
+        source.read_exact_at(&mut buffer[..step], at).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => Fault::corrupt(from, at, format!("the file is shorter than {len} bytes")),
+            _ => Fault::io("reading", from)(error),
+        })?;
+        target.write_all_at(&buffer[..step], at).map_err(Fault::io("writing", to))?;
+        at += step as u64;
+    }
+    target.sync_data().map_err(Fault::sync(to))
+}
+
+/// Preallocates a copy if the file system supports it. Some backup targets do not, which is safe because the copy is
+/// not written through a memory map.
+pub(crate) fn allocate_copy(file: &dyn DiskFile, len: u64, path: &Path) -> Result<(), Fault> {
+    match file.allocate(len) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+        result => result.map_err(Fault::io("extending", path)),
+    }
 }
 
 #[cfg(test)]

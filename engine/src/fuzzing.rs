@@ -3,9 +3,7 @@
 //! The targets fix up checksums first, which a fuzzer could not guess, so that the code behind the checks is exercised.
 //! No reader may panic or allocate memory based on an untrusted length.
 
-use crate::directory::Directory;
-use crate::directory::Format;
-use crate::engine::place;
+use crate::directory::{Directory, Format, place};
 use crate::env::map::PrivateBytes;
 use crate::env::sim::{SimClock, SimDisk};
 use crate::env::{BLOCK, Disk, Environment, Open};
@@ -75,7 +73,7 @@ pub fn segment(data: &[u8]) {
     let (environment, disk) = environment(PAGE_LEN + data.len());
     let directory = Directory::at(Path::new("/data"));
     let shape = Shape { cluster: 1, segments: 1, seed: 2, hash_version: crate::key::HASH_VERSION, max_value_len: 100 };
-    let place = place(&environment, &directory, &shape, None);
+    let place = place(&environment, &directory, &shape);
     let mut bytes = place.header_page(SegmentId(0), Generation(1));
     bytes.extend_from_slice(data);
     put_record_checksums_right(&mut bytes[PAGE_LEN..]);

@@ -5,9 +5,12 @@
 //! [`directory`]. All disk access goes through [`env`](mod@env). This crate knows nothing about networking or
 //! replication protocols.
 
+mod backup;
 pub mod catalog;
+mod checkpoint;
 pub mod command;
 pub mod directory;
+mod disk_space;
 pub mod engine;
 pub mod env;
 pub mod error;
@@ -18,13 +21,17 @@ mod files;
 pub mod fuzzing;
 pub mod key;
 pub mod label;
+mod maintenance;
 pub mod manifest;
 mod page;
 pub mod position;
 mod segment;
+mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod transfer;
 pub mod verify;
 pub mod wal;
+mod writeback;
 
 pub use segment::{SegmentCut, Totals};

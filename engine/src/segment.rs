@@ -4,7 +4,6 @@
 //! [`installed::Installed`] holds the state of one generation of the file. [`Segment`] adds the lock, the counters that
 //! a cut reads without the lock, and the transition from *waiting* (the file exists but has not been read) to
 //! *installed*.
-//! *installed*.
 //!
 //! ```text
 //! waiting --install: map, check, index the tail--> installed --compact, flush--> the next generation
@@ -34,7 +33,7 @@ pub(crate) fn content_digest(key: &[u8], content: &Content<'_>, key_hash: u64) -
     record::Head::new(key, content, 0).content_digest(key_hash)
 }
 
-pub(crate) use backup_backed::BackupBacked;
+pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
 pub(crate) use check::{check_image_file, check_open_file, check_segment_file, too_short};
 pub(crate) use compaction::{Replaced, compact};
 pub(crate) use file::SegmentFile;

@@ -1,8 +1,9 @@
 //! Verifies every checksum in a data directory or a backup, without relying on any index.
 
+use crate::backup::lazy_restore::lazy_restore_of;
 use crate::catalog::Catalog;
-use crate::directory::{Directory, Format, Stage};
-use crate::engine::{check_names, held_instances, lazy_restore_of, place};
+use crate::checkpoint::held_instances;
+use crate::directory::{Directory, Format, Stage, names, place};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::manifest::Manifest;
@@ -90,7 +91,7 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     }
     // Report anything that startup would refuse.
     note(directory.check_folders(environment), &mut report)?;
-    note(check_names(environment, &directory), &mut report)?;
+    note(names::check(environment, &directory), &mut report)?;
     report.incoming = incoming_bytes(environment, &directory);
     note(Catalog::read_only(environment, &directory.catalog()), &mut report)?;
     let lazy_restore = note(lazy_restore_of(environment, &directory), &mut report)?.flatten();
@@ -148,7 +149,7 @@ fn verify_checkpoint(
 ) -> Result<Option<Manifest>, Fault> {
     let Some(manifest) = note(Manifest::read(environment.disk.as_ref(), folder), report)? else { return Ok(None) };
     report.checkpoints.push(manifest.instance);
-    let place: Place = place(environment, &Directory::at(folder), &manifest.shape, None);
+    let place: Place = place(environment, &Directory::at(folder), &manifest.shape);
     for (id, cut) in manifest.files() {
         let name = Place::segment_name(id, cut.generation);
         let lazy_restore = lazy_restore.filter(|_| environment.disk.metadata(&folder.join(&name)).is_err());
@@ -176,7 +177,7 @@ fn verify_live(
 ) -> Result<(), Fault> {
     let disk = environment.disk.as_ref();
     let checkpoint = Manifest::folder(&directory.checkpoints(), newest.instance);
-    let place = place(environment, directory, &newest.shape, None);
+    let place = place(environment, directory, &newest.shape);
     for (id, cut) in newest.files() {
         let name = Place::segment_name(id, cut.generation);
         let path = directory.segments().join(&name);

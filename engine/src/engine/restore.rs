@@ -4,21 +4,22 @@
 //! open the source -> lock the target -> FORMAT (being restored) -> copy and verify -> rewrite (optional) -> FORMAT (complete)
 //! ```
 //!
-//! A restore that fails erases what it wrote. One that is killed leaves a directory marked as half restored: no server opens it,
-//! and the next restore erases it. An on-demand restore copies no segments here; see `lazy_restore.rs`.
+//! A restore that fails erases what it wrote. One that is killed leaves a directory marked as half restored: no server
+//! opens it, and the next restore erases it. An on-demand restore copies no segments here; see
+//! `backup/lazy_restore.rs`.
 //!
 //! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty WAL.
 
-use super::create::{check_log_file_len, complete, fitting_log_file_len, make};
-use super::source::{BackupFolder, SegmentSource};
-use super::{Engine, lazy_restore, names};
-use crate::directory::{Directory, Format, Stage};
+use super::Engine;
+use crate::backup::{BackupFolder, lazy_restore};
+use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
+use crate::directory::{Directory, OpenDirectory, Stage, names};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::KeyHash;
 use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::Instance;
-use crate::wal::LogFiles;
+use crate::segment::backup_backed_len;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,7 +89,8 @@ impl Interrupt {
     }
 }
 
-/// Changes the copied state before the new directory becomes usable. Returns the ordered time and the deduplication window that go with the result.
+/// Changes the copied state before the new directory becomes usable. Returns the ordered time and the deduplication
+/// window that go with the result.
 pub type Rewrite<'a> = &'a mut dyn FnMut(&Arc<Engine>) -> Result<(u64, Vec<ProxyPosition>), Fault>;
 
 /// How the new directory relates to its source.
@@ -104,7 +106,8 @@ pub enum Lineage<'a> {
     },
 }
 
-/// A checkpoint to restore. Its segment files exist and are long enough; their records are verified while they are copied.
+/// A checkpoint to restore. Its segment files exist and are long enough; their records are verified while they are
+/// copied.
 pub struct RestoreSource {
     environment: Environment,
     files: BackupFolder,
@@ -121,8 +124,8 @@ impl RestoreSource {
         Ok(RestoreSource { environment: environment.clone(), files, manifest })
     }
 
-    /// Opens a checkpoint of a data directory. Like a server, it takes files that the checkpoint folder lacks from `segments/`, or from the
-    /// backup of an unfinished on-demand restore.
+    /// Opens a checkpoint of a data directory. Like a server, it takes files that the checkpoint folder lacks from
+    /// `segments/`, or from the backup of an unfinished on-demand restore.
     ///
     /// # Errors
     /// Those of [`RestoreSource::open`].
@@ -151,7 +154,7 @@ impl RestoreSource {
     ) -> Result<RestoreInfo, RestoreError> {
         let environment = &self.environment;
         if options.is_on_demand {
-            lazy_restore::check_that_it_stays(environment, self.files.folder())?;
+            lazy_restore::check_is_permanent(environment, self.files.folder())?;
         }
         let max_value_len = self.manifest.shape.max_value_len;
         let log_file_len = options.log_file_len.unwrap_or_else(|| fitting_log_file_len(max_value_len));
@@ -199,7 +202,8 @@ impl RestoreSource {
         };
         let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
         if let Some(rewrite) = rewrite {
-            result = apply(environment, directory, format, log_files, rewrite)?;
+            let (environment, directory) = (environment.clone(), directory.clone());
+            result = apply(OpenDirectory { environment, directory, format, log_files }, rewrite)?;
         }
         interrupt.check()?;
         complete(environment, directory, format)?;
@@ -218,8 +222,8 @@ impl RestoreSource {
         let mut damaged_images = Vec::new();
         for (id, cut) in self.manifest.files() {
             interrupt.check()?;
-            self.files.bring_segment(id, &cut, folder)?;
-            match self.files.bring_image(id, &cut, folder) {
+            self.files.restore_segment(id, &cut, folder)?;
+            match self.files.restore_image(id, &cut, folder) {
                 Err(damage @ Fault::Corrupt { .. }) => damaged_images.push(damage),
                 result => result?,
             }
@@ -247,14 +251,8 @@ impl Engine {
 }
 
 /// Opens the copy, rewrites it and replaces its only checkpoint with the result. Returns that checkpoint's manifest.
-fn apply(
-    environment: &Environment,
-    directory: &Directory,
-    format: Format,
-    log_files: Arc<LogFiles>,
-    rewrite: Rewrite<'_>,
-) -> Result<Manifest, Fault> {
-    let (engine, opened) = Engine::load(environment.clone(), directory.clone(), format, log_files, None, None)?;
+fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
+    let (engine, opened) = Engine::load(data.place(), data, None, None)?;
     let engine = Arc::new(engine);
     engine.hurry();
     let (time_ms, proxies) = rewrite(&engine)?;
@@ -264,7 +262,8 @@ fn apply(
     Ok(engine.newest_checkpoint()?.manifest().clone())
 }
 
-/// The number of the new cluster: different from the old one, and equal for all restores of the same state to the same instance.
+/// The number of the new cluster: different from the old one, and equal for all restores of the same state to the same
+/// instance.
 fn cluster_number(manifest: &Manifest) -> u64 {
     let parts = [manifest.shape.cluster, manifest.instance.get(), manifest.digest()].map(u64::to_le_bytes);
     KeyHash::of(parts.as_flattened(), manifest.shape.seed).get()
@@ -297,7 +296,7 @@ fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Faul
 /// Checks the estimated space up front, so that a restore does not run out of it hours later.
 fn check_disk_space(environment: &Environment, root: &Path, manifest: &Manifest, log_len: u64) -> Result<(), Fault> {
     let free = environment.disk.free_bytes(root).map_err(Fault::io("asking for free space at", root))?;
-    let needed = manifest.files().map(|(_, cut)| lazy_restore::backup_backed_len(&cut)).sum::<u64>() + log_len;
+    let needed = manifest.files().map(|(_, cut)| backup_backed_len(&cut)).sum::<u64>() + log_len;
     if free < needed {
         let shown = root.display();
         return Err(Fault::Refused(format!("{shown}: {free} bytes are free on this disk, and {needed} are needed")));

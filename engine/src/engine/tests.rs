@@ -16,30 +16,59 @@ mod syncs;
 mod threads;
 
 use super::{Engine, EngineOptions, Identity, Version};
+use crate::checkpoint::{BackgroundWork, Checkpoints};
 use crate::command::{Command, Put, PutMode, Range, RangeQuery, Reply, Transaction};
+use crate::directory::OpenDirectory;
 use crate::env::Environment;
+use crate::error::Fault;
 use crate::evaluate::Context;
 use crate::position::{Instance, Revision};
-use crate::segment::Segment;
+use crate::segment::{Place, Segment};
+use crate::store::Store;
+use crate::writeback::{Writeback, WritebackThrottle};
 use bytes::Bytes;
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::Arc;
 
-pub(super) fn options() -> EngineOptions {
+pub(crate) fn options() -> EngineOptions {
     EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 100_000, ..EngineOptions::default() }
+}
+
+pub(crate) fn store(engine: &Engine) -> &Store {
+    &engine.store
+}
+
+pub(crate) fn writeback(engine: &Engine) -> &Writeback {
+    &engine.writeback
+}
+
+pub(crate) fn checkpoints(engine: &Engine) -> &Checkpoints {
+    &engine.checkpoints
+}
+
+/// Pauses writeback as a checkpoint does.
+pub(crate) fn pause_for_wal(engine: &Engine, throttle: &mut WritebackThrottle) -> Result<(), Fault> {
+    engine.writeback.pause_for_wal(throttle, |disk_is| engine.maintenance.use_pause(disk_is))
+}
+
+/// Opens an engine whose segment files hold at most 1 MiB.
+fn open_with_small_segments(root: &Path, options: EngineOptions) -> Engine {
+    let (data, writer) = OpenDirectory::open(Environment::real(), root, options).unwrap();
+    Engine::load(Place { capacity: 1 << 20, ..data.place() }, data, writer, None).unwrap().0
 }
 
 fn context(number: u64) -> Context {
     Context { revision: Instance::new(number).unwrap().revision(0), now_ms: 1_000, max_value_len: 100_000 }
 }
 
-pub(super) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Bytes>) {
+pub(crate) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Bytes>) {
     let command = Command::Put(Put::new(PutMode::Upsert, Bytes::from(key.to_string()), value));
     let reply = engine.execute(&command, context(number)).unwrap();
     assert_eq!(reply, Reply::Written(context(number).revision));
 }
 
-pub(super) fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
+pub(crate) fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
     engine.read(key.as_bytes(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
 }
 
@@ -67,7 +96,7 @@ fn directory_opens_after_flush_exhausts_generations() {
     let open = || Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     {
         let (engine, opened) = open();
-        engine.next_generation.store(u32::MAX - 2, std::sync::atomic::Ordering::Relaxed);
+        engine.store.layout().set_next_generation(u32::MAX - 2);
         for number in [1, 2] {
             engine.execute(&Command::Flush, context(number)).unwrap();
         }
@@ -224,7 +253,7 @@ fn retired_generations_are_kept_only_while_pinned() {
         Instance::new(instance).unwrap()
     };
     let pin = |at| engine.pin(at, 1_000);
-    let kept = || engine.segments.iter().map(Segment::retired).max();
+    let kept = || engine.store.segments().iter().map(Segment::retired).max();
     let mut pinned = pin(overwrite());
     for _ in 0..4 {
         let at = overwrite();
@@ -256,8 +285,7 @@ fn retired_generations_are_kept_only_while_pinned() {
 #[test]
 fn segment_is_compacted_before_reaching_capacity() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
-    engine.place.capacity = 1 << 20;
+    let engine = open_with_small_segments(&folder.path().join("data"), options());
     // Live data fills three fifths of the capacity.
     for instance in 0..20_000_u64 {
         put(&engine, instance + 1, &format!("k{:04}", instance % 2400), vec![1; 1000 + 8 * (instance / 2400) as usize]);

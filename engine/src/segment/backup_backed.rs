@@ -8,8 +8,8 @@
 //! A command therefore waits only for the pages it reads, not for a copy of the whole segment. Nothing below the cut is
 //! ever written (S1), so the two parts never overlap.
 
+use super::SegmentCut;
 use super::install::Place;
-use super::{Installed, SegmentCut};
 use crate::env::map::Appender;
 use crate::env::{BLOCK, Disk, Open};
 use crate::error::Fault;
@@ -54,16 +54,21 @@ impl BackupBacked {
     }
 
     /// Marks a segment as restored and returns the number of segments remaining.
-    pub(crate) fn is_here(&self, id: SegmentId) -> usize {
+    pub(crate) fn mark_restored(&self, id: SegmentId) -> usize {
         let mut segments = self.segments.lock();
         segments.remove(&id);
         segments.len()
     }
 }
 
+/// Estimates the disk space needed by a copy of a segment and its index image, in bytes.
+pub(crate) fn backup_backed_len(cut: &SegmentCut) -> u64 {
+    cut.length + 16 * cut.totals.live_records
+}
+
 /// Returns the length of the page-aligned prefix that can be mapped from the backup. The final partial page is copied,
 /// because new records are appended to it.
-fn whole_pages(cut: &SegmentCut) -> u64 {
+pub(super) fn whole_pages(cut: &SegmentCut) -> u64 {
     // A backup page is read-only in its entirety and may be larger than a block.
     let page = rustix::param::page_size().max(BLOCK) as u64;
     cut.length / page * page
@@ -112,18 +117,5 @@ fn borrow_image(place: &Place, id: SegmentId, cut: &SegmentCut) {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(path = %from.display(), %error, "cannot copy index image from the backup");
         }
-    }
-}
-
-impl Installed {
-    /// Switches reads from the backup to the local file, which must now hold a complete copy.
-    ///
-    /// # Errors
-    /// Failure to open or map the file; the segment is then unchanged.
-    pub(crate) fn give_back(&mut self, cut: &SegmentCut) -> Result<(), Fault> {
-        let path = self.place.segment_path(self.id, cut.generation);
-        let super::file::RecordFile::Appended(file) = &mut self.file else { return Ok(()) };
-        let own = self.place.environment.disk.open(&path, Open::ReadWrite).map_err(Fault::io("opening", &path))?;
-        file.appender.lay(own.as_ref(), whole_pages(cut)).map_err(Fault::io("mapping", &path))
     }
 }

@@ -8,6 +8,7 @@
 //! visible to readers outside the lock, and has not been submitted for writeback. Otherwise the new version is
 //! appended.
 
+use super::backup_backed::whole_pages;
 use super::delta::{Delta, DeltaSlot};
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
@@ -15,8 +16,8 @@ use super::record::{Content, Head, Kind, Record};
 use super::zone_map::ZoneMap;
 use super::{SegmentCut, Totals, install};
 use crate::command::Access;
-use crate::env::DiskFile;
 use crate::env::map::{Appender, Needed};
+use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::evaluate::Stored;
 use crate::key::{Generation, KeyHash, SegmentId};
@@ -417,5 +418,16 @@ impl Installed {
     /// Makes everything written so far visible to [shared](Installed::share) handles.
     pub(crate) fn show(&self) {
         self.file.show();
+    }
+
+    /// Switches reads from the backup to the local file, which must now hold a complete copy.
+    ///
+    /// # Errors
+    /// Failure to open or map the file; the segment is then unchanged.
+    pub(crate) fn switch_to_local_file(&mut self, cut: &SegmentCut) -> Result<(), Fault> {
+        let path = self.place.segment_path(self.id, cut.generation);
+        let RecordFile::Appended(file) = &mut self.file else { return Ok(()) };
+        let own = self.place.environment.disk.open(&path, Open::ReadWrite).map_err(Fault::io("opening", &path))?;
+        file.appender.lay(own.as_ref(), whole_pages(cut)).map_err(Fault::io("mapping", &path))
     }
 }

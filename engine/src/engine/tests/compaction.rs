@@ -129,8 +129,7 @@ fn tombstones_slowing_range_reads_are_compacted() {
 fn nearly_full_segment_rejects_writes_allows_deletes() {
     let folder = tempfile::tempdir().unwrap();
     let options = crate::engine::EngineOptions { segments: 1, ..super::options() };
-    let (mut engine, _) = Engine::open(crate::env::Environment::real(), &folder.path().join("data"), options).unwrap();
-    engine.place.capacity = 1 << 20;
+    let engine = super::open_with_small_segments(&folder.path().join("data"), options);
     let mut numbers = 1..;
     while engine.check_disk_space(false).is_ok() {
         let number = numbers.next().unwrap();

@@ -59,7 +59,7 @@ fn tail_after(meanwhile: impl Fn(&mut One)) -> u64 {
     assert_eq!(engine.key_count(), 1000);
     (0..1000).for_each(|key| assert_eq!(get(&engine, &format!("k{key}")), Some(vec![1; 992])));
     assert_eq!(get(&engine, "k1000"), None);
-    engine.lock_segment(0).unwrap().installed().tail_after_image()
+    engine.store.lock_segment(0).unwrap().installed().tail_after_image()
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn unopenable_new_image_is_not_corruption() {
     one.write(0..4000, 1);
     assert!(one.engine.maintain(&|_| ()).unwrap());
     assert!(!one.engine.maintain(&|_| ()).unwrap(), "the refresh is not retried");
-    assert_eq!(one.engine.lock_segment(0).unwrap().installed().index_len(), (4000, 0));
+    assert_eq!(one.engine.store.lock_segment(0).unwrap().installed().index_len(), (4000, 0));
     one.engine.checkpoint(&one.cut(), false).unwrap();
     drop(one);
     assert_eq!(get(&One::open(&environment).engine, "k3999"), Some(vec![1; 992]));
@@ -108,7 +108,7 @@ fn compacted_segment_leaves_image_for_pending_cut() {
 
 /// Corrupts the first record, which belongs to `k0`.
 fn damage_first(one: &One, disk: &SimDisk) {
-    let path = one.engine.place.segment_path(SegmentId(0), one.engine.segment_cuts()[0].generation);
+    let path = one.engine.store.place().segment_path(SegmentId(0), one.engine.segment_cuts()[0].generation);
     disk.flip_bit(&path, PAGE_LEN as u64 + 1, 0).unwrap();
 }
 
@@ -127,7 +127,7 @@ fn large_file_install_skips_covered_records() {
     for (key, byte) in [(0, 2), (55, 3), (100, 1), (2005, 3)] {
         assert_eq!(get(&one.engine, &format!("k{key}")).unwrap()[0], byte);
     }
-    one.engine.lock_segment(0).map(|guard| assert_eq!(vec![guard.installed().cut()], cuts)).unwrap();
+    one.engine.store.lock_segment(0).map(|guard| assert_eq!(vec![guard.installed().cut()], cuts)).unwrap();
     assert!(one.engine.scrub(0).is_err());
     damage_first(&one, &disk);
     one.write(40..70, 4);
@@ -152,7 +152,7 @@ fn large_delta_refreshes_without_awaiting_checkpoint() {
     let _cut = one.cut();
     one.write(10..40_000, 120);
     assert!(one.engine.maintain(&|_| ()).unwrap());
-    assert_eq!(one.engine.lock_segment(0).unwrap().installed().index_len(), (40_000, 0));
+    assert_eq!(one.engine.store.lock_segment(0).unwrap().installed().index_len(), (40_000, 0));
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn short_tail_reuses_image_without_resyncing() {
     }
     assert_eq!(syncs.load(Ordering::Relaxed), 1);
     drop(one);
-    let tail = One::open(&environment).engine.lock_segment(0).unwrap().installed().tail_after_image();
+    let tail = One::open(&environment).engine.store.lock_segment(0).unwrap().installed().tail_after_image();
     assert!((20_000..22_000).contains(&tail), "{tail}");
 }
 
@@ -187,7 +187,7 @@ fn rewriting_image_totals_does_not_block_commands() {
     let disk = watched(disk, move |path, touch| {
         let is_image = path.starts_with("/data/images") && touch == Touch::Open(Open::CreateNew);
         if let Some(engine) = there.get().and_then(Weak::upgrade).filter(|_| is_image) {
-            assert!(engine.segments[0].slot_of(engine.hash(b"k7")).is_some(), "the segment is locked");
+            assert!(engine.store.segments()[0].slot_of(engine.hash(b"k7")).is_some(), "the segment is locked");
             counted.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
@@ -213,7 +213,7 @@ fn refresh_merges_new_keys_in_order() {
         expected.extend(keys.map(|key| format!("k{key}").into_bytes()));
         expected.sort_unstable();
         expected.dedup();
-        let guard = one.engine.lock_segment(0).unwrap();
+        let guard = one.engine.store.lock_segment(0).unwrap();
         let installed = guard.installed();
         assert_eq!(installed.index_len(), (expected.len(), 0));
         let offsets = installed.range_offsets(&crate::command::Range::all(), usize::MAX).unwrap();

@@ -332,7 +332,7 @@ fn install_handles_empty_segments_and_files() {
     let mut donor = donor();
     donor.execute(&Command::Flush);
     // A file that contains only its header.
-    donor.engine.lock_segment(1).unwrap().installed_mut().reserve(100).unwrap();
+    donor.engine.store.lock_segment(1).unwrap().installed_mut().reserve(100).unwrap();
     donor.checkpoint();
     let lengths: Vec<u64> = donor.engine.segment_cuts().iter().map(|cut| cut.length).collect();
     let mut receiver = receiver(2);

@@ -121,11 +121,16 @@ impl World {
 
     /// Compacts every segment unconditionally.
     fn compact(&self) {
-        for segment in &self.engine.segments {
-            let generation = self.engine.new_generation().unwrap();
+        for segment in self.engine.store.segments() {
+            let generation = self.engine.store.new_generation().unwrap();
             let is_pinned = || Some(!self.pins.is_empty());
-            if let Some(old) = compact(segment, generation, &self.engine.layout, &is_pinned, &|_| ()).unwrap() {
-                self.engine.garbage.lock().push(self.engine.place.segment_path(segment.id(), old.generation), 0);
+            if let Some(old) =
+                compact(segment, generation, self.engine.store.layout().mutex(), &is_pinned, &|_| ()).unwrap()
+            {
+                let (store, id) = (&self.engine.store, segment.id());
+                let (file, image) =
+                    (store.place().segment_path(id, old.generation), store.place().image_path(id, old.generation));
+                store.layout().add_garbage(file, 0, image);
             }
         }
     }

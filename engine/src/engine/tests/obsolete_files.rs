@@ -72,11 +72,11 @@ impl Rounds {
 
     /// Takes a checkpoint that evicts another one, right after WAL writes of `write_len` bytes.
     fn checkpoint_beside(&self, write_len: usize) {
-        (0..200).for_each(|_| self.engine.log_files.note_write_len(write_len));
+        (0..200).for_each(|_| self.engine.log_files().note_write_len(write_len));
         self.checkpoint();
     }
 
-    fn given_up(&self) -> Vec<String> {
+    fn retired(&self) -> Vec<String> {
         let names = self.disk.list(&root().join("checkpoints")).unwrap();
         names.into_iter().filter(|name| name.ends_with(".old")).collect()
     }
@@ -93,7 +93,7 @@ impl Rounds {
         rounds.checkpoint();
         rounds.write();
         rounds.checkpoint_beside(IN_DEMAND);
-        assert_eq!(rounds.given_up().len(), 1);
+        assert_eq!(rounds.retired().len(), 1);
         rounds
     }
 
@@ -147,7 +147,7 @@ fn checkpoint_removal_is_deferred_only_under_load() {
     let mut stay_beside = |write_len| {
         rounds.write();
         rounds.checkpoint_beside(write_len);
-        rounds.given_up().len()
+        rounds.retired().len()
     };
     assert_eq!([IN_DEMAND, 4096, IN_DEMAND, 1 << 20].map(&mut stay_beside), [1, 0, 1, 0]);
 }
@@ -163,16 +163,16 @@ fn shutdown_or_low_space_removes_old_checkpoints() {
             rounds.leave_free(20 << 20)
         }
         rounds.checkpoint_beside(IN_DEMAND);
-        assert!(rounds.given_up().is_empty());
+        assert!(rounds.retired().is_empty());
     }
 }
 
 #[test]
 fn startup_defers_checkpoint_removal_unless_space_is_low() {
     let rounds = Rounds::with_retired().reopen();
-    assert_eq!(rounds.given_up().len(), 1);
+    assert_eq!(rounds.retired().len(), 1);
     rounds.leave_free(20 << 20);
-    assert!(rounds.reopen().given_up().is_empty());
+    assert!(rounds.reopen().retired().is_empty());
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn evicted_checkpoint_names_are_unique_across_restarts() {
     crate::files::write_atomically(&rounds.disk, &Manifest::path(&left), b"bytes").unwrap();
     let rounds = rounds.reopen();
     rounds.checkpoint();
-    assert_eq!((rounds.engine.background.lock().retired_count, rounds.given_up().len()), (2, 0));
+    assert_eq!((rounds.engine.checkpoints.retired_count(), rounds.retired().len()), (2, 0));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn checkpoint_removal_resumes_after_power_cut() {
     }
     assert!(rounds.engine.has_obsolete_files());
     while rounds.engine.remove_obsolete_file().unwrap() {}
-    assert!(rounds.given_up().is_empty() && !rounds.engine.has_obsolete_files());
+    assert!(rounds.retired().is_empty() && !rounds.engine.has_obsolete_files());
     rounds.has_round(rounds.done);
 }
 
@@ -211,7 +211,7 @@ fn pinned_old_checkpoint_is_not_removed() {
         rounds.checkpoint_beside(IN_DEMAND);
     }
     while rounds.engine.remove_obsolete_file().unwrap() {}
-    assert_eq!((rounds.given_up().len(), rounds.engine.has_obsolete_files()), (1, false));
+    assert_eq!((rounds.retired().len(), rounds.engine.has_obsolete_files()), (1, false));
     drop(read);
     assert!(rounds.engine.has_obsolete_files());
 }
@@ -222,7 +222,7 @@ fn full_disk_removes_evicted_checkpoint_first() {
     rounds.leave_free(3 << 20);
     assert!(rounds.engine.is_disk_full());
     while rounds.engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!((rounds.given_up().len(), rounds.engine.background.lock().checkpoints.len()), (0, 2));
+    assert_eq!((rounds.retired().len(), rounds.engine.retained_checkpoints().len()), (0, 2));
 }
 
 #[test]

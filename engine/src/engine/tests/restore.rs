@@ -202,7 +202,7 @@ fn backup_and_restore_skip_bad_images() {
 
 #[test]
 fn restored_wal_files_fit_largest_value() {
-    use crate::engine::create::{check_log_file_len, fitting_log_file_len};
+    use crate::directory::create::{check_log_file_len, fitting_log_file_len};
     assert_eq!(fitting_log_file_len(16 << 20), 64 << 20);
     for max_value_len in [0, 1, 16 << 20, 64 << 20, 512 << 20] {
         check_log_file_len(fitting_log_file_len(max_value_len), max_value_len).unwrap();

@@ -20,7 +20,7 @@ fn scrub_reports_file_and_offset() {
     put(&engine, 2, "second", "the second value");
     put(&engine, 3, "third", "the third value");
     engine.scrub(0).unwrap();
-    let path = engine.place.segment_path(SegmentId(0), engine.segment_cuts()[0].generation);
+    let path = engine.store.place().segment_path(SegmentId(0), engine.segment_cuts()[0].generation);
     let bytes = disk.read(&path, u64::MAX).unwrap();
     let find = |what: &[u8]| bytes.windows(what.len()).position(|window| window == what).unwrap() as u64;
     let (key, value) = (find(b"second"), find(b"the second value"));
@@ -45,7 +45,7 @@ fn scrub_detects_lost_write() {
         Engine::open(environment, Path::new("/data"), EngineOptions { segments: 1, ..options() }).unwrap();
     put(&engine, 1, "key", "old");
     let cut = engine.segment_cuts()[0];
-    let path = engine.place.segment_path(SegmentId(0), cut.generation);
+    let path = engine.store.place().segment_path(SegmentId(0), cut.generation);
     let before = disk.read(&path, u64::MAX).unwrap();
     put(&engine, 2, "key", "new");
     engine.scrub(0).unwrap();
@@ -53,8 +53,13 @@ fn scrub_detects_lost_write() {
     let fault = engine.scrub(0).unwrap_err();
     assert!(matches!(&fault, Fault::Corrupt { what, .. } if what.starts_with("S3")), "{fault}");
     // Compaction detects it too, if it runs first.
-    let compacted =
-        compact(&engine.segments[0], engine.new_generation().unwrap(), &engine.layout, &|| Some(false), &|_| ());
+    let compacted = compact(
+        &engine.store.segments()[0],
+        engine.store.new_generation().unwrap(),
+        engine.store.layout().mutex(),
+        &|| Some(false),
+        &|_| (),
+    );
     assert!(matches!(compacted, Err(Fault::Corrupt { path: damaged, .. }) if damaged == path));
 }
 
@@ -68,7 +73,7 @@ fn maintenance_reports_corruption_once_and_continues() {
     engine.execute(&Command::Put(lease), context(1)).unwrap();
     let index = engine.hash(b"damaged").segment(2).index();
     let cut = engine.segment_cuts()[index];
-    let path = engine.place.segment_path(SegmentId(index as u16), cut.generation);
+    let path = engine.store.place().segment_path(SegmentId(index as u16), cut.generation);
     // Corrupt the record's head, just after the file's first page.
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();
     (2..400).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
@@ -94,7 +99,7 @@ fn idle_corrupt_segment_retries_every_five_minutes() {
     put(&engine, 1, "damaged", "value");
     (2..100).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));
     let cut = engine.segment_cuts()[0];
-    let path = engine.place.segment_path(SegmentId(0), cut.generation);
+    let path = engine.store.place().segment_path(SegmentId(0), cut.generation);
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();
     let failures_after = |ms: u64| {
         clock.advance(ms);

@@ -283,7 +283,7 @@ fn older_checkpoint_is_evicted_if_that_suffices() {
         receiver.compact();
         receiver.checkpoint();
     }
-    let needed = (3 << 20) + receiver.engine.disk_space_reserve();
+    let needed = (3 << 20) + receiver.engine.space.disk_space_reserve();
     let outcomes = [2 << 20, 20_000].map(|lacking| {
         receiver.disk.set_faults(Faults::default());
         let used = Faults::default().capacity - receiver.disk.free_bytes(root()).unwrap();

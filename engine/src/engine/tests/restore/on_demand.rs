@@ -153,7 +153,7 @@ fn space_is_reserved_for_uncopied_segments() {
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
     let used = u64::MAX - disk.free_bytes(target()).unwrap();
-    let backup_backed: u64 = engine.backup_backed_bytes();
+    let backup_backed: u64 = engine.store.backup_backed_bytes();
     let with_free = |free: u64| disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
     // The next log file is not there yet.
     let largest = engine.segment_cuts().iter().map(|cut| cut.totals.live_bytes).max().unwrap();

@@ -1,0 +1,334 @@
+//! Cuts and checkpoints. A cut is a consistent point of the whole state; a checkpoint makes it durable.
+//!
+//! [`Checkpoints`] writes checkpoints (`write`), installs a donor's (`install`) and, in this file, decides which ones
+//! to keep. `retention` tracks their folders.
+
+mod holds;
+mod images;
+mod install;
+mod pinned;
+mod quick_check;
+mod retention;
+mod write;
+
+pub use holds::MAX_HOLD;
+pub(crate) use holds::held_instances;
+pub use pinned::PinnedCheckpoint;
+pub(crate) use retention::Retention;
+pub(crate) use write::BackgroundWork;
+pub use write::{CheckpointInfo, Cut};
+
+use crate::directory::OpenDirectory;
+use crate::disk_space::DiskSpace;
+use crate::error::Fault;
+use crate::files::{self, Job, NO_JOB};
+use crate::key::{Generation, SegmentId};
+use crate::position::Instance;
+use crate::segment::SegmentCut;
+use crate::store::Store;
+use crate::writeback::{WalLoad, Writeback};
+use holds::Release;
+use images::Images;
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The number of checkpoints retained when disk space allows.
+const KEPT: usize = 2;
+/// Segment file size, as a percentage of live data, above which a checkpoint is taken to free replaced files.
+const SPACE_PERCENT: u64 = 225;
+/// The percentage above which only one checkpoint is retained. The second value applies under heavy client load, when
+/// compaction tolerates more dead data.
+const KEEP_PERCENT: u64 = 190;
+const KEEP_PERCENT_SHARED: u64 = 215;
+/// Disk usage below this many bytes never triggers a checkpoint or reduces retention.
+const SPACE_FLOOR: u64 = 128 << 20;
+
+/// Disk usage of the state, excluding the WAL.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SpaceReport {
+    /// Bytes of segment files and index images, including those that only checkpoints reference.
+    pub files: u64,
+    /// Bytes of live records.
+    pub live: u64,
+}
+
+/// The checkpoints of one data directory.
+pub(crate) struct Checkpoints {
+    data: Arc<OpenDirectory>,
+    store: Arc<Store>,
+    space: Arc<DiskSpace>,
+    writeback: Arc<Writeback>,
+    images: Images,
+    /// The checkpoint lock. Held while a checkpoint is written or installed.
+    writing: Mutex<()>,
+    retention: Mutex<Retention>,
+    /// The last checkpoint's instance, readable without the retention lock.
+    last_checkpoint: AtomicU64,
+}
+
+impl Checkpoints {
+    pub(crate) fn new(
+        data: Arc<OpenDirectory>,
+        store: Arc<Store>,
+        space: Arc<DiskSpace>,
+        writeback: Arc<Writeback>,
+        retention: Retention,
+    ) -> Checkpoints {
+        let images = Images::new(Arc::clone(&data), Arc::clone(&store), Arc::clone(&space));
+        let last_checkpoint = AtomicU64::new(retention.newest().map_or(0, |newest| newest.instance.get()));
+        let (writing, retention) = (Mutex::default(), Mutex::new(retention));
+        Checkpoints { data, store, space, writeback, images, writing, retention, last_checkpoint }
+    }
+
+    pub(crate) fn images(&self) -> &Images {
+        &self.images
+    }
+
+    /// Returns the instance of the last durable checkpoint.
+    pub(crate) fn last_checkpoint(&self) -> Instance {
+        Instance::new(self.last_checkpoint.load(Ordering::Acquire)).unwrap_or_default()
+    }
+
+    /// Returns the instances and folders of the retained and held checkpoints, oldest first.
+    pub(crate) fn retained_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
+        let retention = self.retention.lock();
+        let kept = retention.retained().iter().map(|checkpoint| (checkpoint.instance, &checkpoint.folder));
+        retention.holds().detached().chain(kept).map(|(instance, folder)| (instance, folder.path())).collect()
+    }
+
+    /// Pins the newest checkpoint.
+    ///
+    /// # Errors
+    /// Fails if the manifest is corrupt, or on an IO error.
+    pub(crate) fn newest_checkpoint(&self) -> Result<PinnedCheckpoint, Fault> {
+        PinnedCheckpoint::of_newest(&self.data.environment, &self.retention.lock())
+    }
+
+    /// Non-blocking version of [`Checkpoints::newest_checkpoint`]. Returns `None` while a checkpoint is being committed
+    /// and old files are being removed, which can take seconds.
+    ///
+    /// # Errors
+    /// Those of [`Checkpoints::newest_checkpoint`].
+    pub(crate) fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
+        self.retention
+            .try_lock()
+            .map(|retention| PinnedCheckpoint::of_newest(&self.data.environment, &retention))
+            .transpose()
+    }
+
+    /// Returns the newest checkpoint's folder and its cut of one segment.
+    pub(crate) fn newest_cut_of(&self, id: SegmentId) -> Option<(PathBuf, SegmentCut)> {
+        self.retention.lock().newest().map(|newest| (newest.folder.path(), newest.segments[id.index()]))
+    }
+
+    /// Returns whether a retained checkpoint references a generation of a segment.
+    pub(crate) fn references(&self, index: usize, generation: Generation) -> bool {
+        let retention = self.retention.lock();
+        let mut cuts = retention.retained().iter().filter_map(|checkpoint| checkpoint.segments.get(index));
+        cuts.any(|cut| cut.generation == generation && cut.length > 0)
+    }
+
+    /// Retires the checkpoints that were unreadable at startup. Call it once startup is certain to succeed without
+    /// them.
+    ///
+    /// The data they reference is overwritten from now on (S1), so they must not be used even if they become readable
+    /// again. They are kept until this point because a failed startup may be followed by one that can read them.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub(crate) fn retire_unreadable(&self) -> Result<(), Fault> {
+        self.retention.lock().retire_unreadable()
+    }
+
+    /// Checks that a checkpoint could be held now, so that a refused request need not take one.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Refused`] if the disk is low on space or too many checkpoints are held.
+    pub(crate) fn check_hold(&self) -> Result<(), Fault> {
+        self.check_hold_with(&self.retention.lock())
+    }
+
+    fn check_hold_with(&self, retention: &Retention) -> Result<(), Fault> {
+        if self.space.is_too_full_for_holds() {
+            return Err(Fault::Refused("the data directory's disk is low on space; free some space first".into()));
+        }
+        retention.holds().check_limit()
+    }
+
+    /// Keeps the newest checkpoint's folder in place for at most `timeout`, capped at [`MAX_HOLD`], and returns it.
+    ///
+    /// # Errors
+    /// Those of [`Checkpoints::check_hold`], and IO errors.
+    pub(crate) fn hold_checkpoint(&self, timeout: Duration) -> Result<PathBuf, Fault> {
+        // A checkpoint in progress may be about to replace the newest folder.
+        let _no_checkpoint = self.writing.lock();
+        let mut retention = self.retention.lock();
+        self.check_hold_with(&retention)?;
+        retention.hold_newest(timeout)
+    }
+
+    /// Ends all holds.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub(crate) fn release_holds(&self) -> Result<(), Fault> {
+        self.retention.lock().release_holds(Release::Requested)
+    }
+
+    /// Ends the holds that have timed out, or all of them if the disk is low on space.
+    pub(crate) fn expire_holds(&self) -> Result<(), Fault> {
+        let mut retention = self.retention.lock();
+        if retention.holds().is_empty() {
+            return Ok(());
+        }
+        retention.release_holds(if self.space.is_too_full_for_holds() { Release::LowDisk } else { Release::Timeout })
+    }
+
+    /// Applies checkpoint retention. The newest checkpoint is already durable, so a full disk or a permission error is
+    /// only logged, and the next checkpoint finishes the cleanup.
+    fn apply_retention(&self, retention: &mut Retention, replaced: u64, between: Job<'_>) -> Result<(), Fault> {
+        let keep = if self.is_short_of_space(retention) { 1 } else { KEPT };
+        match self.remove_old(retention, keep, replaced, between) {
+            Err(fault) if fault.is_transient() || fault.is_permission_denied() => {
+                tracing::warn!(%fault, "failed to remove some obsolete files after the checkpoint");
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Retains the newest `keep` checkpoints and removes what they do not need: older checkpoints, the first `replaced`
+    /// garbage files, and old WAL files. This takes seconds when the WAL is busy, so `between` is called after each
+    /// segment file.
+    ///
+    /// Under heavy client load, newly retired folders are left to `Engine::remove_obsolete_file`. They hold the last
+    /// links to the replaced files, so removing them is the expensive part.
+    fn remove_old(&self, retention: &mut Retention, keep: usize, replaced: u64, between: Job<'_>) -> Result<(), Fault> {
+        let disk = self.data.disk();
+        retention.remove_retired(between)?;
+        retention.retire_all_but(keep)?;
+        if !self.is_removal_deferred() {
+            retention.remove_retired(between)?;
+        }
+        self.store.layout().remove_flushed(disk)?;
+        // Files replaced before the cut can be unlinked, because retained checkpoints have their own hard links.
+        for path in self.store.layout().take_garbage(replaced) {
+            files::remove_gently(disk, &path)?;
+            between()?;
+        }
+        if let Some(oldest) = retention.retained().iter().map(|checkpoint| checkpoint.log_position).min() {
+            self.data.log_files.drop_below(oldest)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a checkpoint leaves retired folders to `Engine::remove_obsolete_file`. Not when the WAL
+    /// saturates the disk, since background removal would then get too little time.
+    fn is_removal_deferred(&self) -> bool {
+        self.writeback.wal_load() == WalLoad::InDemand
+            && !self.writeback.is_unthrottled()
+            && self.space.can_keep_obsolete_files()
+    }
+
+    /// Removes checkpoints older than the newest one and returns whether there were any. Leaves the WAL intact, because
+    /// its readers are only notified of new checkpoints.
+    pub(crate) fn drop_older_checkpoints(&self) -> Result<bool, Fault> {
+        let mut retention = self.retention.lock();
+        let has_older = retention.retained().len() > 1 || retention.has_removable();
+        if has_older {
+            // Removing already retired checkpoints may free enough space.
+            if !retention.has_removable() {
+                retention.retire_all_but(1)?;
+            }
+            retention.remove_retired(NO_JOB)?;
+        }
+        Ok(has_older)
+    }
+
+    /// Returns the size of the segment files that the previous checkpoint has and the newest one does not, in bytes.
+    pub(crate) fn bytes_of_older_checkpoint(&self) -> u64 {
+        let retention = self.retention.lock();
+        let [.., older, newest] = retention.retained() else { return 0 };
+        let cuts = older.segments.iter().zip(newest.segments.iter());
+        cuts.filter(|(old, new)| old.generation != new.generation).map(|(old, _)| old.length).sum()
+    }
+
+    /// Removes retired checkpoints that have no readers.
+    pub(crate) fn remove_retired_checkpoints(&self) -> Result<(), Fault> {
+        self.retention.lock().remove_retired(NO_JOB)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn retired_count(&self) -> u64 {
+        self.retention.lock().retired_count()
+    }
+
+    /// Returns whether any retired checkpoint has no readers.
+    pub(crate) fn has_removable(&self) -> bool {
+        self.retention.lock().has_removable()
+    }
+
+    /// Performs one step of removing retired checkpoints, and returns whether it removed anything.
+    pub(crate) fn remove_one(&self) -> Result<bool, Fault> {
+        self.retention.lock().remove_one()
+    }
+
+    /// Measures the state's disk usage.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub(crate) fn space(&self) -> Result<SpaceReport, Fault> {
+        let live = self.store.live_bytes();
+        let retention = self.retention.lock();
+        let mut files = 0;
+        let mut seen = hashbrown::HashSet::with_hasher(std::hash::RandomState::new());
+        for folder in
+            [self.data.directory.segments(), self.data.directory.images()].into_iter().chain(retention.folders())
+        {
+            for name in self.data.disk().list(&folder).map_err(Fault::io("listing", &folder))? {
+                // Hard links have the same name in every folder. Images with the same name can differ, but are small.
+                if seen.insert(name.clone()) {
+                    files += self.data.disk().metadata(&folder.join(name)).map_or(0, |metadata| metadata.allocated);
+                }
+            }
+        }
+        Ok(SpaceReport { files, live })
+    }
+
+    /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint
+    /// should be taken to free them.
+    pub(crate) fn wants_space(&self) -> bool {
+        let (total, replaced) = self.space_estimate(&self.retention.lock());
+        let live = self.store.live_bytes();
+        if self.space.is_disk_full() {
+            return replaced > 0 || self.data.log_files.has_old();
+        }
+        // A checkpoint syncs every changed file. With a lower threshold, checkpoints would starve compaction.
+        replaced > live / 2 && total > (live / 100).saturating_mul(SPACE_PERCENT).max(SPACE_FLOOR)
+    }
+
+    /// Returns whether space is too short to retain a second checkpoint.
+    fn is_short_of_space(&self, retention: &Retention) -> bool {
+        let (total, _) = self.space_estimate(retention);
+        let percent = if self.writeback.wal_load() == WalLoad::InDemand { KEEP_PERCENT_SHARED } else { KEEP_PERCENT };
+        self.space.is_disk_full() || total > (self.store.live_bytes() / 100).saturating_mul(percent).max(SPACE_FLOOR)
+    }
+
+    /// Estimates, without IO, the total bytes of segment files and the part that belongs to replaced generations.
+    fn space_estimate(&self, retention: &Retention) -> (u64, u64) {
+        let present: u64 = self.store.segments().iter().map(|segment| segment.cut().length).sum();
+        let mut replaced: hashbrown::HashMap<PathBuf, u64, std::hash::RandomState> = self.store.layout().garbage();
+        for checkpoint in retention.retained() {
+            for (segment, cut) in self.store.segments().iter().zip(checkpoint.segments.iter()) {
+                if cut.length > 0 && cut.generation != segment.cut().generation {
+                    replaced.insert(self.store.place().segment_path(segment.id(), cut.generation), cut.length);
+                }
+            }
+        }
+        let replaced = replaced.values().sum();
+        (present + replaced, replaced)
+    }
+}

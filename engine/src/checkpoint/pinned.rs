@@ -1,0 +1,99 @@
+//! Pinned checkpoints, which a donor or a backup reads while newer checkpoints are taken.
+//!
+//! The donor sends the manifest and each segment file up to its length in the cut. Index images are not sent; the
+//! receiver builds its own.
+
+use super::retention::{CheckpointFolder, Retention};
+use crate::env::Environment;
+use crate::error::Fault;
+use crate::files::OpenFile;
+use crate::key::SegmentId;
+use crate::manifest::Manifest;
+use crate::segment::{Place, too_short};
+use std::io;
+use std::sync::Arc;
+
+/// The most bytes returned by one read.
+const MAX_READ: usize = 1 << 20;
+
+/// A checkpoint whose files stay on disk until this value is dropped.
+///
+/// The pin does not block later checkpoints, nor the removal of WAL files and other checkpoints. Once unpinned, a
+/// retired checkpoint's folder is removed by the next checkpoint at the latest.
+pub struct PinnedCheckpoint {
+    environment: Environment,
+    folder: Arc<CheckpointFolder>,
+    manifest: Manifest,
+}
+
+impl PinnedCheckpoint {
+    /// Pins the newest checkpoint. The retention lock keeps it from being replaced or retired meanwhile.
+    pub(super) fn of_newest(environment: &Environment, retention: &Retention) -> Result<PinnedCheckpoint, Fault> {
+        let Some(newest) = retention.newest() else { return Err(Fault::Refused("there is no checkpoint yet".into())) };
+        let manifest = Manifest::read(environment.disk.as_ref(), &newest.folder.path())?;
+        Ok(PinnedCheckpoint { environment: environment.clone(), folder: Arc::clone(&newest.folder), manifest })
+    }
+
+    /// Returns the checkpoint's manifest.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Opens a file of the checkpoint.
+    pub(crate) fn open(&self, name: &str) -> Result<OpenFile, Fault> {
+        let (path, file) = self.folder.open(self.environment.disk.as_ref(), name);
+        let file = file.map_err(Fault::io("opening", &path))?;
+        Ok((path, file))
+    }
+
+    /// Returns the segments that have a file, each with its length in the cut, in bytes.
+    pub fn files(&self) -> Vec<(SegmentId, u64)> {
+        self.manifest.files().map(|(id, cut)| (id, cut.length)).collect()
+    }
+
+    /// Reads up to `len` bytes of a segment file, limited to 1 MiB and to the end of the cut. The bytes are not
+    /// verified here; the receiver verifies every record.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Refused`] if `offset` is outside the cut. Also fails if the file is truncated, or on an IO
+    /// error.
+    pub fn read(&self, segment: SegmentId, offset: u64, len: usize) -> Result<Vec<u8>, Fault> {
+        let cut = self.manifest.segments.get(segment.index()).filter(|cut| offset < cut.length);
+        let Some(cut) = cut else {
+            let instance = self.manifest.instance;
+            return Err(Fault::Refused(format!(
+                "the checkpoint at instance {instance} has no byte {offset} of segment {segment}"
+            )));
+        };
+        let len = (cut.length - offset).min(len.min(MAX_READ) as u64) as usize;
+        let (path, file) = self.open(&Place::segment_name(segment, cut.generation))?;
+        let mut bytes = vec![0; len];
+        match file.read_exact_at(&mut bytes, offset) {
+            Ok(()) => Ok(bytes),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(too_short(&path, file.len().map_err(Fault::io("reading", &path))?, cut.length))
+            }
+            Err(error) => Err(Fault::io("reading", &path)(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::engine::tests::checkpoints;
+    use crate::engine::{Engine, EngineOptions};
+    use crate::env::sim::environment;
+    use std::path::Path;
+
+    #[test]
+    fn nonblocking_pin_yields_during_checkpoint_commit() {
+        let (environment, ..) = environment(1, 4 << 20);
+        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+        let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
+        let is_given = || engine.newest_checkpoint_at_once().unwrap().is_some();
+        let held = checkpoints(&engine).retention.lock();
+        assert!(!is_given());
+        drop(held);
+        assert!(is_given());
+    }
+}

@@ -1,0 +1,277 @@
+//! Takes a cut and writes it as a checkpoint: syncs the segment files, then commits a folder of links to them.
+
+use super::{Checkpoints, Retention, quick_check};
+use crate::env::map::POPULATE_STEP;
+use crate::env::{DiskFile, Open};
+use crate::error::Fault;
+use crate::files::{self, SyncGroup};
+use crate::key::{Generation, SegmentId};
+use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
+use crate::position::{Instance, LogPosition};
+use crate::segment::{Place, SegmentCut};
+use crate::writeback::{DiskIs, WRITEBACK_STEP, WritebackThrottle};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// A file tail of up to this many bytes is left to the final sync: a separate step would cost another disk round trip.
+const SYNC_REST: u64 = 128 << 10;
+
+/// The longest delay before written-back files are synced, even if their group is not full. The longer a file waits,
+/// the more newly appended data its sync must write.
+const SYNC_SOON: Duration = Duration::from_millis(100);
+
+/// A consistent point of the whole state: a length per segment.
+#[derive(Debug, Clone)]
+pub struct Cut {
+    /// The last instance included.
+    pub instance: Instance,
+    /// The time of that instance, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The WAL position at which replay resumes.
+    pub log_position: LogPosition,
+    /// The deduplication window: the batch ids delivered so far.
+    pub proxies: Vec<ProxyPosition>,
+    /// Opaque consensus state to store with the checkpoint.
+    pub ordering: Vec<u8>,
+    /// The generation, length and totals of each segment.
+    pub segments: Vec<SegmentCut>,
+    /// The number of files ever queued as garbage when the cut was taken.
+    replaced: u64,
+}
+
+/// Statistics of a completed checkpoint.
+#[derive(Debug, Clone, Copy)]
+pub struct CheckpointInfo {
+    /// The last instance included.
+    pub instance: Instance,
+    /// Bytes appended to segment files since the previous checkpoint.
+    pub new_bytes: u64,
+    /// The number of keys.
+    pub live_records: u64,
+    /// Sum of the segments' digests.
+    pub digest: u64,
+    /// The time taken.
+    pub duration: Duration,
+}
+
+impl CheckpointInfo {
+    pub(super) fn new(manifest: &Manifest, new_bytes: u64, duration: Duration) -> CheckpointInfo {
+        let (live_records, digest) = (manifest.live_records(), manifest.digest());
+        CheckpointInfo { instance: manifest.instance, new_bytes, live_records, digest, duration }
+    }
+}
+
+/// The other work of the background thread, which a checkpoint occupies for a long time.
+pub(crate) trait BackgroundWork {
+    /// Copies every segment that an on-demand restore still reads from the backup.
+    fn finish_restore(&self) -> Result<(), Fault>;
+
+    /// Performs one unit of maintenance while writeback is paused, and returns whether there was any.
+    fn use_pause(&self, disk_is: DiskIs) -> Result<bool, Fault>;
+}
+
+impl Checkpoints {
+    /// Takes a cut by reading one length per segment, without locking any segment. No command may be in flight.
+    /// `ordering` is opaque consensus state to store with the checkpoint.
+    ///
+    /// # Panics
+    /// Panics if `ordering` is longer than [`MAX_ORDERING_LEN`], which would make the checkpoint unreadable.
+    pub(crate) fn cut(
+        &self,
+        instance: Instance,
+        time_ms: u64,
+        log_position: LogPosition,
+        proxies: Vec<ProxyPosition>,
+        ordering: Vec<u8>,
+    ) -> Cut {
+        assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
+        let (segments, replaced) = self.store.cut(instance);
+        Cut { instance, time_ms, log_position, proxies, ordering, segments, replaced }
+    }
+
+    /// Makes a cut durable as a checkpoint, then removes older checkpoints and the segment and WAL files that no
+    /// retained checkpoint needs. Call it from a single background thread. `is_clean_stop` records that the WAL ends at
+    /// the cut's position.
+    ///
+    /// If a donor's newer checkpoint was installed after the cut was taken, it already covers the cut, and the result
+    /// describes that checkpoint.
+    ///
+    /// # Errors
+    /// On a full disk, earlier checkpoints stay intact and the caller can retry later. Any other fault is fatal.
+    pub(crate) fn checkpoint(
+        &self,
+        cut: &Cut,
+        is_clean_stop: bool,
+        work: &dyn BackgroundWork,
+    ) -> Result<CheckpointInfo, Fault> {
+        let started = self.data.now();
+        let _one_at_a_time = self.writing.lock();
+        if cut.instance < self.last_checkpoint() {
+            return self.newest_info(started);
+        }
+        // A held folder may be in the middle of a copy, so it is not replaced. It has the same state as this cut.
+        if cut.instance == self.last_checkpoint() && self.retention.lock().holds().contains(cut.instance) {
+            self.store.layout().abandon_cut(cut.instance);
+            return self.newest_info(started);
+        }
+        // An on-demand restore must first copy every segment that the cut references.
+        work.finish_restore()?;
+        let last = self.retention.lock().newest().map(|checkpoint| Arc::clone(&checkpoint.segments));
+        let mut throttle = match is_clean_stop || self.writeback.is_unthrottled() {
+            true => WritebackThrottle::new(&self.data, 0),
+            false => WritebackThrottle::sharing_disk_with_wal(&self.data, self.wants_space()),
+        };
+        // Segments may be compacted meanwhile; the pending cut keeps their old files alive.
+        let new_bytes = self.sync_segments(cut, last.as_deref(), &mut throttle, work)?;
+        let mut retention = self.retention.lock();
+        let manifest = Manifest {
+            shape: self.data.format.shape,
+            instance: cut.instance,
+            time_ms: cut.time_ms,
+            log_position: cut.log_position,
+            is_clean_stop,
+            proxies: cut.proxies.clone(),
+            segments: cut.segments.clone(),
+            ordering: cut.ordering.clone(),
+            images: BTreeSet::new(),
+        };
+        let previous = retention.newest_folder();
+        let folder = Manifest::folder(&self.data.directory.checkpoints(), cut.instance);
+        self.write_folder(&mut retention, &folder, &manifest, previous.as_deref())?;
+        *self.store.place().checkpoint.lock() = Some(folder.clone());
+        retention.push(folder, &manifest);
+        self.store.layout().complete_cuts(cut.instance);
+        self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
+        let throttle = Mutex::new(throttle);
+        self.apply_retention(&mut retention, cut.replaced, &|| self.writeback.keep_up(&mut throttle.lock()).map(drop))?;
+        Ok(CheckpointInfo::new(&manifest, new_bytes, self.data.now().saturating_sub(started)))
+    }
+
+    /// Describes the newest existing checkpoint, for calls that write no new one.
+    fn newest_info(&self, started: Duration) -> Result<CheckpointInfo, Fault> {
+        let newest = self.newest_checkpoint()?;
+        Ok(CheckpointInfo::new(newest.manifest(), 0, self.data.now().saturating_sub(started)))
+    }
+
+    /// Syncs the changed segment files up to the cut and returns the number of new bytes.
+    fn sync_segments(
+        &self,
+        cut: &Cut,
+        before: Option<&Vec<SegmentCut>>,
+        throttle: &mut WritebackThrottle,
+        work: &dyn BackgroundWork,
+    ) -> Result<u64, Fault> {
+        let mut new_bytes = 0;
+        let mut group = SyncGroup::new(self.data.disk());
+        let clock = &self.data.environment.clock;
+        let mut synced = clock.elapsed();
+        for (number, segment) in cut.segments.iter().enumerate() {
+            throttle.compute(|| self.images.build_for_cut(number, segment))?;
+            let old = before.and_then(|before| before.get(number)).copied().unwrap_or_default();
+            if segment.length == 0 || (old.generation, old.length) == (segment.generation, segment.length) {
+                continue;
+            }
+            let start = if old.generation == segment.generation { old.length } else { 0 };
+            new_bytes += segment.length - start;
+            let id = SegmentId(number as u16);
+            let path = self.store.place().segment_path(id, segment.generation);
+            let file = group.open(path.clone(), Open::ReadWrite)?;
+            quick_check::extend_segment(&self.store.segments()[number], file.as_ref())
+                .map_err(Fault::io("extending", &path))?;
+            self.write_back(id, segment.generation, file.as_ref(), start, throttle, work)?;
+            if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
+                throttle.write(|| group.sync())?;
+                synced = clock.elapsed();
+                self.writeback.pause_for_wal(throttle, |disk_is| work.use_pause(disk_is))?;
+            }
+        }
+        group.sync()?;
+        if new_bytes > 0 {
+            let folder = self.data.directory.segments();
+            self.data.disk().sync_folder(&folder).map_err(Fault::sync(&folder))?;
+        }
+        Ok(new_bytes)
+    }
+
+    /// Writes back a segment file in steps, from `start` to the end of the file. This includes data appended after the
+    /// cut, which the following sync would otherwise write all at once.
+    fn write_back(
+        &self,
+        id: SegmentId,
+        generation: Generation,
+        file: &dyn DiskFile,
+        start: u64,
+        throttle: &mut WritebackThrottle,
+        work: &dyn BackgroundWork,
+    ) -> Result<(), Fault> {
+        let path = self.store.place().segment_path(id, generation);
+        let end = file.len().map_err(Fault::io("asking for the length of", &path))?;
+        // If the segment is compacted meanwhile, the tail of this file is deallocated.
+        let is_hole = |at| {
+            self.store.segments()[id.index()].cut().generation != generation
+                && self.data.disk().metadata(&path).is_ok_and(|metadata| metadata.allocated <= at)
+        };
+        let mut at = start;
+        while at < end && !is_hole(at) {
+            let len = WRITEBACK_STEP.min(end - at);
+            if let Some(mut guard) = self.store.segments()[id.index()].lock_installed()
+                && guard.installed().generation() == generation
+            {
+                let installed = guard.installed_mut();
+                if installed.length() <= installed.given() + SYNC_REST {
+                    installed.begin_writeback(installed.length());
+                    break;
+                }
+                // Skip what write-behind has already written, which it does in whole `POPULATE_STEP` units.
+                let written = installed.given() / POPULATE_STEP * POPULATE_STEP;
+                if at < written {
+                    at = written;
+                    continue;
+                }
+                installed.begin_writeback(at + len);
+            }
+            throttle.write(|| self.writeback.disk_cache().write_back(file, &path, at, len))?;
+            at += len;
+            self.writeback.pause_for_wal(throttle, |disk_is| work.use_pause(disk_is))?;
+        }
+        Ok(())
+    }
+
+    /// Creates a checkpoint folder with the manifest and hard links to the already durable segment files. The final
+    /// rename commits the checkpoint.
+    pub(super) fn write_folder(
+        &self,
+        retention: &mut Retention,
+        folder: &Path,
+        manifest: &Manifest,
+        previous: Option<&Path>,
+    ) -> Result<(), Fault> {
+        let disk = self.data.disk();
+        let new_folder = folder.with_extension("new");
+        files::remove_folder(disk, &new_folder)?;
+        let result = (|| {
+            disk.create_folder(&new_folder).map_err(Fault::io("creating", &new_folder))?;
+            for (id, cut) in manifest.files() {
+                let name = Place::segment_name(id, cut.generation);
+                let from = self.store.place().folder.join(&name);
+                disk.hard_link(&from, &new_folder.join(&name)).map_err(Fault::io("linking", &from))?;
+            }
+            let images = self.images.link_images(manifest, &new_folder, previous)?;
+            let manifest = Manifest { images: images.all, ..manifest.clone() };
+            let newest = retention.newest_folder();
+            quick_check::write_manifest(disk, &new_folder, &manifest, newest.as_deref())?;
+            retention.put_in_place(&new_folder, folder, manifest.instance)?;
+            self.images.mark_checkpointed(&images.new);
+            Ok(())
+        })();
+        if result.is_err() {
+            // Best effort: the next startup also removes it.
+            let _ = files::remove_folder(disk, &new_folder);
+        }
+        result
+    }
+}

@@ -1,0 +1,112 @@
+//! Locks and validates a data directory, or creates it.
+
+use super::create::{EngineOptions, Identity, create, log_files};
+use super::{Directory, Format, Stage, hard_links, names};
+use crate::env::{Disk, Environment};
+use crate::error::Fault;
+use crate::files;
+use crate::manifest::Shape;
+use crate::segment::Place;
+use crate::wal::{LogFiles, LogWriter};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The capacity of all segments together, in bytes: 16 of the 128 TiB that a process can map.
+const ADDRESS_BUDGET: u64 = 16 << 40;
+
+/// The largest length addressable by 32-bit offsets in units of 8 bytes.
+const MAX_SEGMENT_LEN: u64 = 32 << 30;
+
+/// A locked and validated data directory: the context that all components of an engine share. It never changes.
+pub(crate) struct OpenDirectory {
+    pub(crate) environment: Environment,
+    pub(crate) directory: Directory,
+    pub(crate) format: Format,
+    pub(crate) log_files: Arc<LogFiles>,
+}
+
+impl OpenDirectory {
+    /// Opens the directory at `root`. If it has to be created, also returns the writer of its new WAL.
+    pub(crate) fn open(
+        environment: Environment,
+        root: &Path,
+        options: EngineOptions,
+    ) -> Result<(OpenDirectory, Option<LogWriter>), Fault> {
+        let (directory, format) = Directory::take(&environment, root)?;
+        let limits = environment.disk.limits();
+        match &format {
+            Some(Format { shape, log_file_len, .. }) => {
+                limits.check_shape(shape.segments, *log_file_len, shape.max_value_len)
+            }
+            None => limits.check_shape(options.segments, options.log_file_len, options.max_value_len),
+        }
+        .map_err(Fault::Refused)?;
+        let check_names = || names::check(&environment, &directory);
+        let (format, log_files, writer) = match format {
+            Some(format) if format.stage == Stage::BeingRestored => return Err(directory.half_restored()),
+            Some(format) if format.stage == Stage::Complete => {
+                let check = || {
+                    check_names()?;
+                    check_identity(&format, root, options)?;
+                    directory.check_folders(&environment)
+                };
+                files::all_at_once(environment.disk.as_ref(), &[&check, &|| directory.sync_names(&environment)])?;
+                let log_files = log_files(&environment, &directory, &format);
+                // Detect foreign files now rather than when WAL files are removed.
+                log_files.list()?;
+                hard_links::unshare(&environment, &directory, &format)?;
+                (format, Arc::new(log_files), None)
+            }
+            _ => {
+                if format.is_some() {
+                    check_names()?;
+                }
+                let (format, log_files, writer) = create(&environment, &directory, options)?;
+                (format, log_files, Some(writer))
+            }
+        };
+        Ok((OpenDirectory { environment, directory, format, log_files }, writer))
+    }
+
+    pub(crate) fn disk(&self) -> &dyn Disk {
+        self.environment.disk.as_ref()
+    }
+
+    /// Reads the monotonic clock.
+    pub(crate) fn now(&self) -> Duration {
+        self.environment.clock.elapsed()
+    }
+
+    /// Returns the paths and settings of this directory's segments.
+    pub(crate) fn place(&self) -> Place {
+        place(&self.environment, &self.directory, &self.format.shape)
+    }
+}
+
+/// Refuses a directory of another cluster. Replicas that exchange data must share the cluster id and the hash seed.
+fn check_identity(format: &Format, root: &Path, options: EngineOptions) -> Result<(), Fault> {
+    let Shape { cluster, seed, .. } = format.shape;
+    match options.identity {
+        Some(identity) if identity != (Identity { cluster, seed }) => Err(Fault::Refused(format!(
+            "{} holds the data of another cluster: use this cluster's data directory or an empty one",
+            root.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the paths and settings of the segments in `directory`, which need not be open.
+pub(crate) fn place(environment: &Environment, directory: &Directory, shape: &Shape) -> Place {
+    Place {
+        environment: environment.clone(),
+        folder: Arc::new(directory.segments()),
+        images: Arc::new(directory.images()),
+        checkpoint: Arc::default(),
+        spares: Arc::default(),
+        backup_backed: Arc::default(),
+        seed: shape.seed,
+        segments: shape.segments,
+        capacity: (ADDRESS_BUDGET / u64::from(shape.segments)).min(MAX_SEGMENT_LEN),
+    }
+}

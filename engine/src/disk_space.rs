@@ -1,0 +1,187 @@
+//! Free disk space: the reserves, and how space is reclaimed when it runs low.
+//!
+//! ```text
+//! reserve = a quarter of a WAL file, at least 4 MiB
+//!
+//! free:  below one WAL file + reserve ----------> spare files kept for reuse are removed one by one
+//!        below reserve + largest segment
+//!        + the next WAL file -------------------> writes are refused; compaction starts at a lower dead fraction, only
+//!                                                 one checkpoint is retained, and a new one frees replaced files
+//!        below a quarter of the reserve --------> deletes are refused too
+//! ```
+
+use crate::directory::OpenDirectory;
+use crate::error::Fault;
+use crate::files;
+use crate::store::Store;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The most bytes reserved for compaction. With a few huge segments, the reserve would otherwise take much of the disk.
+const MAX_COMPACTION_RESERVE: u64 = 1 << 30;
+/// With fewer free bytes than this, startup removes obsolete files before it continues.
+pub(crate) const MIN_FREE_AT_STARTUP: u64 = 256 << 20;
+
+/// Decides what the free space of the data directory's disk may be used for.
+pub(crate) struct DiskSpace {
+    data: Arc<OpenDirectory>,
+    store: Arc<Store>,
+    /// Whether a donor has offered a checkpoint since obsolete files were last fully removed.
+    expects_checkpoint: AtomicBool,
+    /// Free bytes needed by the last offered checkpoint, if it did not fit. 0 once no more space can be reclaimed for
+    /// it.
+    space_wanted: AtomicU64,
+}
+
+impl DiskSpace {
+    pub(crate) fn new(data: Arc<OpenDirectory>, store: Arc<Store>) -> DiskSpace {
+        DiskSpace { data, store, expects_checkpoint: AtomicBool::new(false), space_wanted: AtomicU64::new(0) }
+    }
+
+    /// Checks that there is space for a new write, for the writes in flight and for the next WAL file.
+    ///
+    /// Writes are refused before the disk is completely full, so that accepted writes can still execute and deletes
+    /// still succeed; see `docs/guide/disaster-recovery.md`.
+    ///
+    /// # Errors
+    /// Fails if the disk is nearly full.
+    pub(crate) fn check_disk_space(&self, only_deletes: bool) -> Result<(), Fault> {
+        if only_deletes {
+            return self
+                .check_free(self.disk_space_reserve() / 4 + self.store.backup_backed_bytes(), "accepting writes in");
+        }
+        self.check_disk_space_beyond(0)
+    }
+
+    /// Returns whether writes would still be accepted after using another `bytes` bytes.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        self.check_disk_space_beyond(bytes).is_ok()
+    }
+
+    fn check_disk_space_beyond(&self, bytes: u64) -> Result<(), Fault> {
+        let largest = self.largest_segment();
+        // A write that can never fit its segment file would block execution forever, including all later deletes.
+        let (most, limits) = (self.store.place().nearly_full_len(), self.data.disk().limits());
+        if largest > most {
+            let what = format!("one segment has {largest} bytes of live keys, and the limit is {most}");
+            let kind = if limits.file_len < self.store.place().capacity {
+                ErrorKind::FileTooLarge
+            } else {
+                ErrorKind::OutOfMemory
+            };
+            let source = std::io::Error::new(kind, what);
+            return Err(Fault::Full { action: "accepting writes in", path: self.data.directory.segments(), source });
+        }
+        let len = self.store.segments().iter().map(|segment| segment.cut().length).sum();
+        limits.check_growth(len).map_err(Fault::io("accepting writes in", self.data.directory.root()))?;
+        self.check_free(bytes + self.min_free_for_writes(), "accepting writes in")
+    }
+
+    fn largest_segment(&self) -> u64 {
+        self.store.segments().iter().map(|segment| segment.cut().totals.live_bytes).max().unwrap_or(0)
+    }
+
+    /// Free bytes below which writes are refused.
+    pub(crate) fn min_free_for_writes(&self) -> u64 {
+        // Deletes need WAL space, and free nothing until there is space to compact a segment.
+        let largest = self.largest_segment().min(MAX_COMPACTION_RESERVE);
+        let next_file = if self.data.log_files.has_next() { 0 } else { self.data.format.log_file_len };
+        self.disk_space_reserve() + largest + next_file + self.store.backup_backed_bytes()
+    }
+
+    fn check_free(&self, needed: u64, action: &'static str) -> Result<(), Fault> {
+        let free = self.free_bytes()?;
+        if free >= needed {
+            return Ok(());
+        }
+        Err(Fault::Full {
+            action,
+            path: self.data.directory.root().to_path_buf(),
+            source: std::io::Error::new(
+                std::io::ErrorKind::StorageFull,
+                format!("{free} bytes are free, {needed} are kept in reserve"),
+            ),
+        })
+    }
+
+    pub(crate) fn free_bytes(&self) -> Result<u64, Fault> {
+        let root = self.data.directory.root();
+        self.data.disk().free_bytes(root).map_err(Fault::io("asking for free space at", root))
+    }
+
+    /// Checks that a WAL file can be preallocated without using the space reserved for accepted writes.
+    ///
+    /// # Errors
+    /// Fails if the disk is nearly full.
+    pub(crate) fn check_disk_space_for_log_file(&self) -> Result<(), Fault> {
+        let needed = self.disk_space_reserve() + self.store.backup_backed_bytes() + self.data.format.log_file_len;
+        self.check_free(needed, "making log files in")
+    }
+
+    /// Returns the reserve in bytes: a quarter of a WAL file, at least 4 MiB. Reserving a growth step for every active
+    /// segment would be too much for small disks.
+    pub(crate) fn disk_space_reserve(&self) -> u64 {
+        (self.data.format.log_file_len / 4).max(4 << 20)
+    }
+
+    /// Returns whether writes are refused for lack of space.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.check_disk_space(false).is_err()
+    }
+
+    /// Returns whether there is space to copy `live_bytes` and still accept deletes.
+    pub(crate) fn has_room_to_compact(&self, live_bytes: u64) -> bool {
+        self.free_bytes().is_ok_and(|free| free >= live_bytes + self.disk_space_reserve() / 2)
+    }
+
+    /// Returns whether removing obsolete files can be deferred. That requires space for a second copy of the live data,
+    /// which a hand-off or a replay may write, and that no checkpoint transfer needs the space.
+    pub(crate) fn can_keep_obsolete_files(&self) -> bool {
+        let has_incoming = self.data.disk().metadata(&self.data.directory.incoming_aside()).is_ok();
+        !has_incoming
+            && !self.expects_checkpoint.load(Ordering::Relaxed)
+            && self.has_room_for(self.store.live_bytes() + MIN_FREE_AT_STARTUP)
+    }
+
+    /// Holds end one log file before writes would be refused, or when a checkpoint from another replica does not fit.
+    pub(crate) fn is_too_full_for_holds(&self) -> bool {
+        !self.has_room_for(self.data.format.log_file_len) || self.space_wanted.load(Ordering::Relaxed) > 0
+    }
+
+    /// Checks that a donor's checkpoint of `bytes` bytes fits. If it does not, maintenance tries to reclaim the space.
+    pub(crate) fn request_for_transfer(&self, bytes: u64) -> Result<(), Fault> {
+        self.expects_checkpoint.store(true, Ordering::Relaxed);
+        let needed = bytes + self.disk_space_reserve();
+        let fits = self.check_free(needed, "receiving a checkpoint in");
+        self.space_wanted.store(if fits.is_err() { needed } else { 0 }, Ordering::Relaxed);
+        fits
+    }
+
+    /// Takes the free bytes that a donor's checkpoint needs, or 0 if none is waiting for space.
+    pub(crate) fn take_request(&self) -> u64 {
+        self.space_wanted.swap(0, Ordering::Relaxed)
+    }
+
+    /// Puts back a request that was taken, so that more space is reclaimed for it.
+    pub(crate) fn renew_request(&self, bytes: u64) {
+        self.space_wanted.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that all obsolete files have been removed.
+    pub(crate) fn note_obsolete_files_removed(&self) {
+        self.expects_checkpoint.store(false, Ordering::Relaxed);
+    }
+
+    /// Removes a spare file if space is short or the file is surplus. Returns whether it removed one.
+    pub(crate) fn release_spare(&self, is_short: bool) -> Result<bool, Fault> {
+        if !is_short && self.check_disk_space_for_log_file().is_ok() {
+            return self.data.log_files.remove_surplus();
+        }
+        let spare = self.store.place().spares.lock().pop();
+        match spare {
+            Some(spare) => files::remove_gently(self.data.disk(), &spare).map(|()| true),
+            None => self.data.log_files.remove_spare(),
+        }
+    }
+}

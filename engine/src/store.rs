@@ -1,0 +1,176 @@
+//! The store: the live state, held in segments.
+//!
+//! [`Store`] executes commands (`execute`), serves and receives hand-offs (`handoff`), and takes cuts and replaces
+//! segment files (`generations`). It knows which files cuts still reference, but nothing about checkpoints.
+
+mod execute;
+mod generations;
+mod handoff;
+mod layout;
+mod pins;
+mod prefetch;
+mod range;
+mod view;
+
+pub use handoff::{Among, Found, Version};
+pub(crate) use prefetch::{prefetch, prefetch_keys};
+pub use range::PinnedCut;
+pub(crate) use view::scan;
+
+use crate::directory::OpenDirectory;
+use crate::error::Fault;
+use crate::key::{Generation, KeyHash, SegmentId};
+use crate::manifest::Manifest;
+use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
+use layout::Layout;
+use pins::Pins;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+/// The segments of one data directory.
+pub(crate) struct Store {
+    data: Arc<OpenDirectory>,
+    place: Place,
+    segments: Vec<Segment>,
+    layout: Layout,
+    pins: Pins,
+    /// The highest instance with a command that was executed out of order. See [`Store::note_ahead`].
+    ahead: AtomicU64,
+    /// Whether a hand-off is being received. See [`Store::set_adopting`].
+    is_adopting: AtomicBool,
+    /// The tombstone horizon: keys deleted at or before this instance may have no tombstone in any segment.
+    tombstone_horizon: AtomicU64,
+}
+
+impl Store {
+    /// Creates the store at a checkpoint, with no segment installed. New files are numbered from `next_generation`.
+    pub(crate) fn new(
+        data: Arc<OpenDirectory>,
+        place: Place,
+        manifest: &Manifest,
+        next_generation: Generation,
+    ) -> Store {
+        let cuts = manifest.segments.iter().enumerate();
+        Store {
+            data,
+            place,
+            segments: cuts.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
+            layout: Layout::new(next_generation),
+            pins: Pins::default(),
+            ahead: AtomicU64::new(0),
+            is_adopting: AtomicBool::new(false),
+            tombstone_horizon: AtomicU64::new(manifest.instance.get()),
+        }
+    }
+
+    pub(crate) fn place(&self) -> &Place {
+        &self.place
+    }
+
+    pub(crate) fn segments(&self) -> &[Segment] {
+        &self.segments
+    }
+
+    pub(crate) fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// Returns whether a [long-lived](Store::pin_lasting) pin exists.
+    pub(crate) fn has_lasting_pin(&self) -> bool {
+        self.pins.is_any_lasting()
+    }
+
+    /// Hashes a key with the cluster's seed.
+    #[inline]
+    pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
+        KeyHash::of(key, self.place.seed)
+    }
+
+    /// Locks a segment, installing it first if necessary.
+    pub(crate) fn lock_segment(&self, index: usize) -> Result<Guard<'_>, Fault> {
+        self.segments[index].lock(&self.place)
+    }
+
+    /// Returns the number of segments installed since startup.
+    pub(crate) fn installed_count(&self) -> usize {
+        self.segments.iter().filter(|segment| segment.is_installed()).count()
+    }
+
+    /// Returns the number of keys, including expired keys that have not been swept.
+    pub(crate) fn key_count(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.cut().totals.live_records).sum()
+    }
+
+    /// Like [`Store::key_count`], but counts installed segments only.
+    pub(crate) fn installed_key_count(&self) -> u64 {
+        self.segments
+            .iter()
+            .filter(|segment| segment.is_installed())
+            .map(|segment| segment.cut().totals.live_records)
+            .sum()
+    }
+
+    /// Returns the number of keys that have an expiry.
+    pub(crate) fn expiring_count(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.cut().totals.expiring_records).sum()
+    }
+
+    /// Returns the total size of the live records, in bytes.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.cut().totals.live_bytes).sum()
+    }
+
+    /// Returns the current generation, length and totals of each segment.
+    pub(crate) fn segment_cuts(&self) -> Vec<SegmentCut> {
+        self.segments.iter().map(Segment::cut).collect()
+    }
+
+    /// Returns the number of dirty segment bytes. The WAL makes their contents recoverable.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        self.segments.iter().map(Segment::unwritten).sum()
+    }
+
+    /// Returns the number of segments that an on-demand restore has yet to copy from the backup.
+    pub(crate) fn backup_backed_count(&self) -> usize {
+        self.place.backup_backed.count()
+    }
+
+    /// Returns the disk space still to be allocated for segments that are in the backup and not yet installed, in
+    /// bytes.
+    pub(crate) fn backup_backed_bytes(&self) -> u64 {
+        let waits = |segment: &&Segment| !segment.is_installed() && self.place.backup_backed.has(segment.id());
+        if self.backup_backed_count() == 0 {
+            0
+        } else {
+            self.segments.iter().filter(waits).map(|it| backup_backed_len(&it.cut())).sum()
+        }
+    }
+
+    /// Returns the mean installation time of the installed segments.
+    pub(crate) fn usual_installation(&self) -> Duration {
+        let times = self.segments.iter().filter_map(Segment::installation);
+        let (sum, count) = times.fold((Duration::ZERO, 0), |(sum, count), took| (sum + took, count + 1));
+        sum / count.max(1)
+    }
+
+    /// Installs all segments that are not installed yet.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub(crate) fn install_all(&self) -> Result<(), Fault> {
+        (0..self.segments.len()).try_for_each(|segment| self.lock_segment(segment).map(drop))
+    }
+
+    /// Verifies a segment's record checksums, up to its current length, and its totals (S3). Holds no lock while
+    /// reading.
+    ///
+    /// # Errors
+    /// Fails on corruption.
+    pub(crate) fn scrub(&self, segment: usize) -> Result<(), Fault> {
+        let Some(guard) = self.segments[segment].lock_installed() else { return Ok(()) };
+        let (file, cut) = (guard.installed().share(), guard.installed().cut());
+        drop(guard);
+        file.map_or(Ok(()), |file| file.scrub(&cut, self.place.seed))
+    }
+}

@@ -1,0 +1,246 @@
+//! Command execution: lock the segments, evaluate the command, reserve space, apply the effects.
+
+use super::Store;
+use super::view::Locked;
+use crate::command::{Command, Footprint, Reply};
+use crate::error::Fault;
+use crate::evaluate::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_local};
+use crate::key::SegmentId;
+use crate::position::{Instance, Revision};
+use crate::segment::{Content, Installed, record_len};
+use smallvec::SmallVec;
+use std::cell::RefCell;
+use std::sync::atomic::Ordering;
+
+impl Store {
+    /// Executes a command atomically: if it returns a fault, the command had no effect.
+    ///
+    /// Commands that touch the same keys must be executed in revision order (E1); others may run concurrently. See
+    /// [`Store::note_ahead`] for an exception.
+    ///
+    /// # Errors
+    /// On a full disk, retry once space is available. After corruption or an IO error, the caller must not write to the
+    /// engine again.
+    pub(crate) fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
+        if matches!(command, Command::Count) {
+            return Ok(Reply::Integer(i64::try_from(self.key_count()).unwrap_or(i64::MAX)));
+        }
+        let mut locked = self.lock_for(command)?;
+        let mut outcome = evaluate(command, &locked, context)?;
+        if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && command.is_blind() {
+            outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
+        }
+        if !outcome.effects.is_empty() {
+            self.apply(&mut locked, &outcome.effects, context.revision)?;
+        }
+        Ok(outcome.reply)
+    }
+
+    /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose
+    /// expiry is [uncertain](ReadTime::doubts).
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    ///
+    /// # Panics
+    /// Panics if the command writes.
+    pub(crate) fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_local(command, &self.lock_for(command)?, time, self.data.format.shape.max_value_len as usize)
+    }
+
+    /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
+    /// earlier instances may then follow it on the same keys, and leave newer versions unchanged (Thomas' write rule).
+    pub(crate) fn note_ahead(&self, instance: Instance) {
+        self.ahead.fetch_max(instance.get(), Ordering::Relaxed);
+    }
+
+    /// Reads one key without copying, passing the version visible at `now_ms` to `f`.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    #[inline]
+    pub(crate) fn read<T>(&self, key: &[u8], now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+        let hash = self.hash(key);
+        let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        let stored = guard.installed().stored(hash, key)?;
+        Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
+    }
+
+    /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
+    /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
+    /// promptly.
+    pub(crate) fn value_len(&self, key: &[u8]) -> usize {
+        let hash = self.hash(key);
+        let segment = &self.segments[hash.segment(self.place.segments).index()];
+        let Ok(guard) = segment.lock_soon(&self.place) else { return 0 };
+        let Some(guard) = guard else { return self.data.format.shape.max_value_len as usize };
+        guard.installed().newest(hash, key).ok().flatten().map_or(0, |record| record.head.value_len as usize)
+    }
+
+    /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
+    /// no version or it cannot be read.
+    pub(crate) fn revision_of(&self, key: &[u8]) -> Option<Revision> {
+        let hash = self.hash(key);
+        let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
+        Some(guard.installed().newest(hash, key).ok()??.head.revision)
+    }
+
+    fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
+        let mut needed: SmallVec<[SegmentId; 4]> = SmallVec::new();
+        let mut last = None;
+        let footprint = command.footprint(&mut |key, _| {
+            let hash = self.hash(key);
+            last = Some(hash);
+            needed.push(hash.segment(self.place.segments));
+        });
+        let mut guards = SmallVec::new();
+        match footprint {
+            Footprint::Keys => {
+                needed.sort_unstable();
+                needed.dedup();
+                if let (&[id], Some(hash)) = (needed.as_slice(), last) {
+                    let guard = self.lock_segment(id.index())?;
+                    // Prefetch the index slot, so that it loads while evaluation starts.
+                    if let Some(slot) = guard.installed().slot_of(hash) {
+                        slot.ask();
+                    }
+                    guards.push(guard);
+                } else {
+                    for id in needed {
+                        guards.push(self.lock_segment(id.index())?);
+                    }
+                }
+            }
+            Footprint::Everything => {
+                let needs_key_order = needs_key_order(command);
+                for index in 0..self.segments.len() {
+                    let mut guard = self.lock_segment(index)?;
+                    if needs_key_order {
+                        guard.installed_mut().sort()?;
+                    }
+                    guards.push(guard);
+                }
+            }
+        }
+        Ok(Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() })
+    }
+
+    fn apply(&self, locked: &mut Locked<'_>, effects: &Effects, revision: Revision) -> Result<(), Fault> {
+        let mut rest = &effects[..];
+        // Reserving space is the only step that can fail, so do it before changing anything.
+        match effects.as_slice() {
+            [Effect::Flush, after @ ..] => {
+                let room = room_for(locked, after);
+                self.flush(locked, &room)?;
+                self.begins_at(revision.instance());
+                rest = after;
+            }
+            [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
+                let hash = locked.hash(key);
+                locked.guard_mut(hash).installed_mut().reserve(effect_len(one))?;
+            }
+            many => {
+                let sums = room_for(locked, many);
+                for (guard, sum) in locked.guards.iter_mut().zip(sums).filter(|(_, sum)| *sum > 0) {
+                    guard.installed_mut().reserve(sum)?;
+                }
+            }
+        }
+        for effect in rest {
+            let (key, content) = match effect {
+                Effect::Put { key, value, expires_at_ms } => {
+                    (key, Content { value: Some(value), revision, expires_at_ms: *expires_at_ms })
+                }
+                Effect::Delete { key } => (key, Content { value: None, revision, expires_at_ms: 0 }),
+                Effect::Flush => unreachable!("a flush comes first"),
+            };
+            let hash = locked.hash(key);
+            locked.guard_mut(hash).append(hash, key, &content)?;
+        }
+        Ok(())
+    }
+
+    /// Empties every segment by switching it to a new generation, whose file is created by the first write.
+    fn flush(&self, locked: &mut Locked<'_>, room_for_rest: &[u64]) -> Result<(), Fault> {
+        let no_cut = self.layout.lock();
+        let generation = self.new_generation()?;
+        let mut new: Vec<Installed> = Vec::with_capacity(locked.guards.len());
+        for (guard, &len) in locked.guards.iter().zip(room_for_rest) {
+            let mut installed = Installed::empty(&self.place, guard.id(), generation);
+            // Reserve space for the rest of the transaction, which must not fail either.
+            let room = if len > 0 { installed.reserve(len) } else { Ok(()) };
+            new.push(installed);
+            if let Err(fault) = room {
+                // Do not leave the files of a failed flush on an already full disk.
+                for begun in &new {
+                    let path = self.place.segment_path(begun.id(), begun.generation());
+                    crate::files::remove_gently(self.data.disk(), &path)?;
+                }
+                return Err(fault);
+            }
+        }
+        let (mut replaced, mut unreferenced) = (Vec::with_capacity(locked.guards.len()), Vec::new());
+        for (guard, new) in locked.guards.iter_mut().zip(new) {
+            let (old, length) = (guard.installed().generation(), guard.installed().length());
+            let is_pinned = self.pins.need(guard.id().index(), old);
+            let is_referenced = guard.frozen() > 0 && self.layout.may_be_referenced(old);
+            replaced.push(guard.replace(new, is_pinned));
+            let (file, image) = (self.place.segment_path(guard.id(), old), self.place.image_path(guard.id(), old));
+            if is_referenced {
+                self.layout.add_garbage(file, length, image);
+            } else if length > 0 {
+                unreferenced.extend([file, image]);
+            }
+        }
+        drop(no_cut);
+        // Unmap the old files first: a mapped file is not removed incrementally.
+        drop(replaced);
+        self.layout.add_flushed(unreferenced);
+        Ok(())
+    }
+}
+
+/// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index image.
+fn needs_key_order(command: &Command) -> bool {
+    match command {
+        Command::Transaction(transaction) => transaction.commands.iter().any(needs_key_order),
+        _ => matches!(command, Command::ReadRange(_) | Command::CountRange(_)),
+    }
+}
+
+/// Drops the puts whose key already has a newer version.
+fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> Result<Effects, Fault> {
+    let mut left = Effects::new();
+    for effect in effects {
+        if let Effect::Put { key, .. } = &effect {
+            let hash = locked.hash(key);
+            if locked.guard(hash).installed().newest(hash, key)?.is_some_and(|it| it.head.revision > revision) {
+                continue;
+            }
+        }
+        left.push(effect);
+    }
+    Ok(left)
+}
+
+fn effect_len(effect: &Effect) -> u64 {
+    match effect {
+        Effect::Put { key, value, .. } => record_len(key.len(), value.len()),
+        Effect::Delete { key } => record_len(key.len(), 0),
+        Effect::Flush => 0,
+    }
+}
+
+/// Returns the total bytes that `effects` append to each locked segment. Reservations do not add up, so each segment
+/// must reserve its total in one call.
+fn room_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
+    let mut sums = vec![0_u64; locked.guards.len()];
+    for effect in effects {
+        let (Effect::Put { key, .. } | Effect::Delete { key }) = effect else { continue };
+        let id = locked.guard(locked.hash(key)).id();
+        if let Ok(position) = locked.guards.binary_search_by_key(&id, |guard| guard.id()) {
+            sums[position] += effect_len(effect);
+        }
+    }
+    sums
+}

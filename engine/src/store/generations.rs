@@ -1,0 +1,176 @@
+//! Takes cuts and pins, and replaces segment files by compaction or by a donor's checkpoint. The layout lock keeps the
+//! two apart, so that a cut never references a file that is being disposed of.
+
+use super::{PinnedCut, Store};
+use crate::error::Fault;
+use crate::files;
+use crate::key::Generation;
+use crate::manifest::Manifest;
+use crate::position::Instance;
+use crate::segment::{Replaced, Segment, SegmentCut, compact};
+use std::path::Path;
+use std::sync::Arc;
+
+impl Store {
+    /// Like [`Store::segment_cuts`], but also makes the bytes below each length immutable (S1). The caller must hold
+    /// the layout lock, and no command may be in flight.
+    fn freeze(&self) -> Vec<SegmentCut> {
+        self.segments.iter().map(Segment::freeze).collect()
+    }
+
+    /// Takes a cut and keeps its files until it is completed or abandoned. Also returns the number of files ever queued
+    /// as garbage. No command may be in flight.
+    pub(crate) fn cut(&self, instance: Instance) -> (Vec<SegmentCut>, u64) {
+        let _no_swap = self.layout.lock();
+        let segments = self.freeze();
+        let replaced = self.layout.mark_referenced();
+        self.layout.add_cut(instance, segments.clone());
+        (segments, replaced)
+    }
+
+    /// Returns the segment's part of the oldest pending cut that references its current file. That cut cannot use an
+    /// image that extends beyond it.
+    pub(crate) fn awaited_cut(&self, index: usize) -> Option<SegmentCut> {
+        self.layout.oldest_cut_of(index, self.segments[index].cut().generation)
+    }
+
+    /// Pins the current state, which is at the given instance and time. No command may be in flight.
+    pub(crate) fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        PinnedCut::new(self, instance, now_ms, false)
+    }
+
+    /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
+    /// the engine compacts less, since that would free nothing, and allows more dirty bytes. Do not use it for client
+    /// reads, which may keep some cut pinned at all times.
+    pub(crate) fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        PinnedCut::new(self, instance, now_ms, true)
+    }
+
+    pub(super) fn add_pin(&self, is_lasting: bool) -> Arc<[SegmentCut]> {
+        let _no_swap = self.layout.lock();
+        let segments = self.freeze().into();
+        self.pins.add(&segments, is_lasting);
+        segments
+    }
+
+    pub(super) fn unpin(&self, segments: &Arc<[SegmentCut]>, is_lasting: bool) {
+        let no_swap = self.layout.lock();
+        self.pins.remove(segments, is_lasting);
+        drop(no_swap);
+        // A long-lived pin may have kept a whole old state alive. Releasing that is slow, so leave it to maintenance.
+        if !is_lasting {
+            self.drop_retired();
+        }
+    }
+
+    /// Releases the replaced generations that no pinned cut needs any more.
+    pub(crate) fn drop_retired(&self) {
+        if self.pins.take_has_kept() {
+            for (number, segment) in self.segments.iter().enumerate() {
+                segment.drop_retired(|generation| self.pins.need(number, generation));
+            }
+        }
+    }
+
+    /// Allocates an unused generation.
+    pub(crate) fn new_generation(&self) -> Result<Generation, Fault> {
+        self.layout.allocate_generation().ok_or_else(|| {
+            Fault::Refused(format!(
+                "{} has run out of file generation numbers after billions of flushes and compactions; in a cluster, \
+                 restart this replica with an empty data directory",
+                self.data.directory.root().display()
+            ))
+        })
+    }
+
+    /// Compacts a segment into a new generation. `is_checkpointed` tells whether a retained checkpoint references a
+    /// generation of this segment. `pause` is called with the number of bytes copied.
+    pub(crate) fn compact_segment(
+        &self,
+        index: usize,
+        is_checkpointed: &dyn Fn(Generation) -> bool,
+        pause: &dyn Fn(u64),
+    ) -> Result<(), Fault> {
+        let segment = &self.segments[index];
+        // If a hand-off starts during the compaction, it needs the tombstones that the new file omits.
+        let keep_old = || (!self.is_adopting()).then(|| self.pins.need(index, segment.cut().generation));
+        let generation = self.new_generation()?;
+        match compact(segment, generation, self.layout.mutex(), &keep_old, pause) {
+            Ok(Some(old)) => self.dispose_replaced(index, old, is_checkpointed),
+            other => {
+                // The partial output is useless and would waste space on a full disk.
+                let disk = self.data.disk();
+                files::remove_gently(disk, &self.place.segment_path(segment.id(), generation))?;
+                files::remove_gently(disk, &self.place.image_path(segment.id(), generation))?;
+                other.map(drop)
+            }
+        }
+    }
+
+    /// Disposes of a replaced generation's files: immediately if no checkpoint or pending cut references them,
+    /// otherwise at a later checkpoint. Data written after the last cut is freed immediately unless the file has
+    /// readers. A checkpoint would have to sync that data too, and it can double the file's size.
+    fn dispose_replaced(
+        &self,
+        index: usize,
+        mut replaced: Replaced,
+        is_checkpointed: &dyn Fn(Generation) -> bool,
+    ) -> Result<(), Fault> {
+        let (old, is_unread) = (replaced.generation, replaced.unmap());
+        let id = self.segments[index].id();
+        let (file, image) = (self.place.segment_path(id, old), self.place.image_path(id, old));
+        let no_cut = self.layout.lock();
+        let is_pending = self.layout.oldest_cut_of(index, old).is_some();
+        drop(no_cut);
+        let disk = self.data.disk();
+        if is_pending || is_checkpointed(old) {
+            self.layout.leave_image(index, &replaced);
+            let freed = files::free_tail(disk, &file, replaced.frozen);
+            let length = if let Ok(true) = freed { replaced.frozen } else { replaced.length };
+            self.layout.add_garbage(file, length, image);
+            return freed.map(drop);
+        }
+        let is_spare = is_unread && self.place.keep_spare(&file).map_err(Fault::io("keeping", &file))?;
+        if !is_spare {
+            files::remove_gently(disk, &file)?;
+        }
+        files::remove_gently(disk, &image)
+    }
+
+    /// Resets every segment to the checkpoint's cut and returns the number of files ever queued as garbage.
+    pub(crate) fn reset_to(&self, manifest: &Manifest, folder: &Path) -> u64 {
+        if self.pins.is_any() {
+            self.install_for_pins();
+        }
+        let mut held: Vec<_> = self.segments.iter().map(Segment::hold).collect();
+        let no_cut = self.layout.lock();
+        let mut old_generations = Vec::with_capacity(held.len());
+        for (held, cut) in held.iter_mut().zip(&manifest.segments) {
+            let (id, old) = (held.id(), held.cut());
+            if old.length > 0 {
+                let (file, image) =
+                    (self.place.segment_path(id, old.generation), self.place.image_path(id, old.generation));
+                self.layout.add_garbage(file, old.length, image);
+            }
+            let is_pinned = self.pins.need(id.index(), old.generation);
+            old_generations.push(held.wait_at(*cut, is_pinned));
+        }
+        let replaced = self.layout.mark_referenced();
+        self.layout.clear_cuts();
+        *self.place.checkpoint.lock() = Some(folder.to_path_buf());
+        drop((no_cut, held));
+        // Unmap the old files without holding the locks.
+        drop(old_generations);
+        replaced
+    }
+
+    /// Installs all segments, because pinned cuts can only read installed generations. If one fails, the pinned cut
+    /// loses that segment, but the checkpoint is still installed: it may be what repairs the segment.
+    fn install_for_pins(&self) {
+        for index in 0..self.segments.len() {
+            if let Err(fault) = self.lock_segment(index) {
+                tracing::warn!(%fault, "installing a checkpoint makes a segment of a pinned cut unreadable");
+            }
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Both sides of a hand-off, which copies versions from a donor's pinned cut into a lagging replica's live state.
+//!
+//! The donor reads single keys by hash, or a segment's keys in digest order. The receiver replaces its own versions
+//! with them and deletes the keys that the donor does not have. Versions keep their revisions, so both states end up
+//! with the same digest (S3).
+
+use super::Store;
+use super::range::PinnedCut;
+use crate::error::Fault;
+use crate::evaluate::Stored;
+use crate::key::{KeyHash, SegmentId};
+use crate::position::{Instance, Revision};
+use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record, record_len};
+use bytes::Bytes;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+/// A version of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Version<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The value.
+    pub value: &'a [u8],
+    /// The revision of the command that wrote it.
+    pub revision: Revision,
+    /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
+    pub expires_at_ms: u64,
+}
+
+impl<'a> Version<'a> {
+    fn new(key: &'a [u8], stored: Stored<'a>) -> Version<'a> {
+        Version { key, value: stored.value, revision: stored.revision, expires_at_ms: stored.expires_at_ms }
+    }
+}
+
+/// The result for one key in a scan of a cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Found<'a> {
+    /// The given key was deleted.
+    Removed(&'a [u8]),
+    /// The key has a version that the caller does not need, so it was not read.
+    Unread,
+    /// The key's version, which may have expired.
+    Version(Version<'a>),
+}
+
+/// Selects the keys that a scan of a cut visits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Among {
+    /// All keys.
+    All,
+    /// Keys written or deleted after the instance, plus some whose records are adjacent to theirs. Other records are
+    /// not read. The instance must not precede the segment's [tombstone horizon](PinnedCut::tombstone_horizon), or
+    /// deletions will be missed.
+    ChangedSince(Instance),
+}
+
+impl PinnedCut {
+    /// Visits the version of every key with the given hash, including expired keys.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn versions_with(&self, hash: KeyHash, visit: &mut dyn FnMut(KeyHash, Version<'_>)) -> Result<(), Fault> {
+        let segment = hash.segment(self.segment_count());
+        let (file, length) = self.file(segment.index())?;
+        let Some(file) = file else { return Ok(()) };
+        let offsets = self.with(segment.index(), |installed| installed.offsets_with(hash))?;
+        for offset in offsets {
+            if let Some(record) = file.version_at(file.record(offset)?, length)?
+                && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
+            {
+                visit(hash, Version::new(record.key, stored));
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits a segment's keys in digest order, starting at digest `from`, passing each key's last revision and state.
+    ///
+    /// Stops after about `limit` keys or `max_bytes` bytes read, but never between keys with the same digest. Returns
+    /// the exclusive end of the digests visited, which is 2^32 at the end of the segment.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn versions(
+        &self,
+        segment: SegmentId,
+        from: u32,
+        among: Among,
+        (limit, max_bytes): (usize, usize),
+        is_unneeded: &dyn Fn(Revision) -> bool,
+        visit: &mut dyn FnMut(KeyHash, Revision, Found<'_>),
+    ) -> Result<u64, Fault> {
+        let (file, length) = self.file(segment.index())?;
+        let Some(file) = file else { return Ok(1 << 32) };
+        let mut found = Vec::new();
+        let step = self.with(segment.index(), |installed| match among {
+            Among::All => Ok(installed.scan_step(from.into()..1 << 32, limit)),
+            Among::ChangedSince(instance) => Ok(installed.changes_step(from, instance, limit)),
+        })?;
+        let covered = step.read(&file, Reading::Heads, &mut |hash, record| {
+            if let Some(record) = file.version_at(*record, length)? {
+                if !is_unneeded(record.head.revision) {
+                    file.ask(record.offset, PREFETCH_MAX.min(record.head.record_len.into()));
+                }
+                found.push((hash, record.offset));
+            }
+            Ok(())
+        })?;
+        found.sort_unstable_by_key(|(hash, _)| hash.digest());
+        let (mut bytes, mut last) = (0, None);
+        for (hash, offset) in found {
+            if bytes >= max_bytes && last != Some(hash.digest()) {
+                return Ok(hash.digest().into());
+            }
+            last = Some(hash.digest());
+            let record = file.record(offset)?;
+            let revision = record.head.revision;
+            let what = match record.head.kind {
+                Kind::Tombstone => Found::Removed(record.key),
+                Kind::Put if is_unneeded(revision) => Found::Unread,
+                Kind::Put => {
+                    let stored = record.stored().map_err(|what| file.damaged(offset, what))?;
+                    stored.map_or(Found::Removed(record.key), |stored| Found::Version(Version::new(record.key, stored)))
+                }
+            };
+            if what != Found::Unread && !is_unneeded(revision) {
+                bytes += record.head.record_len as usize;
+            }
+            visit(hash, revision, what);
+        }
+        Ok(covered)
+    }
+
+    /// Returns the segment's tombstone horizon: the last instance whose deletions may have no tombstone in the cut.
+    ///
+    /// # Errors
+    /// Fails if installing a checkpoint has replaced the pinned segment.
+    pub fn tombstone_horizon(&self, segment: SegmentId) -> Result<Instance, Fault> {
+        let since_start = self.with(segment.index(), |installed| Ok(installed.tombstone_horizon().instance()))?;
+        Ok(since_start.max(self.store().tombstone_horizon()))
+    }
+
+    /// Returns the number of keys in a segment, including expired keys.
+    pub fn key_count(&self, segment: SegmentId) -> u64 {
+        self.totals(segment).live_records
+    }
+
+    /// Returns the mean size of a segment's live records in bytes, or 0 if it has none.
+    pub fn mean_version_len(&self, segment: SegmentId) -> u64 {
+        let totals = self.totals(segment);
+        totals.live_bytes / totals.live_records.max(1)
+    }
+}
+
+impl Store {
+    /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
+    /// [retained](Store::set_adopting).
+    ///
+    /// # Errors
+    /// On a full disk, nothing is changed. Also fails on corruption or an IO error.
+    pub(crate) fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
+        let hash = self.hash(version.key);
+        let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        let newest = guard.installed().newest(hash, version.key)?;
+        if newest.is_some_and(|it| it.head.revision >= version.revision) {
+            return Ok(());
+        }
+        guard.installed_mut().reserve(record_len(version.key.len(), version.value.len()))?;
+        let content =
+            Content { value: Some(version.value), revision: version.revision, expires_at_ms: version.expires_at_ms };
+        guard.append(hash, version.key, &content)
+    }
+
+    /// Deletes keys by writing tombstones with the given revision.
+    ///
+    /// # Errors
+    /// On a full disk, the remaining keys are not deleted. Also fails on corruption or an IO error.
+    pub(crate) fn disown(&self, keys: &[Bytes], revision: Revision) -> Result<(), Fault> {
+        for key in keys {
+            let hash = self.hash(key);
+            let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+            guard.installed_mut().reserve(record_len(key.len(), 0))?;
+            guard.append(hash, key, &Content { value: None, revision, expires_at_ms: 0 })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the keys with the given hash that were last written at or before `upto`, including expired keys.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub(crate) fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<Bytes>, Fault> {
+        let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        let installed = guard.installed();
+        let mut keys = Vec::new();
+        for offset in installed.offsets_with(hash)? {
+            let record = installed.record(offset)?;
+            if is_live(&record, upto) {
+                keys.push(Bytes::copy_from_slice(record.key));
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Visits the keys of a segment whose digests are in a range, including expired keys. For keys written or deleted
+    /// after `upto`, passes only the hash. Stops after about `limit` keys and returns the exclusive end of the digests
+    /// visited.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub(crate) fn keys_between(
+        &self,
+        segment: SegmentId,
+        digests: Range<u64>,
+        limit: usize,
+        upto: Instance,
+        visit: &mut dyn FnMut(KeyHash, Option<&[u8]>),
+    ) -> Result<u64, Fault> {
+        let guard = self.lock_segment(segment.index())?;
+        let found = &mut |hash, record: &Record<'_>| {
+            if record.head.revision.instance() > upto {
+                visit(hash, None);
+            } else if record.head.kind == Kind::Put {
+                visit(hash, Some(record.key));
+            }
+            Ok(())
+        };
+        guard.installed().scan_between(digests, limit, Reading::Heads, found)
+    }
+
+    /// Returns the tombstone horizon of the whole engine: the instance of the startup checkpoint, or of the last event
+    /// that replaced the state.
+    fn tombstone_horizon(&self) -> Instance {
+        Instance::new(self.tombstone_horizon.load(Ordering::Acquire)).unwrap_or_default()
+    }
+
+    /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
+    pub(crate) fn begins_at(&self, instance: Instance) {
+        self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
+    }
+
+    /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
+    /// suspended, so that tombstones survive and older versions cannot resurrect deleted keys.
+    pub(crate) fn set_adopting(&self, is_adopting: bool) {
+        self.is_adopting.store(is_adopting, Ordering::Release);
+    }
+
+    pub(crate) fn is_adopting(&self) -> bool {
+        self.is_adopting.load(Ordering::Acquire)
+    }
+}
+
+fn is_live(record: &Record<'_>, upto: Instance) -> bool {
+    record.head.kind == Kind::Put && record.head.revision.instance() <= upto
+}

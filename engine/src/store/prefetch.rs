@@ -1,0 +1,87 @@
+//! Prefetches memory for upcoming commands, so that their CPU cache misses overlap.
+//!
+//! With uniformly distributed keys, a command misses the cache three times: on its index slot, on its record, and on
+//! the address translation for them. Within one command each miss depends on the previous one. Misses of different
+//! commands are independent, but the lock operations between commands serialize them. This module therefore prefetches
+//! all index slots first and then all the records they point to, with no lock operation in between.
+
+use super::Store;
+use crate::command::{Access, Command};
+use crate::env::map::{CAN_ASK, Needed, ask_for};
+use crate::key::KeyHash;
+use smallvec::SmallVec;
+
+/// The most keys prefetched at once. Their records fit in the CPU's nearest caches, and the number exceeds the misses
+/// that the CPU can have outstanding.
+const MAX_KEYS: usize = 32;
+
+/// Prefetches the memory needed by the commands that this thread will execute next.
+///
+/// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, and all keys after
+/// the first 32.
+pub(crate) fn prefetch<'c>(store: &Store, commands: impl Iterator<Item = &'c Command>) {
+    let mut keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = SmallVec::new();
+    for command in commands {
+        command.footprint(&mut |key, access| {
+            if keys.len() < MAX_KEYS {
+                keys.push((store.hash(key), access));
+            }
+        });
+    }
+    prefetch_keys(store, &keys);
+}
+
+/// Like [`prefetch`], but takes key hashes.
+pub(crate) fn prefetch_keys(store: &Store, keys: &[(KeyHash, Access)]) {
+    // A single key has no other misses to overlap with.
+    if keys.len() < 2 || !CAN_ASK {
+        return;
+    }
+    let segment = |key: KeyHash| &store.segments[key.segment(store.place.segments).index()];
+    let mut needed: SmallVec<[Needed; 2 * MAX_KEYS]> = SmallVec::new();
+    needed.extend(keys.iter().filter_map(|(key, _)| segment(*key).slot_of(*key)));
+    ask_for(&needed);
+    needed.clear();
+    for (key, access) in keys {
+        segment(*key).records_of(*key, *access, &mut |record| needed.push(record));
+    }
+    ask_for(&needed);
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::{Command, Put, PutMode};
+    use crate::engine::tests::store;
+    use crate::engine::{Engine, EngineOptions};
+    use crate::env::sim::environment;
+    use crate::evaluate::Context;
+    use crate::position::Instance;
+    use std::path::Path;
+
+    #[test]
+    fn prefetch_skips_locked_and_uninstalled_segments() {
+        let (environment, _, _) = environment(1, 4 << 20);
+        let options =
+            EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 1000, ..EngineOptions::default() };
+        let open = || Engine::open(environment.clone(), Path::new("/data"), options).unwrap();
+        let puts: Vec<Command> =
+            (0..100).map(|number| Put::new(PutMode::Upsert, format!("k{number}"), "v")).map(Command::Put).collect();
+        let last = Instance::new(1).unwrap();
+        {
+            let (engine, opened) = open();
+            for (index, put) in puts.iter().enumerate() {
+                let revision = last.revision(index as u16);
+                engine.execute(put, Context { revision, now_ms: 1, max_value_len: 100 }).unwrap();
+            }
+            engine.prefetch(puts.iter());
+            let cut = engine.cut(last, 1, opened.writer.end(), Vec::new(), Vec::new());
+            engine.checkpoint(&cut, true).unwrap();
+        }
+        let (engine, _) = open();
+        engine.prefetch(puts.iter());
+        assert_eq!(engine.installed_count(), 0);
+        // This would deadlock if prefetching waited for a lock.
+        let _held: Vec<_> = (0..4).map(|index| store(&engine).lock_segment(index).unwrap()).collect();
+        engine.prefetch(puts.iter());
+    }
+}

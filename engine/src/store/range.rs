@@ -1,0 +1,247 @@
+//! Range reads: merges the keys of all segments in order, on the live state or on a pinned cut.
+
+use super::Store;
+use super::view;
+use crate::command::{Command, Range, Reply};
+use crate::error::Fault;
+use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
+use crate::key::{KeyHash, SegmentId};
+use crate::position::Instance;
+use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
+use bytes::Bytes;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The initial and the maximum number of keys fetched from a segment at a time.
+const FIRST_CHUNK: usize = 4;
+const MAX_CHUNK: usize = 256;
+
+/// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in key order.
+type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<u64>, Fault> + 'a;
+
+/// One segment's part of a merge.
+struct Lane {
+    offsets: VecDeque<u64>,
+    chunk: usize,
+    is_exhausted: bool,
+}
+
+/// Visits the keys of a range in order. `files` holds each segment's file and visible length, and `chunk` supplies
+/// record offsets in key order. `passes` is called with the segment number for each tombstone skipped.
+pub(super) fn merge(
+    files: &[(Option<SegmentFile>, u64)],
+    chunk: &ChunkOf<'_>,
+    passes: &dyn Fn(usize),
+    range: &Range,
+    visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+) -> Result<(), Fault> {
+    let mut lanes: Vec<Lane> = Vec::with_capacity(files.len());
+    // The next key of each segment, the smallest on top.
+    let mut heads: BinaryHeap<Reverse<(&[u8], usize)>> = BinaryHeap::with_capacity(files.len());
+    for (segment, (file, _)) in files.iter().enumerate() {
+        let mut lane = Lane { offsets: VecDeque::new(), chunk: FIRST_CHUNK, is_exhausted: file.is_none() };
+        if let Some(file) = file {
+            lane.fill(segment, chunk, range.clone())?;
+            if let Some(&offset) = lane.offsets.front() {
+                heads.push(Reverse((file.record(offset)?.key, segment)));
+            }
+        }
+        lanes.push(lane);
+    }
+    while let Some(Reverse((key, segment))) = heads.pop() {
+        let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
+        let (Some(file), Some(offset)) = (file, lane.offsets.pop_front()) else { continue };
+        if let Some(record) = file.version_at(file.record(offset)?, *length)? {
+            match record.stored().map_err(|what| file.damaged(record.offset, what))?.map(|stored| visit(key, stored)) {
+                Some(Walk::Stop) => return Ok(()),
+                Some(Walk::On) => {}
+                None => passes(segment),
+            }
+        }
+        if lane.offsets.is_empty() && !lane.is_exhausted {
+            let rest = Range { start: Bound::Excluded(Bytes::copy_from_slice(key)), end: range.end.clone() };
+            lane.fill(segment, chunk, rest)?;
+        }
+        if let Some(&offset) = lane.offsets.front() {
+            heads.push(Reverse((file.record(offset)?.key, segment)));
+        }
+    }
+    Ok(())
+}
+
+impl Lane {
+    fn fill(&mut self, segment: usize, chunk: &ChunkOf<'_>, range: Range) -> Result<(), Fault> {
+        let offsets = chunk(segment, &range, self.chunk)?;
+        self.is_exhausted = offsets.len() < self.chunk;
+        self.chunk = (self.chunk * 4).min(MAX_CHUNK);
+        self.offsets = offsets.into();
+        Ok(())
+    }
+}
+
+/// A consistent snapshot of the state that can be read while commands execute.
+pub struct PinnedCut {
+    store: Arc<Store>,
+    instance: Instance,
+    now_ms: u64,
+    segments: Arc<[SegmentCut]>,
+    is_lasting: bool,
+}
+
+impl Drop for PinnedCut {
+    fn drop(&mut self) {
+        self.store.unpin(&self.segments, self.is_lasting);
+    }
+}
+
+impl PinnedCut {
+    pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_lasting: bool) -> PinnedCut {
+        PinnedCut { store: Arc::clone(store), instance, now_ms, segments: store.add_pin(is_lasting), is_lasting }
+    }
+
+    /// Returns the last instance included.
+    pub fn instance(&self) -> Instance {
+        self.instance
+    }
+
+    /// Executes a read-only command on the pinned state.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    ///
+    /// # Panics
+    /// Panics if the command writes.
+    pub fn read(&self, command: &Command) -> Result<Reply, Fault> {
+        let context = Context {
+            revision: self.instance.revision(0),
+            now_ms: self.now_ms,
+            max_value_len: self.store.data.format.shape.max_value_len as usize,
+        };
+        let outcome = evaluate(command, self, context)?;
+        assert!(outcome.effects.is_empty(), "a pinned cut is read-only");
+        Ok(outcome.reply)
+    }
+
+    /// Like [`PinnedCut::read`], but evaluates expiry at a later time. Returns `None` if it reads a version whose
+    /// expiry is [uncertain](ReadTime::doubts).
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    ///
+    /// # Panics
+    /// Panics if the command writes.
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_local(command, self, time, self.store.data.format.shape.max_value_len as usize)
+    }
+
+    /// Returns the time of the cut, in milliseconds since the Unix epoch.
+    pub fn time_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(super) fn segment_count(&self) -> u16 {
+        self.store.place.segments
+    }
+
+    /// Returns a segment's totals in the cut.
+    pub(super) fn totals(&self, segment: SegmentId) -> Totals {
+        self.segments.get(segment.index()).map_or_else(Totals::default, |cut| cut.totals)
+    }
+
+    /// Runs `f` on a segment's pinned generation, under the segment's lock.
+    pub(super) fn with<T>(
+        &self,
+        segment: usize,
+        f: impl FnOnce(&mut crate::segment::Installed) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let mut guard = self.store.lock_segment(segment)?;
+        let generation = self.segments[segment].generation;
+        match guard.generation_mut(generation) {
+            Some(installed) => {
+                // The records that `f` locates are read after the lock is released.
+                installed.show();
+                f(installed)
+            }
+            None => Err(Fault::Refused(format!(
+                "segment {segment} of the pinned cut is gone because a checkpoint was installed; retry the read"
+            ))),
+        }
+    }
+
+    pub(super) fn file(&self, segment: usize) -> Result<(Option<SegmentFile>, u64), Fault> {
+        let length = self.segments[segment].length;
+        if length == 0 {
+            return Ok((None, 0));
+        }
+        Ok((self.with(segment, |installed| Ok(installed.share()))?, length))
+    }
+}
+
+impl View for PinnedCut {
+    type Error = Fault;
+
+    fn stored(&self, _key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
+        unreachable!("single-key commands execute on the live state")
+    }
+
+    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+        let files = (0..self.segments.len()).map(|segment| self.file(segment)).collect::<Result<Vec<_>, _>>()?;
+        let chunk = |segment: usize, range: &Range, limit| {
+            self.with(segment, |installed| {
+                installed.sort()?;
+                installed.range_offsets(range, limit)
+            })
+        };
+        let passes = |segment: usize| self.store.segments[segment].pass_tombstone(self.segments[segment].generation);
+        merge(&files, &chunk, &passes, range, visit)
+    }
+
+    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+        view::scan(cursor, limit, self.segments.len(), |segment, digest, limit, found| {
+            let (file, length) = self.file(segment)?;
+            let Some(file) = file else { return Ok(1 << 32) };
+            let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
+            step.read(&file, Reading::Records, &mut |_, record| {
+                if let Some(record) = file.version_at(*record, length)?
+                    && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
+                {
+                    *found += 1;
+                    visit(record.key, stored);
+                }
+                Ok(())
+            })
+        })
+    }
+
+    fn count(&self) -> Result<u64, Fault> {
+        Ok(self.segments.iter().map(|cut| cut.totals.live_records).sum())
+    }
+}
+
+impl PinnedCut {
+    /// Passes a key's visible version in the pinned state to `f`.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn read_key<T>(&self, key: &[u8], f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+        let hash = KeyHash::of(key, self.store.place.seed);
+        let segment = hash.segment(self.store.place.segments).index();
+        let (file, length) = self.file(segment)?;
+        let Some(file) = file else { return Ok(f(None)) };
+        let newest = self.with(segment, |installed| Ok(installed.newest(hash, key)?.map(|record| record.offset)))?;
+        let stored = match newest {
+            None => None,
+            Some(offset) => match file.version_at(file.record(offset)?, length)? {
+                None => None,
+                Some(record) => record.stored().map_err(|what| file.damaged(record.offset, what))?,
+            },
+        };
+        Ok(f(stored.filter(|stored| stored.is_visible_at(self.now_ms))))
+    }
+}

@@ -1,0 +1,100 @@
+//! Write-behind: steadily writes appended segment data to disk, long before a checkpoint needs it.
+//!
+//! ```text
+//! 0                                given               tail
+//! |-- written back, immutable -------|-- dirty ----------|      above the allowance, the next step is written
+//! ```
+//!
+//! Write-behind does not provide durability: startup only uses bytes that a checkpoint has synced. It limits how much a
+//! checkpoint must wait for, and how much the kernel can write in one go while WAL writes queue behind it. The
+//! [backlog](super::backlog) determines how urgently data is written.
+
+use super::backlog::Urgency;
+use super::throttle::{WRITEBACK_STEP, WalLoad, WritebackThrottle};
+use super::{DiskIs, MAX_STEPS, Writeback};
+use crate::error::Fault;
+use std::time::Duration;
+
+/// The interval for checking whether a burst has ended.
+const BURST_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Paces write-behind. Use it on the thread that runs maintenance.
+pub(crate) struct Pacer {
+    throttle: WritebackThrottle,
+    /// The end of the current pause for the WAL, by [`Clock::elapsed`](crate::env::Clock::elapsed).
+    rests_until: Duration,
+    removes_obsolete_files: bool,
+}
+
+/// The result of one round of write-behind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Behind {
+    /// The delay before the next call, or `None` if there is nothing left to write.
+    pub again_in: Option<Duration>,
+    /// The disk load to pass to `Engine::maintain_with`.
+    pub disk_is: DiskIs,
+}
+
+impl Pacer {
+    pub(crate) fn new(writeback: &Writeback) -> Pacer {
+        Pacer {
+            throttle: WritebackThrottle::sharing_disk_with_wal(&writeback.data, false),
+            rests_until: Duration::ZERO,
+            removes_obsolete_files: false,
+        }
+    }
+
+    /// Makes write-behind also remove obsolete files, under the same throttle: freeing
+    /// a file delays the WAL just as a write does.
+    pub(crate) fn take_on_obsolete_files(&mut self) {
+        self.removes_obsolete_files = true;
+    }
+
+    /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue.
+    ///
+    /// # Errors
+    /// A failed write is fatal, like a failed sync: the kernel may report it only once.
+    pub(crate) fn go_on(
+        &mut self,
+        writeback: &Writeback,
+        remove_obsolete_file: impl Fn() -> Result<bool, Fault>,
+    ) -> Result<Behind, Fault> {
+        let clock = &writeback.data.environment.clock;
+        let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
+        let removes = self.removes_obsolete_files;
+        let remove = || match removes.then(&remove_obsolete_file) {
+            Some(Err(fault)) if fault.is_transient() || fault.is_permission_denied() => Ok(false),
+            result => result.unwrap_or(Ok(false)),
+        };
+        // During a burst or with overdue data, the throttled loop below may not run for long, so remove files here too.
+        match writeback.write_overdue()? {
+            Urgency::Deferred => return remove().and(again(BURST_POLL_INTERVAL, DiskIs::Busy)),
+            Urgency::Overdue => {
+                (0..MAX_STEPS).try_for_each(|_| remove().map(drop))?;
+                return again(Duration::ZERO, DiskIs::Behind);
+            }
+            Urgency::Due => {}
+        }
+        if let Some(rest) = self.rests_until.checked_sub(clock.elapsed()).filter(|rest| !rest.is_zero()) {
+            return again(rest, DiskIs::Busy);
+        }
+        for _ in 0..MAX_STEPS {
+            let has_removed = self.throttle.write(remove)?;
+            if !self.throttle.write(|| writeback.write_step(WRITEBACK_STEP))? && !has_removed {
+                // Discard the owed pause: the WAL has the disk anyway, and hours of idle polling would add up to a long
+                // one.
+                self.throttle.take_turn();
+                let disk_is = if writeback.wal_load() == WalLoad::Quiet { DiskIs::Free } else { DiskIs::Shared };
+                return Ok(Behind { again_in: None, disk_is });
+            }
+            if let Some(turn) = self.throttle.take_turn() {
+                self.rests_until = clock.elapsed() + turn;
+                return again(turn, DiskIs::Busy);
+            }
+        }
+        again(Duration::ZERO, DiskIs::Busy)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,285 @@
+//! Tests of what write-behind writes, and when.
+
+use super::{BURST_POLL_INTERVAL, Behind, Pacer};
+use crate::engine::tests::{get, pause_for_wal, put, store, writeback};
+use crate::engine::{DiskIs, Engine, EngineOptions};
+use crate::env::map::POPULATE_STEP;
+use crate::env::sim::{Faults, SimClock, SimDisk, environment};
+use crate::error::Fault;
+use crate::position::{Instance, LogPosition};
+use crate::writeback::backlog::{BURST, CALM};
+use crate::writeback::{Unwritten, WritebackThrottle};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const KEYS: u64 = 300;
+/// Dirty bytes allowed for the single segment.
+const ALLOWANCE: u64 = 2 * POPULATE_STEP;
+const DONE: Behind = Behind { again_in: None, disk_is: DiskIs::Free };
+const DEFERRED: Behind = Behind { again_in: Some(BURST_POLL_INTERVAL), disk_is: DiskIs::Busy };
+const REST: Duration = Duration::from_secs(100);
+
+/// An engine with one segment that is above its allowance but not overdue.
+struct Filled {
+    engine: Arc<Engine>,
+    behind: Pacer,
+    disk: SimDisk,
+    clock: SimClock,
+    rounds: u64,
+}
+
+impl Filled {
+    fn new() -> Filled {
+        let (environment, disk, clock) = environment(1, 16 << 20);
+        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+        let (engine, mut opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
+        opened.writer.seal().unwrap();
+        let engine = Arc::new(engine);
+        *writeback(&engine).unwritten.lock() = Unwritten::new(1, ALLOWANCE);
+        let mut filled = Filled { behind: Pacer::new(writeback(&engine)), engine, disk, clock, rounds: 0 };
+        filled.append();
+        filled
+    }
+
+    /// Rewrites all keys with values of a different length, so that the records are appended.
+    fn append(&mut self) {
+        let value = vec![1; 1000 - 8 * (self.rounds % 2) as usize];
+        (1..=KEYS).for_each(|key| put(&self.engine, self.rounds * KEYS + key, &format!("k{key}"), value.clone()));
+        self.rounds += 1;
+    }
+
+    fn go_on(&mut self) -> Behind {
+        self.behind.go_on(writeback(&self.engine), || self.engine.remove_obsolete_file()).unwrap()
+    }
+
+    fn kept(&self) -> u64 {
+        let guard = store(&self.engine).lock_segment(0).unwrap();
+        let kept = guard.installed().length() - guard.installed().given();
+        assert_eq!(kept, self.engine.unwritten_bytes());
+        kept
+    }
+
+    fn rest(&mut self) {
+        self.behind.rests_until = self.engine.environment().clock.elapsed() + REST;
+    }
+
+    fn make_log_busy(&self) {
+        (0..100).for_each(|_| self.engine.log_files().note_write_len(1 << 20));
+    }
+
+    /// Asserts that nothing is written before `end` runs, and all but the allowance afterwards.
+    fn is_deferred_until(&mut self, end: impl FnOnce(&Filled)) {
+        let before = self.kept();
+        assert_eq!((self.go_on(), self.kept()), (DEFERRED, before));
+        end(self);
+        assert_eq!(self.go_on().again_in, None);
+        assert!(self.kept() < ALLOWANCE);
+    }
+}
+
+#[test]
+fn only_dirty_records_are_overwritten_in_place() {
+    let mut filled = Filled::new();
+    assert_eq!(filled.go_on(), DONE);
+    assert!((1..ALLOWANCE).contains(&filled.kept()));
+    let engine = &filled.engine;
+    let length = || engine.segment_cuts()[0].length;
+    let before = length();
+    put(engine, KEYS + 1, &format!("k{KEYS}"), vec![2; 1000]);
+    assert_eq!(length(), before, "the last record is dirty, so it is overwritten in place");
+    put(engine, KEYS + 2, "k1", vec![3; 1000]);
+    assert!(length() > before, "the first record was written back, so its update is appended");
+    assert_eq!([get(engine, &format!("k{KEYS}")), get(engine, "k1")], [Some(vec![2; 1000]), Some(vec![3; 1000])]);
+}
+
+#[test]
+fn writeback_pauses_for_wal() {
+    let mut filled = Filled::new();
+    let before = filled.kept();
+    filled.rest();
+    assert_eq!((filled.go_on().again_in, filled.kept()), (Some(REST), before));
+    filled.clock.advance(REST.as_millis() as u64);
+    assert_eq!(filled.go_on(), DONE);
+    assert!(filled.kept() < before);
+}
+
+#[test]
+fn obsolete_file_removal_is_optional_and_throttled() {
+    let mut filled = Filled::new();
+    assert_eq!(filled.go_on(), DONE);
+    filled.behind.take_on_obsolete_files();
+    filled.rest();
+    filled.go_on();
+    assert!(filled.engine.has_obsolete_files());
+    filled.clock.advance(REST.as_millis() as u64);
+    assert_eq!((filled.go_on(), filled.engine.has_obsolete_files()), (DONE, false));
+}
+
+#[test]
+fn obsolete_files_are_removed_during_burst() {
+    let mut filled = Filled::new();
+    filled.make_log_busy();
+    filled.behind.take_on_obsolete_files();
+    assert_eq!((filled.go_on(), filled.engine.has_obsolete_files()), (DEFERRED, false));
+}
+
+#[test]
+fn disk_is_shared_during_group_commit() {
+    let mut filled = Filled::new();
+    (0..100).for_each(|_| filled.engine.log_files().note_write_len(20_000));
+    assert_eq!(filled.go_on().disk_is, DiskIs::Shared);
+    filled.clock.advance(CALM.as_millis() as u64);
+    assert_eq!(filled.go_on(), DONE);
+}
+
+#[test]
+fn idle_polling_accumulates_no_pause() {
+    let mut filled = Filled::new();
+    assert_eq!(filled.go_on(), DONE);
+    filled.behind.throttle.write(|| filled.clock.advance(10));
+    assert_eq!(filled.go_on(), DONE);
+    filled.append();
+    assert_eq!(filled.go_on(), DONE);
+}
+
+#[test]
+fn backlog_is_bounded_during_endless_pause() {
+    for is_burst in [false, true] {
+        let mut filled = Filled::new();
+        filled.rest();
+        if is_burst {
+            filled.make_log_busy();
+        }
+        for round in 0..20 {
+            filled.append();
+            filled.go_on();
+            // The slack adds half an allowance and one segment.
+            let most = (if is_burst && round < 4 { BURST } else { 1 } + 3) * ALLOWANCE;
+            assert!(filled.kept() < most, "{} bytes in round {round}; a burst: {is_burst}", filled.kept());
+        }
+    }
+}
+
+fn much_overdue() -> Engine {
+    let options = EngineOptions { segments: 64, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+    let engine = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap().0;
+    *writeback(&engine).unwritten.lock() = Unwritten::new(64, 64 * POPULATE_STEP);
+    (1..=64 * KEYS).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; 1000]));
+    engine
+}
+
+#[test]
+fn obsolete_files_are_removed_while_overdue() {
+    let engine = much_overdue();
+    let mut behind = Pacer::new(writeback(&engine));
+    behind.take_on_obsolete_files();
+    assert!(engine.has_obsolete_files());
+    assert_eq!(
+        (
+            behind.go_on(writeback(&engine), || engine.remove_obsolete_file()).unwrap().disk_is,
+            engine.has_obsolete_files()
+        ),
+        (DiskIs::Behind, false)
+    );
+}
+
+#[test]
+fn overdue_writeback_yields_and_reports_lag() {
+    let engine = much_overdue();
+    let mut behind = Pacer::new(writeback(&engine));
+    let turns = [(); 8].map(|()| behind.go_on(writeback(&engine), || engine.remove_obsolete_file()).unwrap());
+    assert_eq!((turns[0], turns[7]), (Behind { again_in: Some(Duration::ZERO), disk_is: DiskIs::Behind }, DONE));
+    assert!(engine.unwritten_bytes() < 64 * POPULATE_STEP);
+}
+
+#[test]
+fn shutdown_skips_overdue_writeback() {
+    let mut filled = Filled::new();
+    filled.append();
+    let (before, mut throttle) =
+        (filled.kept(), WritebackThrottle::sharing_disk_with_wal(&writeback(&filled.engine).data, false));
+    filled.engine.hurry();
+    assert_eq!((writeback(&filled.engine).keep_up(&mut throttle).unwrap(), filled.kept()), (DiskIs::Behind, before));
+}
+
+#[test]
+fn checkpoint_skips_data_already_on_disk() {
+    let mut filled = Filled::new();
+    (0..5).for_each(|_| filled.append());
+    assert_eq!(filled.go_on(), DONE);
+    filled.append();
+    let (kept, before) = (filled.kept(), filled.disk.written_back());
+    let instance = Instance::new(filled.rounds * KEYS).unwrap();
+    let cut = filled.engine.cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    filled.engine.checkpoint(&cut, false).unwrap();
+    let written = filled.disk.written_back() - before;
+    assert!((kept / 2..2 * kept).contains(&written), "{written} bytes for {kept}");
+}
+
+#[test]
+fn checkpoint_writes_overdue_data_in_pauses() {
+    let mut filled = Filled::new();
+    filled.append();
+    let mut throttle = WritebackThrottle::sharing_disk_with_wal(&writeback(&filled.engine).data, false);
+    throttle.write(|| filled.clock.advance(2));
+    // Prevents compaction of the segment.
+    filled.engine.set_catching_up(true);
+    pause_for_wal(&filled.engine, &mut throttle).unwrap();
+    assert!(filled.kept() < ALLOWANCE);
+}
+
+#[test]
+fn checkpoint_writes_overdue_data_during_cleanup() {
+    let mut filled = Filled::new();
+    let engine = Arc::clone(&filled.engine);
+    let cut = |number| engine.cut(Instance::new(KEYS + number).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    (0..2).for_each(|number| _ = engine.checkpoint(&cut(number), false).unwrap());
+    let unchanged = cut(2);
+    (0..2).for_each(|_| filled.append());
+    engine.checkpoint(&unchanged, false).unwrap();
+    assert!(filled.kept() < ALLOWANCE);
+}
+
+#[test]
+fn writeback_resumes_after_burst() {
+    let mut filled = Filled::new();
+    filled.make_log_busy();
+    filled.is_deferred_until(|filled| filled.clock.advance(CALM.as_millis() as u64));
+}
+
+#[test]
+fn replay_is_not_a_burst() {
+    let mut filled = Filled::new();
+    filled.make_log_busy();
+    filled.is_deferred_until(|filled| filled.engine.expect_lasting_load());
+}
+
+#[test]
+fn writeback_is_deferred_during_handoff() {
+    let mut filled = Filled::new();
+    filled.engine.set_adopting(true);
+    (0..5).for_each(|_| filled.append());
+    filled.is_deferred_until(|filled| filled.engine.set_adopting(false));
+}
+
+#[test]
+fn lasting_pin_defers_writeback() {
+    let mut filled = Filled::new();
+    let pin = filled.engine.pin_lasting(Instance::new(KEYS).unwrap(), 0);
+    filled.is_deferred_until(|_| drop(pin));
+}
+
+#[test]
+fn writeback_failure_is_fatal_even_for_enospc() {
+    for is_overdue in [false, true] {
+        let mut filled = Filled::new();
+        if is_overdue {
+            filled.append();
+        }
+        filled.disk.set_faults(Faults { syncs_until_full: Some(0), ..Faults::default() });
+        let fault =
+            filled.behind.go_on(writeback(&filled.engine), || filled.engine.remove_obsolete_file()).unwrap_err();
+        assert!(matches!(fault, Fault::Io { action: "syncing", .. }) && !fault.is_transient(), "{fault}");
+    }
+}

@@ -249,10 +249,8 @@ impl Directory {
                 self.root.display()
             )));
         }
-        page::decode(MAGIC, &bytes).map_err(|what| match page::is_newer(MAGIC, page::FORMAT_VERSION, &bytes) {
-            true => Fault::newer(&path, &what),
-            false => Fault::corrupt(&path, 0, what),
-        })
+        page::decode(MAGIC, &bytes)
+            .map_err(|what| Fault::undecodable(&path, page::version_of(MAGIC, &bytes), page::FORMAT_VERSION, what))
     }
 
     /// Returns the error for a directory whose restore did not finish.

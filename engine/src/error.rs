@@ -96,10 +96,15 @@ impl Fault {
         Fault::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
-    /// Refuses an intact file of a newer format version. Treating it as corrupt and skipping it would roll back the
-    /// state.
-    pub(crate) fn newer(path: &Path, what: &str) -> Fault {
-        Fault::Refused(format!("{} was written by a newer version of skink: {what}", path.display()))
+    /// Creates the fault for a file that cannot be decoded. `found` is its format version, if it is intact. A file of
+    /// another version is refused: treating it as corrupt and skipping it would roll back the state.
+    pub(crate) fn undecodable(path: &Path, found: Option<u32>, supported: u32, what: String) -> Fault {
+        let writer = match found {
+            Some(found) if found > supported => "a newer",
+            Some(found) if found < supported => "an older",
+            _ => return Fault::corrupt(path, 0, what),
+        };
+        Fault::Refused(format!("{} was written by {writer} version of skink: {what}", path.display()))
     }
 
     /// Returns the message without the advice that follows its first semicolon, for callers that give their own.

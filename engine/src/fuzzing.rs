@@ -41,12 +41,10 @@ pub fn page(data: &[u8]) {
     }
 }
 
-/// Fuzzes the manifest decoder with `data` as the body, in format versions 1 to 3.
+/// Fuzzes the manifest decoder with `data` as the body.
 pub fn manifest(data: &[u8]) {
-    for version in 1..=3 {
-        if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", version, data)) {
-            assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
-        }
+    if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", crate::manifest::VERSION, data)) {
+        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
 }
 

@@ -20,9 +20,8 @@ pub(crate) const NAME: &str = "MANIFEST";
 pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 /// The maximum manifest size, in bytes. It is enough for 65,536 segments and as many proxies.
 const MAX_LEN: u64 = 16 << 20;
-/// The format version that is written, and the oldest one that can be read.
-const VERSION: u32 = 3;
-const OLDEST_VERSION: u32 = 1;
+/// The only format version that is written and read.
+pub(crate) const VERSION: u32 = 3;
 
 /// The maximum size of the consensus state stored with a checkpoint, in bytes.
 pub const MAX_ORDERING_LEN: usize = 1 << 20;
@@ -86,26 +85,6 @@ pub struct Manifest {
     pub images: BTreeSet<SegmentId>,
 }
 
-/// The manifest layout of format version 1. Version 2 appends `ordering`.
-#[derive(Deserialize)]
-struct ManifestVersion1 {
-    shape: Shape,
-    instance: Instance,
-    time_ms: u64,
-    log_position: LogPosition,
-    is_clean_stop: bool,
-    proxies: Vec<ProxyPosition>,
-    segments: Vec<SegmentCut>,
-}
-
-impl ManifestVersion1 {
-    fn with_ordering(self, ordering: Vec<u8>) -> Manifest {
-        let ManifestVersion1 { shape, instance, time_ms, log_position, is_clean_stop, proxies, segments } = self;
-        let images = (0..shape.segments).map(SegmentId).collect();
-        Manifest { shape, instance, time_ms, log_position, is_clean_stop, proxies, segments, ordering, images }
-    }
-}
-
 impl Manifest {
     /// Returns the folder of the checkpoint at `instance`. Folder names sort in instance order.
     pub fn folder(checkpoints: &Path, instance: Instance) -> PathBuf {
@@ -130,7 +109,7 @@ impl Manifest {
     /// Reads a checkpoint's manifest.
     ///
     /// # Errors
-    /// Fails if a newer version wrote the manifest, on corruption, or on an IO error.
+    /// Fails if another version wrote the manifest, on corruption, or on an IO error.
     pub fn read(disk: &dyn Disk, folder: &Path) -> Result<Manifest, Fault> {
         let path = Manifest::path(folder);
         let bytes = disk.read(&path, MAX_LEN).map_err(|error| match error.kind() {
@@ -138,10 +117,8 @@ impl Manifest {
             std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
             _ => Fault::io("reading", &path)(error),
         })?;
-        Manifest::decode(&bytes).map_err(|what| match page::is_newer(MAGIC, VERSION, &bytes) {
-            true => Fault::newer(&path, &what),
-            false => Fault::corrupt(&path, 0, what),
-        })
+        Manifest::decode(&bytes)
+            .map_err(|what| Fault::undecodable(&path, page::version_of(MAGIC, &bytes), VERSION, what))
     }
 
     /// Decodes a manifest file.
@@ -149,13 +126,8 @@ impl Manifest {
     /// # Errors
     /// Returns a description of the problem if the file is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
-        let page = page::open(MAGIC, OLDEST_VERSION..=VERSION, bytes)?;
-        let manifest: Manifest = match page.version {
-            1 => page.fields::<ManifestVersion1>()?.with_ordering(Vec::new()),
-            2 => page.fields().map(|(old, ordering)| ManifestVersion1::with_ordering(old, ordering))?,
-            _ => page.fields()?,
-        };
-        if page.padding.iter().any(|&byte| byte != 0) {
+        let (manifest, padding): (Manifest, _) = page::decode_version(MAGIC, VERSION, bytes)?;
+        if padding.iter().any(|&byte| byte != 0) {
             return Err("its padding is not zero".into());
         }
         if manifest.segments.len() != usize::from(manifest.shape.segments) {

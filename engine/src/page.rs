@@ -12,7 +12,6 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::ops::RangeInclusive;
 
 /// Length of a header page, in bytes.
 pub const PAGE_LEN: usize = 4096;
@@ -62,34 +61,28 @@ pub fn encode_page<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
 /// # Errors
 /// Returns a human-readable description of the problem.
 pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, String> {
-    open(magic, FORMAT_VERSION..=FORMAT_VERSION, bytes)?.fields()
+    decode_version(magic, FORMAT_VERSION, bytes).map(|(fields, _)| fields)
 }
 
-/// A page with a valid checksum and a supported version, whose fields are not decoded yet.
-#[derive(Debug)]
-pub struct Page<'b> {
-    /// The format version.
-    pub version: u32,
-    /// The bytes after the checksum.
-    pub padding: &'b [u8],
-    body: &'b [u8],
-}
-
-impl Page<'_> {
-    /// Decodes the fields. The caller chooses `T` according to the version.
-    ///
-    /// # Errors
-    /// Returns a human-readable description of the problem.
-    pub fn fields<T: DeserializeOwned>(&self) -> Result<T, String> {
-        postcard::from_bytes(self.body).map_err(|error| format!("its header can't be decoded: {error}"))
+/// Like [`decode`], with an explicit format version. Also returns the bytes after the checksum.
+pub fn decode_version<'b, T: DeserializeOwned>(
+    magic: &[u8; 8],
+    version: u32,
+    bytes: &'b [u8],
+) -> Result<(T, &'b [u8]), String> {
+    // Check the version after the checksum, so that a flipped bit is not mistaken for another version.
+    let (found, body, padding) = open(magic, bytes)?;
+    if found != version {
+        return Err(format!(
+            "it has format version {found}, this program reads version {version}: use the program that wrote it"
+        ));
     }
+    let fields = postcard::from_bytes(body).map_err(|error| format!("its header can't be decoded: {error}"))?;
+    Ok((fields, padding))
 }
 
-/// Validates a small file or a header page, accepting the given format versions.
-///
-/// # Errors
-/// Returns a human-readable description of the problem.
-pub fn open<'b>(magic: &[u8; 8], versions: RangeInclusive<u32>, bytes: &'b [u8]) -> Result<Page<'b>, String> {
+/// Verifies the magic and the checksum, and returns the format version, the body and the bytes after the checksum.
+fn open<'b>(magic: &[u8; 8], bytes: &'b [u8]) -> Result<(u32, &'b [u8], &'b [u8]), String> {
     let name = String::from_utf8_lossy(magic);
     let word = |at: usize| bytes.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes);
     if bytes.get(..8) != Some(&magic[..]) {
@@ -103,26 +96,17 @@ pub fn open<'b>(magic: &[u8; 8], versions: RangeInclusive<u32>, bytes: &'b [u8])
     if word(end) != Some(crc32fast::hash(&bytes[..end])) {
         return Err("the checksum of its header does not match".into());
     }
-    // Check the version after the checksum, so that a flipped bit is not mistaken for another version.
-    if !versions.contains(&version) {
-        let (oldest, newest) = versions.into_inner();
-        let read =
-            if oldest == newest { format!("version {newest}") } else { format!("versions {oldest} to {newest}") };
-        return Err(format!(
-            "it has format version {version}, this program reads {read}: use the program that wrote it"
-        ));
-    }
-    Ok(Page { version, padding: &bytes[end + 4..], body })
+    Ok((version, body, &bytes[end + 4..]))
 }
 
-/// Returns whether a small file or a header page is intact and has a format version above `version`.
-pub fn is_newer(magic: &[u8; 8], version: u32, bytes: &[u8]) -> bool {
-    open(magic, 0..=u32::MAX, bytes).is_ok_and(|page| page.version > version)
+/// Returns the format version of a small file or a header page, if it is intact.
+pub fn version_of(magic: &[u8; 8], bytes: &[u8]) -> Option<u32> {
+    open(magic, bytes).ok().map(|(version, ..)| version)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PAGE_LEN, decode, encode, encode_page, encode_version, is_newer, open};
+    use super::{PAGE_LEN, decode, decode_version, encode, encode_page, encode_version, version_of};
 
     #[test]
     fn page_round_trips_and_detects_corruption() {
@@ -154,12 +138,10 @@ mod tests {
     #[test]
     fn file_kinds_can_have_own_versions() {
         let page = encode_version(b"SKINKTST", 2, &7_u8);
-        let opened = open(b"SKINKTST", 1..=2, &page).unwrap();
-        assert_eq!((opened.version, opened.fields()), (2, Ok(7_u8)));
-        assert_eq!(open(b"SKINKTST", 1..=2, &encode(b"SKINKTST", &7_u8)).unwrap().version, 1);
-        let refusal = open(b"SKINKTST", 3..=4, &page).unwrap_err();
-        assert!(refusal.contains("version 2, this program reads versions 3 to 4:"), "{refusal}");
-        assert!(is_newer(b"SKINKTST", 1, &page) && !is_newer(b"SKINKTST", 2, &page));
-        assert!(!is_newer(b"SKINKTST", 1, &page[..page.len() - 1]), "a corrupt page's version is not trusted");
+        assert_eq!(decode_version(b"SKINKTST", 2, &page), Ok((7_u8, &[][..])));
+        let refusal = decode_version::<u8>(b"SKINKTST", 3, &page).unwrap_err();
+        assert!(refusal.contains("version 2, this program reads version 3:"), "{refusal}");
+        assert_eq!(version_of(b"SKINKTST", &page), Some(2));
+        assert_eq!(version_of(b"SKINKTST", &page[..page.len() - 1]), None, "a corrupt page's version is not trusted");
     }
 }

@@ -1,11 +1,9 @@
-//! Golden tests of the on-disk formats: files from older versions are still readable, and new files match byte for
-//! byte.
+//! Golden tests of the on-disk formats: existing files are readable, and new files match them byte for byte.
 //!
 //! The fixtures in `tests/golden` are data directories and a WAL, without the trailing zeros of preallocated files.
 //! After a deliberate format change, regenerate them with
 //! `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written`.
-//! Old fixtures must stay readable, so a new version gets a new folder. `version-3` holds the directory, whose manifest
-//! differs from versions 1 and 2; the WAL format is unchanged.
+//! The fixtures of a released version must stay readable, so a new version gets a new folder.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
@@ -25,9 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const BLOCK: usize = 4096;
-/// The current fixture directory. The older ones below must stay readable and are listed with their ordering state.
 const DIRECTORY: &str = "version-3/directory";
-const OLD_DIRECTORIES: [(&str, &[u8]); 2] = [("version-1/directory", b""), ("version-2/directory", ORDERING)];
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions =
@@ -213,27 +209,29 @@ fn written_directory_matches_fixture() {
 }
 
 #[test]
-fn current_directory_fixture_is_readable() {
-    expect_read(DIRECTORY, ORDERING);
-}
-
-#[test]
-fn older_directory_fixtures_are_readable() {
-    for (directory, ordering) in OLD_DIRECTORIES {
-        expect_read(directory, ordering);
-        // Only the manifest differs.
-        let (old, new) = (read_fixtures(directory), read_fixtures(DIRECTORY));
-        assert_eq!(old.keys().collect::<Vec<_>>(), new.keys().collect::<Vec<_>>());
-        let changed: Vec<_> = old.iter().filter(|(path, bytes)| new[*path] != **bytes).map(|(path, _)| path).collect();
-        assert_eq!(changed, [Path::new("checkpoints/0000000000000072/MANIFEST")]);
+fn older_manifest_version_is_refused() {
+    for version in [1, 2] {
+        let (environment, disk) = environment();
+        put_fixtures(&disk, DIRECTORY);
+        disk.create_folder(&root().join("segments")).unwrap();
+        let path = root().join("checkpoints/0000000000000072/MANIFEST");
+        let mut bytes = disk.read(&path, u64::MAX).unwrap();
+        bytes[8] = version;
+        let (checked, crc) = bytes.split_last_chunk_mut().unwrap();
+        *crc = crc32fast::hash(checked).to_le_bytes();
+        disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
+        let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap().to_string();
+        let expected = format!("older version of skink: it has format version {version}, this program reads version 3");
+        assert!(refusal.contains(&expected), "{refusal}");
     }
 }
 
-fn expect_read(fixtures: &str, ordering: &[u8]) {
+#[test]
+fn directory_fixture_is_readable() {
     let (environment, _) = environment();
     let expected = make_directory(&environment);
     let (environment, disk) = self::environment();
-    put_fixtures(&disk, fixtures);
+    put_fixtures(&disk, DIRECTORY);
     disk.create_folder(&root().join("segments")).unwrap();
     let report = verify(&environment, root()).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
@@ -242,7 +240,7 @@ fn expect_read(fixtures: &str, ordering: &[u8]) {
     let (engine, opened) = Engine::open(environment, root(), EngineOptions::default()).unwrap();
     assert_eq!(engine.format().shape.segments, OPTIONS.segments, "the directory overrides the options");
     assert_eq!(opened.manifest.proxies, PROXIES);
-    assert_eq!(opened.manifest.ordering, ordering);
+    assert_eq!(opened.manifest.ordering, ORDERING);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
     assert_eq!(opened.manifest.live_records(), 65);
     let found = entries(&engine);
@@ -254,7 +252,7 @@ fn expect_read(fixtures: &str, ordering: &[u8]) {
     assert!(!found.iter().any(|entry| entry.0 == "deleted" || entry.0 == "key:00"));
     // Without the images, the records alone yield the same state.
     let (environment, disk) = self::environment();
-    put_fixtures(&disk, fixtures);
+    put_fixtures(&disk, DIRECTORY);
     disk.create_folder(&root().join("segments")).unwrap();
     for path in disk.paths().iter().filter(|path| path.extension().is_some_and(|extension| extension == "idx")) {
         disk.remove_file(path).unwrap();

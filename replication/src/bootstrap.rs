@@ -151,19 +151,19 @@ macro_rules! coded {
                 extend(vec![$version], self)
             }
 
-            /// Decodes a value of the current or an earlier version.
+            /// Decodes a value of the current version.
             ///
             /// # Errors
-            /// The bytes are malformed or have an unknown version.
+            /// The bytes are malformed or have another version.
             pub fn decode(bytes: &[u8]) -> Result<$name, String> {
                 let body = match bytes.split_first() {
-                    Some((&version @ 1..=$version, body)) => [body, &vec![0; usize::from($version - version)]].concat(),
+                    Some(($version, body)) => body,
                     Some((version, _)) => {
-                        return Err(format!("{} has version {version}, this program reads 1 to {}", $what, $version));
+                        return Err(format!("{} has version {version}, this program reads version {}", $what, $version));
                     }
                     None => return Err(format!("{} is empty", $what)),
                 };
-                match postcard::take_from_bytes(&body) {
+                match postcard::take_from_bytes(body) {
                     Ok((value, [])) => Ok(value),
                     Ok((_, rest)) => Err(format!("{} bytes follow {}", rest.len(), $what)),
                     Err(error) => Err(format!("{} can't be decoded: {error}", $what)),
@@ -173,8 +173,6 @@ macro_rules! coded {
     };
 }
 
-// Each version since 1 appends one field, so padding an older encoding with one zero byte per missing version decodes
-// those fields as absent.
 coded!(Label: "a label", 3, Announcement: "an announcement", 6);
 
 /// The parameters for a new cluster, used if this replica founds it.
@@ -437,9 +435,7 @@ mod tests {
         }
         assert!(Label::decode(&[9]).unwrap_err().contains("version 9"));
         assert_eq!(bytes, [6, 2, 1, 2, 11, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(Announcement::decode(&[3, 2, 1, 2, 11, 0, 0, 0]).as_ref(), Ok(&announcement), "version 3");
-        assert_eq!(Announcement::decode(&[1, 2, 1, 2, 11, 0]).as_ref(), Ok(&announcement), "version 1");
-        assert_eq!(Announcement::decode(&[2, 2, 1, 2, 11, 0, 0]).as_ref(), Ok(&announcement), "version 2");
+        assert!(Announcement::decode(&[3, 2, 1, 2, 11, 0, 0, 0]).unwrap_err().contains("version 3"));
         let restored = Some(restored(300));
         let announcement = Announcement { log_file_len: Some(9), incarnations: vec![(replica(2), 6)], ..announcement };
         let bytes = [6, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8, 1, 9, 1, 2, 6, 0];
@@ -448,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_encode_version_3_and_decode_older() {
+    fn labels_round_trip_and_reject_older_versions() {
         let founding =
             Founding { cluster: 7, seed: 8, segments: 4, max_value_len: 300, disks: vec![(replica(2), 300)] };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
@@ -463,9 +459,8 @@ mod tests {
             log_file_len: None,
         };
         let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
-        assert_eq!(Label::decode(&old), Ok(label(None)));
+        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 3");
         let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
-        assert_eq!(Label::decode(&[&[2], &old[1..], &tail].concat()), Ok(label(Some(joined.clone()))));
         let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
         assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
         assert_eq!(Label::decode(&newest.encode()), Ok(newest));

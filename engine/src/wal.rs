@@ -12,7 +12,6 @@
 //! A failed write poisons the WAL: the state of the disk is unknown, so nothing is retried.
 
 mod file;
-mod flusher;
 mod frame;
 mod outline;
 mod reader;

@@ -127,8 +127,6 @@ pub struct NodeOptions {
     pub out_of_order_bytes: usize,
     /// Approximate number of payload bytes that a member may have left to execute before the leader waits for it.
     pub flow_window: u64,
-    /// Minimum size in bytes of a WAL write that runs in the background while batches are executed.
-    pub long_write: usize,
 }
 
 impl NodeOptions {

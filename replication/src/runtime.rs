@@ -316,7 +316,6 @@ impl Replica {
         let wake = move || drop(wakes.wake());
         node.set_payload_readers(|| PayloadReader::new(Arc::clone(engine.log_files()), wake.clone()));
         node.set_chunk_reader(ChunkReader::new(wake));
-        node.allow_log_thread();
         if let Some(parallel_executor) = Workers::start(&options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_parallel_executor(parallel_executor);
         }

@@ -4,7 +4,6 @@
 //! write (flushes of random frames) -> crash, tear, flip -> scan -> equal to what was flushed, or Fault::Corrupt
 //! ```
 
-mod begun;
 mod damage;
 mod durable;
 mod files;

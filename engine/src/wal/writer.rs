@@ -1,7 +1,6 @@
 //! The WAL writer: buffers frames and makes them durable with group commit, one write at a time.
 
 use super::file::{LogFile, LogFiles};
-use super::flusher::{Flusher, Write, Written};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN, frame_len};
 use super::outline::OutlineWriter;
 use super::reader::LogScan;
@@ -9,6 +8,7 @@ use crate::env::{BLOCK, BlockBuffer};
 use crate::error::Fault;
 use crate::position::LogPosition;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Memory that the buffer keeps between writes, in bytes.
 const KEEP_BUFFER: usize = 4 << 20;
@@ -37,16 +37,6 @@ pub struct LogWriter {
     /// by another write if it is later corrupted.
     has_sealed_start: bool,
     outline: Option<OutlineWriter>,
-    flusher: Flusher,
-    /// The write in flight. The flusher owns the buffer until it completes.
-    begun: Option<Sent>,
-}
-
-/// Bookkeeping for a write in flight.
-struct Sent {
-    /// Length in bytes, excluding zero-fill.
-    len: usize,
-    ends_file: bool,
 }
 
 impl LogWriter {
@@ -92,8 +82,6 @@ impl LogWriter {
             durable: start,
             poisoned: None,
             has_sealed_start: false,
-            flusher: Flusher::default(),
-            begun: None,
         }
     }
 
@@ -113,9 +101,9 @@ impl LogWriter {
         self.write_start
     }
 
-    /// Returns the number of bytes that are buffered or in flight.
+    /// Returns the number of buffered bytes.
     pub fn pending(&self) -> usize {
-        self.begun.as_ref().map_or(self.buffer.len(), |begun| begun.len)
+        self.buffer.len()
     }
 
     /// Returns the first position of the next file, for [`LogFiles::prepare`].
@@ -148,7 +136,7 @@ impl LogWriter {
     /// # Panics
     /// If `len` exceeds the capacity of a file.
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
-        self.end_flush()?;
+        self.check()?;
         if !self.has_sealed_start {
             self.has_sealed_start = true;
             self.reserve(frame_len(0))?;
@@ -209,51 +197,14 @@ impl LogWriter {
         position
     }
 
-    /// Waits for any write in flight, then makes all appended frames durable in one write. Returns the durable
-    /// position.
+    /// Makes all appended frames durable in one write. Returns the durable position.
     ///
     /// # Errors
     /// A write failed. The WAL then rejects all further writes.
     pub fn flush(&mut self) -> Result<LogPosition, Fault> {
-        self.end_flush()?;
-        if let Some((write, sent)) = self.next_write() {
-            self.written(write.perform(), sent)?;
-        }
-        Ok(self.durable)
-    }
-
-    /// Lets [asynchronous](LogWriter::begin_flush) writes run on a dedicated thread. Without one, they run when the
-    /// writer waits for them.
-    pub fn allow_thread(&mut self) {
-        self.flusher.may_have_thread = true;
-    }
-
-    /// Starts writing the appended frames without waiting. The next [flush](LogWriter::flush) or append waits for the
-    /// write and reports any failure; until then, none of it counts as durable.
-    ///
-    /// # Errors
-    /// The previous write failed.
-    pub fn begin_flush(&mut self) -> Result<(), Fault> {
-        self.end_flush()?;
-        if let Some((write, sent)) = self.next_write() {
-            self.begun = Some(sent);
-            self.flusher.begin(write);
-        }
-        Ok(())
-    }
-
-    /// Waits for the write in flight, if any.
-    fn end_flush(&mut self) -> Result<(), Fault> {
         self.check()?;
-        let Some(sent) = self.begun.take() else { return Ok(()) };
-        let written = self.flusher.wait();
-        self.written(written, sent)
-    }
-
-    /// Finalizes the buffered frames as one write. Returns `None` if the buffer is empty.
-    fn next_write(&mut self) -> Option<(Write, Sent)> {
         if self.buffer.is_empty() {
-            return None;
+            return Ok(self.durable);
         }
         let at = self.last_frame..self.last_frame + HEAD_LEN;
         let head = self.buffer.as_slice()[at.clone()].try_into().ok().and_then(FrameHead::decode);
@@ -264,31 +215,30 @@ impl LogWriter {
         if let Some(outline) = &mut self.outline {
             outline.note(self.file.first, self.write_start, self.buffer.as_slice());
         }
-        let sent = Sent { len: self.buffer.len(), ends_file: head.kind == FrameKind::End };
+        let len = self.buffer.len();
         self.zero_ahead(offset);
-        self.write_start = self.write_start.plus(sent.len as u64);
-        let (files, file) = (Arc::clone(&self.files), Arc::clone(&self.file.file));
-        Some((Write { files, file, offset, buffer: std::mem::take(&mut self.buffer) }, sent))
-    }
-
-    fn written(&mut self, (mut buffer, result): Written, sent: Sent) -> Result<(), Fault> {
+        self.write_start = self.write_start.plus(len as u64);
+        let mut buffer = std::mem::take(&mut self.buffer);
+        self.files.writes.fetch_add(1, Ordering::Relaxed);
+        let result = self.file.file.write_all_at(buffer.as_slice(), offset);
+        self.files.writes.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = result {
             self.poisoned = Some(error.to_string());
             // Never treat this as a full disk, even if the OS reports one: the file was preallocated.
             return Err(Fault::Io { action: "writing", path: self.file.path.clone(), source: error });
         }
-        if !sent.ends_file {
-            self.files.note_write_len(sent.len);
+        if head.kind != FrameKind::End {
+            self.files.note_write_len(len);
         }
         self.durable = self.write_start;
-        let is_long = sent.len > BLOCK;
+        let is_long = len > BLOCK;
         self.long_writes += u64::from(is_long);
         if is_long && self.long_writes == BUSY_WRITES {
             buffer = BlockBuffer::of_huge_pages();
         }
         buffer.clear(KEEP_BUFFER);
         self.buffer = buffer;
-        Ok(())
+        Ok(self.durable)
     }
 
     /// Extends a write with zeros if the file was not fully zeroed in advance (for lack of time, or because writes were

@@ -64,12 +64,8 @@ impl Node {
             self.release_reads()?;
             self.pull();
         } else if is_plain && self.is_in_order() {
-            let is_long = self.log.gathered() >= self.options.long_write && self.is_write_due();
-            // Peers are waiting for a short write, so do not delay it. A long write overlaps with execution.
-            if !delivered.is_empty() && (is_long || self.is_execution_urgent()) {
-                if is_long {
-                    self.log.begin_write()?;
-                }
+            // Peers are waiting for the write, so do not delay it needlessly.
+            if !delivered.is_empty() && self.is_execution_urgent() {
                 self.execute_ready()?;
                 self.extend_dependency_log();
             }
@@ -85,11 +81,6 @@ impl Node {
         is_read
             || delivered.iter().filter_map(Delivered::batch).any(|id| self.batches.get(&id).is_some())
             || self.expected_commands(delivered.len()) as u64 > MAX_SLICE_COMMANDS
-    }
-
-    /// Allows long WAL writes to run in a separate thread from now on.
-    pub(crate) fn allow_log_thread(&mut self) {
-        self.log.allow_thread();
     }
 
     /// Writes the appended records durably, unless the write can be deferred. Blocks. Returns whether it wrote.

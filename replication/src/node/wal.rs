@@ -184,16 +184,6 @@ impl NodeLog {
         self.writer.pending()
     }
 
-    /// Allows started writes to continue on a separate thread.
-    pub(super) fn allow_thread(&mut self) {
-        self.writer.allow_thread();
-    }
-
-    /// Starts the write that [`NodeLog::write`] waits for.
-    pub(super) fn begin_write(&mut self) -> Result<(), Fault> {
-        if self.defers() { Ok(()) } else { self.writer.begin_flush() }
-    }
-
     /// Writes the buffered records durably. Returns the newly durable cycle, or `None` if there was nothing to write.
     pub(super) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
         if self.defers() {

@@ -44,8 +44,6 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stall: 40 };
 /// Maximum checkpoint bytes queued for one peer.
 const DONATION_BACKLOG: usize = 1 << 20;
-/// Size in bytes from which a WAL write takes much longer than waking a thread.
-const LONG_WRITE: usize = 128 << 10;
 /// Interval between health checks and status updates.
 const STATUS_STEP: Duration = Duration::from_millis(50);
 /// Time allowed for pending requests to finish during shutdown.
@@ -74,7 +72,6 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         out_of_order_lag: DEFAULT_OUT_OF_ORDER_LAG,
         out_of_order_bytes: DEFAULT_OUT_OF_ORDER_BYTES,
         flow_window: DEFAULT_FLOW_WINDOW,
-        long_write: LONG_WRITE,
         handoff: HandoffOptions::default(),
     }
 }

@@ -59,16 +59,11 @@ fn killing_all_replicas_preserves_writes() {
     cluster.finish();
 }
 
-/// Returns an incompressible value large enough to be written by the background WAL thread.
+/// Returns an incompressible value that spans many WAL blocks.
 fn long_value(number: u64) -> Vec<u8> {
     let mut value = vec![0; 150 << 10];
     StdRng::seed_from_u64(number).fill_bytes(&mut value);
     value
-}
-
-fn has_log_thread(pid: u32) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-    threads.filter_map(|thread| std::fs::read(thread.path().join("comm")).ok()).any(|name| name == b"skink-log\n")
 }
 
 #[test]
@@ -92,8 +87,7 @@ fn killing_all_during_large_writes_preserves_writes() {
             scope.spawn(move || write(wire, key, acknowledged));
         }
         let all = || acknowledged.iter().map(|count| count.load(Ordering::Relaxed)).sum::<u64>();
-        let is_busy = || all() >= SOME && REPLICAS.iter().any(|replica| has_log_thread(cluster.server(*replica).pid()));
-        wait_until("long writes", is_busy, || all().to_string());
+        wait_until("long writes", || all() >= SOME, || all().to_string());
         cluster.kill9_all();
     });
     cluster.restart_all();

@@ -155,7 +155,6 @@ impl Plan {
             out_of_order_bytes: [1, 64 << 10][(self.seed / 2 % 2) as usize],
             // Thousands of batches, eight, or one.
             flow_window: [32 << 20, 64 << 10, 1][(self.seed / 41 % 3) as usize],
-            long_write: [1, 4 << 10, 128 << 10][(self.seed / 29 % 3) as usize],
             handoff: HandoffOptions {
                 lag: [1, 3, 20][(self.seed / 13 % 3) as usize],
                 busy_keys: 1,

@@ -93,7 +93,6 @@ fn options() -> NodeOptions {
         out_of_order_lag: 20,
         out_of_order_bytes: 1 << 10,
         flow_window: crate::node::DEFAULT_FLOW_WINDOW,
-        long_write: 4 << 10,
         handoff: HandoffOptions {
             lag: 100,
             part: 1 << 10,

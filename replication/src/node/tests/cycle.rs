@@ -3,7 +3,6 @@
 use super::cluster::{Cluster, id};
 use crate::batch::LocalCommand;
 use skink_engine::command::{Command, Put, PutMode};
-use skink_engine::env::BLOCK;
 
 /// Returns an idle cluster and its leader.
 pub(super) fn at_rest() -> (Cluster, u8) {
@@ -44,24 +43,19 @@ fn decided_batch_does_not_await_next_write() {
 }
 
 #[test]
-fn follower_overlaps_execution_only_with_long_write() {
-    for is_long in [false, true] {
-        let (mut cluster, leader) = at_rest();
-        let follower = leader % 3 + 1;
-        cluster.node(follower).options.long_write = if is_long { 1 } else { usize::MAX };
-        let before = cluster.node(follower).executed();
-        cluster.write(leader, "first");
-        vote(&mut cluster, leader);
-        cluster.write(leader, "second");
-        cluster.cycle(id(leader));
-        run_up_to_the_write(&mut cluster, follower);
-        let node = cluster.node(follower);
-        assert_eq!(node.execution.delivered(), before.next());
-        let is_begun = node.log.gathered().is_multiple_of(BLOCK);
-        assert_eq!((node.executed() > before, is_begun), (is_long, is_long));
-        assert_eq!(node.protocol.durable(), before.next(), "O2: a write in progress is not durable");
-        cluster.check_equal(&[1, 2, 3]);
-    }
+fn follower_does_not_delay_write_for_execution() {
+    let (mut cluster, leader) = at_rest();
+    let follower = leader % 3 + 1;
+    let before = cluster.node(follower).executed();
+    cluster.write(leader, "first");
+    vote(&mut cluster, leader);
+    cluster.write(leader, "second");
+    cluster.cycle(id(leader));
+    run_up_to_the_write(&mut cluster, follower);
+    let node = cluster.node(follower);
+    assert_eq!((node.execution.delivered(), node.executed()), (before.next(), before));
+    assert_eq!(node.protocol.durable(), before.next(), "O2: a buffered write is not durable");
+    cluster.check_equal(&[1, 2, 3]);
 }
 
 #[test]
@@ -89,7 +83,6 @@ fn vote_follows_write_and_precedes_execution() {
 fn large_backlog_executes_before_short_write() {
     let (mut cluster, leader) = at_rest();
     let follower = leader % 3 + 1;
-    cluster.node(follower).options.long_write = usize::MAX;
     let before = cluster.node(follower).executed();
     let put = |number| Command::Put(Put::new(PutMode::Upsert, format!("{number}"), "v"));
     cluster.submit(leader, (0..600).map(|number| LocalCommand { command: put(number), is_ordered: true }).collect());

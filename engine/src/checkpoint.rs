@@ -203,16 +203,11 @@ impl Checkpoints {
     /// Retains the newest `keep` checkpoints and removes what they do not need: older checkpoints, the first `replaced`
     /// garbage files, and old WAL files. This takes seconds when the WAL is busy, so `between` is called after each
     /// segment file.
-    ///
-    /// Under heavy client load, newly retired folders are left to `Engine::remove_obsolete_file`. They hold the last
-    /// links to the replaced files, so removing them is the expensive part.
     fn remove_old(&self, retention: &mut Retention, keep: usize, replaced: u64, between: Job<'_>) -> Result<(), Fault> {
         let disk = self.data.disk();
         retention.remove_retired(between)?;
         retention.retire_all_but(keep)?;
-        if !self.is_removal_deferred() {
-            retention.remove_retired(between)?;
-        }
+        retention.remove_retired(between)?;
         self.store.layout().remove_flushed(disk)?;
         // Files replaced before the cut can be unlinked, because retained checkpoints have their own hard links.
         for path in self.store.layout().take_garbage(replaced) {
@@ -223,14 +218,6 @@ impl Checkpoints {
             self.data.log_files.drop_below(oldest)?;
         }
         Ok(())
-    }
-
-    /// Returns whether a checkpoint leaves retired folders to `Engine::remove_obsolete_file`. Not when the WAL
-    /// saturates the disk, since background removal would then get too little time.
-    fn is_removal_deferred(&self) -> bool {
-        self.writeback.wal_load() == WalLoad::InDemand
-            && !self.writeback.is_unthrottled()
-            && self.space.can_keep_obsolete_files()
     }
 
     /// Removes checkpoints older than the newest one and returns whether there were any. Leaves the WAL intact, because
@@ -264,11 +251,6 @@ impl Checkpoints {
     #[cfg(test)]
     pub(crate) fn retired_count(&self) -> u64 {
         self.retention.lock().retired_count()
-    }
-
-    /// Returns whether any retired checkpoint has no readers.
-    pub(crate) fn has_removable(&self) -> bool {
-        self.retention.lock().has_removable()
     }
 
     /// Performs one step of removing retired checkpoints, and returns whether it removed anything.

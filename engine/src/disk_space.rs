@@ -16,19 +16,15 @@ use crate::files;
 use crate::store::Store;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The most bytes reserved for compaction. With a few huge segments, the reserve would otherwise take much of the disk.
 const MAX_COMPACTION_RESERVE: u64 = 1 << 30;
-/// With fewer free bytes than this, startup removes obsolete files before it continues.
-pub(crate) const MIN_FREE_AT_STARTUP: u64 = 256 << 20;
 
 /// Decides what the free space of the data directory's disk may be used for.
 pub(crate) struct DiskSpace {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
-    /// Whether a donor has offered a checkpoint since obsolete files were last fully removed.
-    expects_checkpoint: AtomicBool,
     /// Free bytes needed by the last offered checkpoint, if it did not fit. 0 once no more space can be reclaimed for
     /// it.
     space_wanted: AtomicU64,
@@ -36,7 +32,7 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     pub(crate) fn new(data: Arc<OpenDirectory>, store: Arc<Store>) -> DiskSpace {
-        DiskSpace { data, store, expects_checkpoint: AtomicBool::new(false), space_wanted: AtomicU64::new(0) }
+        DiskSpace { data, store, space_wanted: AtomicU64::new(0) }
     }
 
     /// Checks that there is space for a new write, for the writes in flight and for the next WAL file.
@@ -135,15 +131,6 @@ impl DiskSpace {
         self.free_bytes().is_ok_and(|free| free >= live_bytes + self.disk_space_reserve() / 2)
     }
 
-    /// Returns whether removing obsolete files can be deferred. That requires space for a second copy of the live data,
-    /// which a hand-off or a replay may write, and that no checkpoint transfer needs the space.
-    pub(crate) fn can_keep_obsolete_files(&self) -> bool {
-        let has_incoming = self.data.disk().metadata(&self.data.directory.incoming_aside()).is_ok();
-        !has_incoming
-            && !self.expects_checkpoint.load(Ordering::Relaxed)
-            && self.has_room_for(self.store.live_bytes() + MIN_FREE_AT_STARTUP)
-    }
-
     /// Holds end one log file before writes would be refused, or when a checkpoint from another replica does not fit.
     pub(crate) fn is_too_full_for_holds(&self) -> bool {
         !self.has_room_for(self.data.format.log_file_len) || self.space_wanted.load(Ordering::Relaxed) > 0
@@ -151,7 +138,6 @@ impl DiskSpace {
 
     /// Checks that a donor's checkpoint of `bytes` bytes fits. If it does not, maintenance tries to reclaim the space.
     pub(crate) fn request_for_transfer(&self, bytes: u64) -> Result<(), Fault> {
-        self.expects_checkpoint.store(true, Ordering::Relaxed);
         let needed = bytes + self.disk_space_reserve();
         let fits = self.check_free(needed, "receiving a checkpoint in");
         self.space_wanted.store(if fits.is_err() { needed } else { 0 }, Ordering::Relaxed);
@@ -166,11 +152,6 @@ impl DiskSpace {
     /// Puts back a request that was taken, so that more space is reclaimed for it.
     pub(crate) fn renew_request(&self, bytes: u64) {
         self.space_wanted.fetch_max(bytes, Ordering::Relaxed);
-    }
-
-    /// Records that all obsolete files have been removed.
-    pub(crate) fn note_obsolete_files_removed(&self) {
-        self.expects_checkpoint.store(false, Ordering::Relaxed);
     }
 
     /// Removes a spare file if space is short or the file is surplus. Returns whether it removed one.

@@ -307,12 +307,6 @@ impl Engine {
         self.space.is_disk_full()
     }
 
-    /// Returns whether removing obsolete files can be deferred. That requires space for a second copy of the live data,
-    /// which a hand-off or a replay may write, and that no checkpoint transfer needs the space.
-    pub fn can_keep_obsolete_files(&self) -> bool {
-        self.space.can_keep_obsolete_files()
-    }
-
     /// Measures the state's disk usage.
     pub fn space(&self) -> Result<SpaceReport, Fault> {
         self.checkpoints.space()
@@ -488,11 +482,6 @@ impl Engine {
     pub fn remove_obsolete_file(&self) -> Result<bool, Fault> {
         self.maintenance.remove_obsolete_file()
     }
-
-    /// Returns whether [`Engine::remove_obsolete_file`] has work to do.
-    pub fn has_obsolete_files(&self) -> bool {
-        self.maintenance.has_obsolete_files()
-    }
 }
 
 /// Drives write-behind. Use it on the thread that runs [maintenance](Engine::maintain).
@@ -504,14 +493,9 @@ impl WriteBehind {
         WriteBehind(Pacer::new(&engine.writeback))
     }
 
-    /// Makes write-behind also remove [obsolete files](Engine::remove_obsolete_file), under the same throttle.
-    pub fn take_on_obsolete_files(&mut self) {
-        self.0.take_on_obsolete_files();
-    }
-
     /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue. A fault is fatal.
     pub fn go_on(&mut self, engine: &Engine) -> Result<Behind, Fault> {
-        self.0.go_on(&engine.writeback, || engine.remove_obsolete_file())
+        self.0.go_on(&engine.writeback)
     }
 }
 

@@ -251,19 +251,8 @@ impl Maintenance {
     /// # Errors
     /// Fails on an IO error.
     pub(crate) fn remove_obsolete_file(&self) -> Result<bool, Fault> {
-        let has_removed = self.checkpoints.remove_one()?;
-        let has_more =
-            has_removed || self.obsolete_files.lock().remove_one(&self.data.environment, &self.data.directory)?;
-        if !has_more {
-            self.space.note_obsolete_files_removed();
-        }
-        Ok(has_more)
-    }
-
-    /// Returns whether [`Maintenance::remove_obsolete_file`] has work to do.
-    pub(crate) fn has_obsolete_files(&self) -> bool {
-        let are_gone = self.obsolete_files.lock().are_gone();
-        !are_gone || self.checkpoints.has_removable()
+        Ok(self.checkpoints.remove_one()?
+            || self.obsolete_files.lock().remove_one(&self.data.environment, &self.data.directory)?)
     }
 }
 

@@ -19,8 +19,6 @@ use std::time::{Duration, Instant};
 const STEP: Duration = Duration::from_millis(50);
 /// Time after startup during which segments are installed only on demand.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// Time after which the previous process's obsolete files are removed even if the replica is not yet up to date.
-const OBSOLETE_FILE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time that a checkpoint waits for the checkpoints of other replicas.
 const MAX_TURNS: Duration = Duration::from_secs(10);
 /// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
@@ -132,7 +130,6 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             has_more_work: false,
             uninstallable: 0,
             pause: STEP,
-            obsolete_files_due: Instant::now() + OBSOLETE_FILE_TIMEOUT,
             checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
@@ -166,8 +163,6 @@ struct Worker {
     /// Time until the next poll otherwise.
     pause: Duration,
     write_behind: WriteBehind,
-    /// When to start removing obsolete files even if the replica is not up to date.
-    obsolete_files_due: Instant,
     /// Duration of the last checkpoint.
     checkpoint_time: Option<Duration>,
 }
@@ -175,13 +170,13 @@ struct Worker {
 impl Worker {
     fn run(mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
-        self.remove_obsolete_files_for_room()?;
+        self.remove_obsolete_files()?;
         if engine.backup_backed_count() == 0 {
             self.delay_bulk_installation();
         }
         self.has_more_work = !self.install_waiting();
         loop {
-            self.remove_obsolete_files_for_room()?;
+            self.remove_obsolete_files()?;
             allow_full(disown_linked_copies(&engine))?;
             let job = {
                 let mut state = self.common.state.lock();
@@ -366,12 +361,8 @@ impl Worker {
         if let Some(fault) = engine.take_damage() {
             self.shared.report_corruption("a segment is damaged", fault);
         }
-        let is_up_to_date = self.is_up_to_date();
-        if !is_up_to_date {
+        if !self.is_up_to_date() {
             engine.expect_lasting_load();
-        }
-        if is_up_to_date || Instant::now() >= self.obsolete_files_due {
-            self.write_behind.take_on_obsolete_files();
         }
         let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
         self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
@@ -386,11 +377,8 @@ impl Worker {
         }
     }
 
-    fn remove_obsolete_files_for_room(&self) -> Result<(), Fault> {
-        let engine = &self.shared.engine;
-        if engine.has_obsolete_files() && !engine.can_keep_obsolete_files() {
-            while allow_denied(engine.remove_obsolete_file())? == Some(true) {}
-        }
+    fn remove_obsolete_files(&self) -> Result<(), Fault> {
+        while allow_denied(self.shared.engine.remove_obsolete_file())? == Some(true) {}
         Ok(())
     }
 
@@ -404,8 +392,8 @@ impl Worker {
         // Run one step only, so that queued jobs keep priority.
         let has_worked = self.tend()?;
         let had_worked = std::mem::replace(&mut self.has_more_work, has_worked);
-        let (is_disk_full, has_obsolete_files) = (engine.is_disk_full(), engine.has_obsolete_files());
-        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full, has_obsolete_files }, Instant::now())
+        let is_disk_full = engine.is_disk_full();
+        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full }, Instant::now())
             && engine.backup_backed_count() == 0
             && engine.wants_space()
             && !self.common.wants_checkpoint.swap(true, Ordering::Relaxed)

@@ -4,7 +4,7 @@ use super::{Engine, EngineOptions};
 use crate::backup::{Backups, lazy_restore};
 use crate::checkpoint::{Checkpoints, Retention};
 use crate::directory::OpenDirectory;
-use crate::disk_space::{DiskSpace, MIN_FREE_AT_STARTUP};
+use crate::disk_space::DiskSpace;
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::maintenance::{Maintenance, reconcile_segments};
@@ -17,6 +17,9 @@ use crate::writeback::Writeback;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
+
+/// With fewer free bytes than this, startup removes obsolete files before it continues.
+const MIN_FREE_AT_STARTUP: u64 = 256 << 20;
 
 /// The checkpoint and WAL found when opening a data directory.
 pub struct Opened {

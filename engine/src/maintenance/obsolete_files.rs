@@ -33,10 +33,6 @@ impl ObsoleteFiles {
         self.highest
     }
 
-    pub(super) fn are_gone(&self) -> bool {
-        self.are_gone
-    }
-
     /// Removes one file or, when none is left, everything that was moved aside. Returns whether work remains.
     pub(crate) fn remove_one(&mut self, environment: &Environment, directory: &Directory) -> Result<bool, Fault> {
         let Some(name) = self.names.last() else {

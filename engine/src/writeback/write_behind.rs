@@ -23,7 +23,6 @@ pub(crate) struct Pacer {
     throttle: WritebackThrottle,
     /// The end of the current pause for the WAL, by [`Clock::elapsed`](crate::env::Clock::elapsed).
     rests_until: Duration,
-    removes_obsolete_files: bool,
 }
 
 /// The result of one round of write-behind.
@@ -40,47 +39,26 @@ impl Pacer {
         Pacer {
             throttle: WritebackThrottle::sharing_disk_with_wal(&writeback.data, false),
             rests_until: Duration::ZERO,
-            removes_obsolete_files: false,
         }
-    }
-
-    /// Makes write-behind also remove obsolete files, under the same throttle: freeing
-    /// a file delays the WAL just as a write does.
-    pub(crate) fn take_on_obsolete_files(&mut self) {
-        self.removes_obsolete_files = true;
     }
 
     /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue.
     ///
     /// # Errors
     /// A failed write is fatal, like a failed sync: the kernel may report it only once.
-    pub(crate) fn go_on(
-        &mut self,
-        writeback: &Writeback,
-        remove_obsolete_file: impl Fn() -> Result<bool, Fault>,
-    ) -> Result<Behind, Fault> {
+    pub(crate) fn go_on(&mut self, writeback: &Writeback) -> Result<Behind, Fault> {
         let clock = &writeback.data.environment.clock;
         let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
-        let removes = self.removes_obsolete_files;
-        let remove = || match removes.then(&remove_obsolete_file) {
-            Some(Err(fault)) if fault.is_transient() || fault.is_permission_denied() => Ok(false),
-            result => result.unwrap_or(Ok(false)),
-        };
-        // During a burst or with overdue data, the throttled loop below may not run for long, so remove files here too.
         match writeback.write_overdue()? {
-            Urgency::Deferred => return remove().and(again(BURST_POLL_INTERVAL, DiskIs::Busy)),
-            Urgency::Overdue => {
-                (0..MAX_STEPS).try_for_each(|_| remove().map(drop))?;
-                return again(Duration::ZERO, DiskIs::Behind);
-            }
+            Urgency::Deferred => return again(BURST_POLL_INTERVAL, DiskIs::Busy),
+            Urgency::Overdue => return again(Duration::ZERO, DiskIs::Behind),
             Urgency::Due => {}
         }
         if let Some(rest) = self.rests_until.checked_sub(clock.elapsed()).filter(|rest| !rest.is_zero()) {
             return again(rest, DiskIs::Busy);
         }
         for _ in 0..MAX_STEPS {
-            let has_removed = self.throttle.write(remove)?;
-            if !self.throttle.write(|| writeback.write_step(WRITEBACK_STEP))? && !has_removed {
+            if !self.throttle.write(|| writeback.write_step(WRITEBACK_STEP))? {
                 // Discard the owed pause: the WAL has the disk anyway, and hours of idle polling would add up to a long
                 // one.
                 self.throttle.take_turn();

@@ -16,14 +16,10 @@ pub(super) struct Maintenance {
     pub(super) had_worked: bool,
     pub(super) has_worked: bool,
     pub(super) is_disk_full: bool,
-    /// Files made obsolete by the last checkpoint are still being removed.
-    pub(super) has_obsolete_files: bool,
 }
 
 pub(super) struct SpaceWatch {
     due: Instant,
-    /// A check is deferred until the obsolete files are gone.
-    awaits_removal: bool,
     /// When the next checkpoint may be requested to relieve a full disk.
     relief_due: Instant,
     relief_step: Duration,
@@ -31,23 +27,20 @@ pub(super) struct SpaceWatch {
 
 impl SpaceWatch {
     pub(super) fn new(now: Instant) -> SpaceWatch {
-        SpaceWatch { due: now, awaits_removal: false, relief_due: now, relief_step: RELIEF_STEP }
+        SpaceWatch { due: now, relief_due: now, relief_step: RELIEF_STEP }
     }
 
     /// Returns whether to check now: periodically during maintenance, and once after it ends.
     pub(super) fn is_due(&mut self, maintenance: Maintenance, now: Instant) -> bool {
-        let Maintenance { had_worked, has_worked, is_disk_full, has_obsolete_files } = maintenance;
+        let Maintenance { had_worked, has_worked, is_disk_full } = maintenance;
         if !is_disk_full {
             self.relief_step = RELIEF_STEP;
         }
         let is_due = match has_worked {
             _ if is_disk_full => now >= self.relief_due,
             true => now >= self.due,
-            false => had_worked || self.awaits_removal,
+            false => had_worked,
         };
-        // Another checkpoint would delete at once the files that the last one left for gradual removal.
-        self.awaits_removal = !is_disk_full && (is_due || self.awaits_removal) && has_obsolete_files;
-        let is_due = is_due && !self.awaits_removal;
         if is_due {
             self.due = now + STEP;
         }
@@ -65,11 +58,9 @@ impl SpaceWatch {
 mod tests {
     use super::{Duration, Instant, Maintenance, SpaceWatch};
 
-    const IDLE: Maintenance =
-        Maintenance { had_worked: false, has_worked: false, is_disk_full: false, has_obsolete_files: false };
+    const IDLE: Maintenance = Maintenance { had_worked: false, has_worked: false, is_disk_full: false };
     const WORK: Maintenance = Maintenance { has_worked: true, ..IDLE };
-    const REMOVAL: Maintenance = Maintenance { has_obsolete_files: true, ..IDLE };
-    const FULL: Maintenance = Maintenance { is_disk_full: true, ..REMOVAL };
+    const FULL: Maintenance = Maintenance { is_disk_full: true, ..IDLE };
 
     /// Returns the steps, `ms` milliseconds apart, at which a check is due. Every check requests a checkpoint.
     fn looks(ms: u64, turns: &[Maintenance]) -> Vec<u64> {
@@ -86,11 +77,6 @@ mod tests {
     #[test]
     fn checks_periodically_during_maintenance_and_once_after() {
         assert_eq!(looks(30, &[IDLE, IDLE, WORK, WORK, WORK, IDLE, IDLE, IDLE]), [2, 4, 5]);
-    }
-
-    #[test]
-    fn check_is_deferred_until_obsolete_files_are_gone() {
-        assert_eq!(looks(100, &[WORK, REMOVAL, REMOVAL, IDLE, IDLE, REMOVAL, IDLE]), [0, 3]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ impl Gate {
             Arc::new(Gate { is_closed: Mutex::new(true), opened: Condvar::new(), is_reached: AtomicBool::new(false) });
         let theirs = Arc::clone(&gate);
         let disk = watched(disk.clone(), move |path, touch| {
-            // The thread lists the `.old` folder of obsolete files when it first becomes idle.
+            // The thread lists the `.old` folder of obsolete files when it starts.
             let is_old = path.extension().is_some_and(|extension| extension == "old");
             if touch == Touch::List && is_old && std::thread::current().name() == Some("skink-background") {
                 theirs.is_reached.store(true, Ordering::Release);

@@ -13,8 +13,6 @@ use std::sync::Arc;
 const SEGMENTS: u16 = 30;
 const KEYS: u64 = 1500;
 const LEN: usize = 4000;
-/// Average WAL write size, in bytes, that indicates many active clients.
-const IN_DEMAND: usize = 20_000;
 
 /// An engine that rewrites all of its keys in each round.
 struct Rounds {
@@ -70,12 +68,6 @@ impl Rounds {
         self.disk.list(&root().join("segments")).unwrap()
     }
 
-    /// Takes a checkpoint that evicts another one, right after WAL writes of `write_len` bytes.
-    fn checkpoint_beside(&self, write_len: usize) {
-        (0..200).for_each(|_| self.engine.log_files().note_write_len(write_len));
-        self.checkpoint();
-    }
-
     fn retired(&self) -> Vec<String> {
         let names = self.disk.list(&root().join("checkpoints")).unwrap();
         names.into_iter().filter(|name| name.ends_with(".old")).collect()
@@ -89,10 +81,12 @@ impl Rounds {
     /// Creates a state with an evicted checkpoint that holds the last links to its files.
     fn with_retired() -> Rounds {
         let mut rounds = Rounds::new();
+        let reader = rounds.engine.newest_checkpoint().unwrap();
         rounds.compact();
         rounds.checkpoint();
         rounds.write();
-        rounds.checkpoint_beside(IN_DEMAND);
+        rounds.checkpoint();
+        drop(reader);
         assert_eq!(rounds.retired().len(), 1);
         rounds
     }
@@ -117,9 +111,8 @@ fn low_space_startup_removes_obsolete_files_immediately() {
     let named = rounds.names();
     rounds.compact();
     let rounds = rounds.reopen();
-    assert!(rounds.engine.can_keep_obsolete_files() && rounds.names().len() > named.len());
+    assert!(rounds.names().len() > named.len());
     rounds.leave_free(20 << 20);
-    assert!(!rounds.engine.can_keep_obsolete_files());
     assert_eq!(rounds.reopen().names(), named);
 }
 
@@ -142,29 +135,11 @@ fn obsolete_files_are_removed_lazily_without_name_clashes() {
 }
 
 #[test]
-fn checkpoint_removal_is_deferred_only_under_load() {
+fn checkpoint_removes_retired_checkpoints() {
     let mut rounds = Rounds::with_retired();
-    let mut stay_beside = |write_len| {
-        rounds.write();
-        rounds.checkpoint_beside(write_len);
-        rounds.retired().len()
-    };
-    assert_eq!([IN_DEMAND, 4096, IN_DEMAND, 1 << 20].map(&mut stay_beside), [1, 0, 1, 0]);
-}
-
-#[test]
-fn shutdown_or_low_space_removes_old_checkpoints() {
-    for is_stop in [false, true] {
-        let mut rounds = Rounds::with_retired();
-        rounds.write();
-        if is_stop {
-            rounds.engine.hurry()
-        } else {
-            rounds.leave_free(20 << 20)
-        }
-        rounds.checkpoint_beside(IN_DEMAND);
-        assert!(rounds.retired().is_empty());
-    }
+    rounds.write();
+    rounds.checkpoint();
+    assert!(rounds.retired().is_empty());
 }
 
 #[test]
@@ -196,9 +171,9 @@ fn checkpoint_removal_resumes_after_power_cut() {
         rounds = rounds.reopen();
         rounds.has_round(rounds.done);
     }
-    assert!(rounds.engine.has_obsolete_files());
+    assert_eq!(rounds.retired().len(), 1);
     while rounds.engine.remove_obsolete_file().unwrap() {}
-    assert!(rounds.retired().is_empty() && !rounds.engine.has_obsolete_files());
+    assert!(rounds.retired().is_empty());
     rounds.has_round(rounds.done);
 }
 
@@ -208,12 +183,13 @@ fn pinned_old_checkpoint_is_not_removed() {
     let read = rounds.engine.newest_checkpoint().unwrap();
     for _ in 0..2 {
         rounds.write();
-        rounds.checkpoint_beside(IN_DEMAND);
+        rounds.checkpoint();
     }
     while rounds.engine.remove_obsolete_file().unwrap() {}
-    assert_eq!((rounds.retired().len(), rounds.engine.has_obsolete_files()), (1, false));
+    assert_eq!(rounds.retired().len(), 1);
     drop(read);
-    assert!(rounds.engine.has_obsolete_files());
+    while rounds.engine.remove_obsolete_file().unwrap() {}
+    assert!(rounds.retired().is_empty());
 }
 
 #[test]
@@ -223,14 +199,4 @@ fn full_disk_removes_evicted_checkpoint_first() {
     assert!(rounds.engine.is_disk_full());
     while rounds.engine.maintain(&|_| ()).unwrap() {}
     assert_eq!((rounds.retired().len(), rounds.engine.retained_checkpoints().len()), (0, 2));
-}
-
-#[test]
-fn incoming_checkpoint_expedites_only_existing_obsolete_files() {
-    let Rounds { engine, done, .. } = Rounds::with_retired();
-    let own = engine.newest_checkpoint().unwrap().manifest().clone();
-    drop(engine.begin_incoming(Manifest { instance: Instance::new(done + 1).unwrap(), ..own }).unwrap());
-    assert!(engine.remove_obsolete_file().unwrap() && !engine.can_keep_obsolete_files());
-    while engine.remove_obsolete_file().unwrap() {}
-    assert!(engine.can_keep_obsolete_files());
 }

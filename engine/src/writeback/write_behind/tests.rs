@@ -50,7 +50,7 @@ impl Filled {
     }
 
     fn go_on(&mut self) -> Behind {
-        self.behind.go_on(writeback(&self.engine), || self.engine.remove_obsolete_file()).unwrap()
+        self.behind.go_on(writeback(&self.engine)).unwrap()
     }
 
     fn kept(&self) -> u64 {
@@ -105,26 +105,6 @@ fn writeback_pauses_for_wal() {
 }
 
 #[test]
-fn obsolete_file_removal_is_optional_and_throttled() {
-    let mut filled = Filled::new();
-    assert_eq!(filled.go_on(), DONE);
-    filled.behind.take_on_obsolete_files();
-    filled.rest();
-    filled.go_on();
-    assert!(filled.engine.has_obsolete_files());
-    filled.clock.advance(REST.as_millis() as u64);
-    assert_eq!((filled.go_on(), filled.engine.has_obsolete_files()), (DONE, false));
-}
-
-#[test]
-fn obsolete_files_are_removed_during_burst() {
-    let mut filled = Filled::new();
-    filled.make_log_busy();
-    filled.behind.take_on_obsolete_files();
-    assert_eq!((filled.go_on(), filled.engine.has_obsolete_files()), (DEFERRED, false));
-}
-
-#[test]
 fn disk_is_shared_during_group_commit() {
     let mut filled = Filled::new();
     (0..100).for_each(|_| filled.engine.log_files().note_write_len(20_000));
@@ -170,25 +150,10 @@ fn much_overdue() -> Engine {
 }
 
 #[test]
-fn obsolete_files_are_removed_while_overdue() {
-    let engine = much_overdue();
-    let mut behind = Pacer::new(writeback(&engine));
-    behind.take_on_obsolete_files();
-    assert!(engine.has_obsolete_files());
-    assert_eq!(
-        (
-            behind.go_on(writeback(&engine), || engine.remove_obsolete_file()).unwrap().disk_is,
-            engine.has_obsolete_files()
-        ),
-        (DiskIs::Behind, false)
-    );
-}
-
-#[test]
 fn overdue_writeback_yields_and_reports_lag() {
     let engine = much_overdue();
     let mut behind = Pacer::new(writeback(&engine));
-    let turns = [(); 8].map(|()| behind.go_on(writeback(&engine), || engine.remove_obsolete_file()).unwrap());
+    let turns = [(); 8].map(|()| behind.go_on(writeback(&engine)).unwrap());
     assert_eq!((turns[0], turns[7]), (Behind { again_in: Some(Duration::ZERO), disk_is: DiskIs::Behind }, DONE));
     assert!(engine.unwritten_bytes() < 64 * POPULATE_STEP);
 }
@@ -278,8 +243,7 @@ fn writeback_failure_is_fatal_even_for_enospc() {
             filled.append();
         }
         filled.disk.set_faults(Faults { syncs_until_full: Some(0), ..Faults::default() });
-        let fault =
-            filled.behind.go_on(writeback(&filled.engine), || filled.engine.remove_obsolete_file()).unwrap_err();
+        let fault = filled.behind.go_on(writeback(&filled.engine)).unwrap_err();
         assert!(matches!(fault, Fault::Io { action: "syncing", .. }) && !fault.is_transient(), "{fault}");
     }
 }

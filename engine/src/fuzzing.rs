@@ -3,9 +3,7 @@
 //! The targets fix up checksums first, which a fuzzer could not guess, so that the code behind the checks is exercised.
 //! No reader may panic or allocate memory based on an untrusted length.
 
-use crate::directory::Directory;
-use crate::directory::Format;
-use crate::engine::place;
+use crate::directory::{Directory, Format, place};
 use crate::env::map::PrivateBytes;
 use crate::env::sim::{SimClock, SimDisk};
 use crate::env::{BLOCK, Disk, Environment, Open};
@@ -43,12 +41,10 @@ pub fn page(data: &[u8]) {
     }
 }
 
-/// Fuzzes the manifest decoder with `data` as the body, in format versions 1 to 3.
+/// Fuzzes the manifest decoder with `data` as the body.
 pub fn manifest(data: &[u8]) {
-    for version in 1..=3 {
-        if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", version, data)) {
-            assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
-        }
+    if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", crate::manifest::VERSION, data)) {
+        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
 }
 
@@ -75,7 +71,7 @@ pub fn segment(data: &[u8]) {
     let (environment, disk) = environment(PAGE_LEN + data.len());
     let directory = Directory::at(Path::new("/data"));
     let shape = Shape { cluster: 1, segments: 1, seed: 2, hash_version: crate::key::HASH_VERSION, max_value_len: 100 };
-    let place = place(&environment, &directory, &shape, None);
+    let place = place(&environment, &directory, &shape);
     let mut bytes = place.header_page(SegmentId(0), Generation(1));
     bytes.extend_from_slice(data);
     put_record_checksums_right(&mut bytes[PAGE_LEN..]);

@@ -459,13 +459,6 @@ impl Engine {
         self.maintenance.maintain_with(disk_is, pause)
     }
 
-    /// Marks the start or end of catch-up, during which old commands write each key at most once and no checkpoint can
-    /// be taken. In between, only mostly dead files are compacted: compaction would free no space, and much of its
-    /// output would be dead by the end.
-    pub fn set_catching_up(&self, is_catching_up: bool) {
-        self.maintenance.set_catching_up(is_catching_up);
-    }
-
     /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
     /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
     pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<Bytes>, u64), Fault> {

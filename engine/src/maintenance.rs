@@ -16,7 +16,6 @@ use crate::writeback::DiskIs;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The dead fraction of a segment file, in eighths, that triggers compaction. `DEAD_EIGHTHS_DEFERRED` applies while the
@@ -40,8 +39,6 @@ pub(crate) struct Maintenance {
     backups: Arc<Backups>,
     progress: Mutex<Progress>,
     obsolete_files: Mutex<ObsoleteFiles>,
-    /// See [`Maintenance::set_catching_up`].
-    is_catching_up: AtomicBool,
 }
 
 #[derive(Default)]
@@ -63,16 +60,8 @@ impl Maintenance {
         backups: Arc<Backups>,
         obsolete_files: ObsoleteFiles,
     ) -> Maintenance {
-        let (progress, is_catching_up) = (Mutex::default(), AtomicBool::new(false));
-        let obsolete_files = Mutex::new(obsolete_files);
-        Maintenance { data, store, space, checkpoints, backups, progress, obsolete_files, is_catching_up }
-    }
-
-    /// Marks the start or end of catch-up, during which old commands write each key at most once and no checkpoint can
-    /// be taken. In between, only mostly dead files are compacted: compaction would free no space, and much of its
-    /// output would be dead by the end.
-    pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
-        self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
+        let (progress, obsolete_files) = (Mutex::default(), Mutex::new(obsolete_files));
+        Maintenance { data, store, space, checkpoints, backups, progress, obsolete_files }
     }
 
     /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
@@ -111,8 +100,7 @@ impl Maintenance {
             let Some(guard) = segment.lock_installed().filter(|_| !damaged.contains(&index)) else { continue };
             let installed = guard.installed();
             let may_compact = !self.store.is_adopting();
-            let has_no_time = disk_is == DiskIs::Behind || self.is_catching_up.load(Ordering::Relaxed);
-            let is_deferred = self.store.has_lasting_pin() || !is_full && has_no_time;
+            let is_deferred = self.store.has_lasting_pin() || !is_full && disk_is == DiskIs::Behind;
             let eighths = match is_deferred {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_DEFERRED,

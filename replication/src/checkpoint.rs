@@ -45,7 +45,7 @@ const _: () = assert!(INTERVALS_DEFERRED * FRAMES_DUE < FRAMES_FULL, "a postpone
 const MARKER_TIMEOUT: u64 = 100;
 /// Entries below a checkpoint that are freed per tick (about 0.1 ms). Freeing tens of thousands at once would stall all
 /// clients for 10 ms.
-const FREED_IN_A_TICK: usize = 256;
+const FREED_PER_TICK: usize = 256;
 
 /// The state of checkpointing.
 pub(crate) struct Checkpoints {
@@ -146,7 +146,7 @@ impl Checkpoints {
     pub(crate) fn tick(&mut self, core: &mut Core, gate: ProposalGate) {
         self.refuse_unreached(core);
         let begun = core.cx.elapsed();
-        if core.ordering.paxos.free_dropped(FREED_IN_A_TICK) {
+        if core.ordering.paxos.free_dropped(FREED_PER_TICK) {
             self.note_stall(&core.cx, begun);
         }
         if self.has_long_log(core) && self.may_cut_locally(core) {

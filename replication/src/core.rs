@@ -77,12 +77,12 @@ impl Core {
     }
 
     /// Returns whether the backlog has so many bytes that it is slow to execute, however few batches it has.
-    pub(crate) fn lacks_many_bytes(&self) -> bool {
+    pub(crate) fn has_heavy_backlog(&self) -> bool {
         self.execution.backlog().is_heavy() && !self.execution.is_standalone_replay_complete(&self.ordering)
     }
 
     /// Returns whether the state up to the start of the configuration is missing, as on a newly added replica.
-    pub(crate) fn lacks_start(&self) -> bool {
+    pub(crate) fn lacks_initial_state(&self) -> bool {
         self.executed() < self.configuration().start() && !self.execution.has_next()
     }
 

@@ -63,7 +63,7 @@ impl ReplyBudget {
 }
 
 /// Number of commands prefetched at a time.
-pub(crate) const FORESEEN: usize = 16;
+pub(crate) const PREFETCH_COUNT: usize = 16;
 
 /// Executes a batch sequentially on the calling thread and appends one reply per command. Commands that already have a
 /// reply are skipped, so after a transient fault a second call resumes where the first one stopped.
@@ -77,8 +77,8 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
     let mut index = 0_u16;
     for (number, local) in work.commands.iter().enumerate() {
         if number >= executed {
-            if (number - executed).is_multiple_of(FORESEEN) {
-                executor.prefetch(&work.commands[number..(number + FORESEEN).min(work.commands.len())]);
+            if (number - executed).is_multiple_of(PREFETCH_COUNT) {
+                executor.prefetch(&work.commands[number..(number + PREFETCH_COUNT).min(work.commands.len())]);
             }
             replies.push(room.keep(executor.execute(&local.command, work.instance.revision(index), work.time_ms)?));
         }

@@ -56,7 +56,7 @@ impl FlowControl {
         if !core.ordering.leads()
             || core.ordering.wal.is_blocked()
             || checkpoints.has_long_log(core)
-            || core.lacks_start()
+            || core.lacks_initial_state()
         {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl FlowControl {
         for &replica in core.configuration().members() {
             let is_own = replica == core.cx.id;
             let status = if is_own { recovery.status(core, checkpoints) } else { core.statuses().of(replica) };
-            let condition = if is_own { Some(status.condition) } else { core.statuses().says(replica) };
+            let condition = if is_own { Some(status.condition) } else { core.statuses().recent_condition(replica) };
             let is_there = matches!(condition, Some(Condition::Serving | Condition::CatchingUp));
             let has_grace = condition == Some(Condition::CatchingUp)
                 && core.cx.peers.session(replica).is_some_and(|session| time < session.opened + GRACE);

@@ -13,15 +13,15 @@ use skink_engine::error::Fault;
 /// may lead again.
 const TIMEOUT: u64 = 50;
 /// Ticks that the peers get to elect a leader among themselves.
-const ELECTION: u64 = 100;
+const ELECTION_TICKS: u64 = 100;
 /// Ticks after which the peers get another chance to do so.
-const TRY_AGAIN: u64 = 3000;
+const RETRY_TICKS: u64 = 3000;
 /// Ticks by which corrupt replicas stagger their shutdown, in id order, so that two do not stop together.
-const TURN: u64 = 200;
+const STAGGER_TICKS: u64 = 200;
 /// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.
 const ALARM_DELAY: u64 = 15;
 /// Ticks needed to learn the peers' progress after a stall.
-const NEWS: u64 = 100;
+const STALL_DOUBT_TICKS: u64 = 100;
 
 /// The health of this replica.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(crate) struct Health {
     /// The tick until which, after a stall, it cannot know whether it is up to date.
     doubtful_until: u64,
     /// Ticks spent recovering without another leader.
-    leaderless_return: u64,
+    leaderless_recovering: u64,
     /// The corruption found, and the tick since which the cluster can do without this replica.
     corruption: Option<(Fault, u64)>,
     /// The earliest tick at which the replica may stop because of that corruption.
@@ -49,7 +49,7 @@ impl Health {
             recovery.caught_up();
         }
         let abstains = recovery.is_recovering() || needs_checkpoint(core, recovery);
-        self.leaderless_return = if abstains { count_leaderless(core, self.leaderless_return) } else { 0 };
+        self.leaderless_recovering = if abstains { count_leaderless(core, self.leaderless_recovering) } else { 0 };
         self.watch_disk_space(core);
     }
 
@@ -64,7 +64,7 @@ impl Health {
         // it fits.
         let is_check_due =
             core.execution.snapshot_index().is_some() && core.execution.is_full() && now.is_multiple_of(TIMEOUT);
-        if is_check_due && (now.is_multiple_of(TRY_AGAIN) || engine.check_disk_space(false).is_ok()) {
+        if is_check_due && (now.is_multiple_of(RETRY_TICKS) || engine.check_disk_space(false).is_ok()) {
             core.execution.set_blocked(None);
         }
         if !core.lacks_disk_space() {
@@ -87,7 +87,7 @@ impl Health {
 
     /// Records that the process has resumed after a long stall, and cannot know for a while whether it is up to date.
     pub(crate) fn on_stall(&mut self, now: u64) {
-        self.doubtful_until = now + NEWS;
+        self.doubtful_until = now + STALL_DOUBT_TICKS;
     }
 
     /// Returns this replica's role in elections. A recovering replica does not campaign (R3) while a peer serves; it
@@ -97,10 +97,10 @@ impl Health {
         if self.defers_leadership(core.cx.now) {
             return Candidacy::Silent;
         }
-        let others_may_lead = self.leaderless_return % TRY_AGAIN < ELECTION;
+        let others_may_lead = self.leaderless_recovering % RETRY_TICKS < ELECTION_TICKS;
         let another_serves = || core.statuses().serving(core.cx.id, core.configuration()) > 0;
         // Without the start of its configuration, the replica could not order anything.
-        let abstains = core.lacks_start()
+        let abstains = core.lacks_initial_state()
             // Sessions that ended during a stall say nothing about which peers serve now.
             || core.cx.now < self.doubtful_until
             || others_may_lead && (needs_checkpoint(core, recovery) || recovery.is_recovering() && another_serves());
@@ -111,7 +111,7 @@ impl Health {
     /// elect a leader because they cannot reach each other, this replica must lead.
     fn defers_leadership(&self, now: u64) -> bool {
         self.others_had_room.is_some_and(|at| now.saturating_sub(at) < TIMEOUT)
-            && self.leaderless % TRY_AGAIN < ELECTION
+            && self.leaderless % RETRY_TICKS < ELECTION_TICKS
     }
 
     /// Records that a corrupt record was found in the local state.
@@ -133,7 +133,7 @@ impl Health {
             *since = now;
             return Ok(());
         }
-        if now.saturating_sub(*since) < core.ordering.members_before() * TURN || now < self.stays_until {
+        if now.saturating_sub(*since) < core.ordering.members_before() * STAGGER_TICKS || now < self.stays_until {
             return Ok(());
         }
         tracing::error!(

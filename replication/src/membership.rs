@@ -22,15 +22,15 @@ use skink_engine::position::Instance;
 use std::collections::BTreeSet;
 
 /// Ticks after which a change that is not yet in effect is submitted again.
-const REPEAT: u64 = 50;
+const RESUBMIT_TICKS: u64 = 50;
 /// Ticks without execution progress, after hearing of a later configuration, before a checkpoint is requested. Most
 /// replicas get there from the log alone.
 const TIMEOUT: u64 = 100;
 /// Ticks between two checkpoint requests.
-const ASK: u64 = 50;
+const REQUEST_TICKS: u64 = 50;
 /// Ticks for which a change is postponed rather than rejected while too few replicas are known to have the full state.
 /// Status reports lag a little, and a hand-off becomes durable shortly after its receiver starts serving.
-const SETTLING: u64 = 3 * REPEAT;
+const POSTPONE_TICKS: u64 = 3 * RESUBMIT_TICKS;
 
 /// A change that a local client waits for.
 struct Pending {
@@ -185,8 +185,8 @@ impl Members {
 
     /// Returns whether a change that cannot be made now should be postponed until it is resubmitted.
     fn defers(&mut self, now: u64) -> bool {
-        let first = self.deferred.filter(|(_, last)| now <= last + 2 * REPEAT).map_or(now, |(first, _)| first);
-        self.deferred = (now < first + SETTLING).then_some((first, now));
+        let first = self.deferred.filter(|(_, last)| now <= last + 2 * RESUBMIT_TICKS).map_or(now, |(first, _)| first);
+        self.deferred = (now < first + POSTPONE_TICKS).then_some((first, now));
         self.deferred.is_some()
     }
 
@@ -264,7 +264,7 @@ impl Members {
 
     /// Returns whether this replica should query its peers for the membership: it reaches no quorum or no leader, or it
     /// was removed and does not know which members are aware of that.
-    pub(crate) fn is_looking(&self, core: &Core) -> bool {
+    pub(crate) fn needs_discovery(&self, core: &Core) -> bool {
         match core.ordering.is_removed() {
             true => !self.awaited(core).is_empty(),
             false => !core.ordering.can_commit(&core.cx.peers),
@@ -274,7 +274,7 @@ impl Members {
     /// Returns the members to query for the membership, which also informs them of it. A member without a session may
     /// know none of the remaining ones.
     pub(crate) fn members_to_query(&self, core: &Core) -> Vec<ReplicaId> {
-        let asks_all = self.is_looking(core);
+        let asks_all = self.needs_discovery(core);
         let has_news = core.configuration().id() > 1 && !core.ordering.is_removed();
         let is_asked = |member: &ReplicaId| asks_all || has_news && core.cx.peers.session(*member).is_none();
         core.configuration().members().iter().copied().filter(|member| *member != core.cx.id).filter(is_asked).collect()
@@ -336,7 +336,7 @@ impl Members {
             if waited >= core.cx.options.request_ticks() {
                 let cause = self.timeout_cause(core, change);
                 self.answer(&mut core.cx, Err(WriteError::Uncertain(cause)));
-            } else if waited.is_multiple_of(REPEAT) {
+            } else if waited.is_multiple_of(RESUBMIT_TICKS) {
                 self.submit(core, recovery, checkpoints);
             }
         }
@@ -379,7 +379,7 @@ impl Members {
         {
             return;
         }
-        let (at_least, candidates): (Instance, Vec<ReplicaId>) = if core.lacks_start() {
+        let (at_least, candidates): (Instance, Vec<ReplicaId>) = if core.lacks_initial_state() {
             (core.configuration().start(), peers.connected().collect())
         } else if peers.is_any_ahead() {
             if self.progress.0 != core.executed() {
@@ -392,7 +392,7 @@ impl Members {
         } else {
             return;
         };
-        if now.saturating_sub(self.asked) >= ASK
+        if now.saturating_sub(self.asked) >= REQUEST_TICKS
             && let Some(peer) = candidates.get(self.tries % candidates.len().max(1))
         {
             (self.asked, self.tries) = (now, self.tries + 1);

@@ -62,7 +62,7 @@ const VERSION: u8 = 3;
 
 fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(body) {
-        Ok((facts, [])) => Ok(facts),
+        Ok((metadata, [])) => Ok(metadata),
         Ok((_, rest)) => Err(format!("{} trailing bytes after the consensus state", rest.len())),
         Err(error) => Err(format!("cannot decode the consensus state: {error}")),
     }

@@ -332,13 +332,13 @@ impl Node {
     }
 
     /// Records that a payload link is saturated: a tick found a message on it still only partly received.
-    pub fn line_is_busy(&mut self) {
-        self.core.ordering.payloads.note_busy_line(self.core.cx.now);
+    pub fn on_link_busy(&mut self) {
+        self.core.ordering.payloads.note_busy_link(self.core.cx.now);
     }
 
     /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to
     /// that peer are not repeated yet.
-    pub fn hears(&mut self, peer: ReplicaId) {
+    pub fn on_long_message(&mut self, peer: ReplicaId) {
         self.recovery.hears(peer, self.core.cx.now);
     }
 
@@ -490,15 +490,15 @@ impl Node {
     pub fn when_current(&mut self, batch: ReadBatch) {
         let core = &mut self.core;
         core.execution.backoff.asked(core.cx.now);
-        if batch.is_present {
+        if batch.allows_stale {
             // Between time slices the state is a log prefix, unless a batch waits for disk space. Reads proceed even
             // then.
             let view = ReadView::Held(core.execution.read_guard());
-            core.cx.emit(Output::Pass(batch.tell, ReadyReads::Rest, Ok(view)));
+            core.cx.emit(Output::ReleaseReads(batch.callback, ReadyReads::Rest, Ok(view)));
         } else if let Some(refusal) = core.refusal() {
-            core.cx.emit(Output::Pass(batch.tell, ReadyReads::Rest, Err(refusal)));
+            core.cx.emit(Output::ReleaseReads(batch.callback, ReadyReads::Rest, Err(refusal)));
         } else {
-            self.recovery.prefetch_reads(&batch.touches, core.cx.now);
+            self.recovery.prefetch_reads(&batch.read_sets, core.cx.now);
             self.reads.add(batch);
             core.cx.wake();
         }
@@ -601,8 +601,8 @@ impl Node {
     ///
     /// # Errors
     /// Returns disk faults other than a full disk.
-    pub fn seal_log(&mut self) -> Result<(), Fault> {
-        if self.has_unread_log() { Ok(()) } else { self.core.ordering.wal.seal() }
+    pub fn seal_wal(&mut self) -> Result<(), Fault> {
+        if self.has_unread_wal() { Ok(()) } else { self.core.ordering.wal.seal() }
     }
 
     /// Takes a final cut, so that the next start has little to replay. Returns `None` if none is needed or possible.

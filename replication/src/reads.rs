@@ -55,25 +55,25 @@ const MAX_TRIES: usize = 64;
 struct Group {
     read: ReadId,
     index: Option<Instance>,
-    questions: Vec<ReadBatch>,
+    batches: Vec<ReadBatch>,
     arrived: u64,
 }
 
 /// A read that waits for an instance.
 struct Parked {
-    tell: ReadCallback,
+    callback: ReadCallback,
     /// Its position in its read batch.
     number: usize,
-    touches: ReadSet,
+    read_set: ReadSet,
     /// Its read index.
     index: Instance,
     arrived: u64,
 }
 
 /// Reads that are ready to be released.
-pub(crate) struct Passing {
-    pub(crate) tell: ReadCallback,
-    pub(crate) passes: ReadyReads,
+pub(crate) struct ReleasedReads {
+    pub(crate) callback: ReadCallback,
+    pub(crate) ready_reads: ReadyReads,
     /// Whether any of them reads several keys.
     pub(crate) is_wide: bool,
 }
@@ -88,8 +88,12 @@ pub(crate) struct LateReads {
 }
 
 impl Parked {
-    fn alone(self) -> Passing {
-        Passing { tell: self.tell, passes: ReadyReads::Some(vec![self.number]), is_wide: self.touches.is_wide() }
+    fn release(self) -> ReleasedReads {
+        ReleasedReads {
+            callback: self.callback,
+            ready_reads: ReadyReads::Some(vec![self.number]),
+            is_wide: self.read_set.is_wide(),
+        }
     }
 }
 
@@ -120,7 +124,7 @@ impl WaitingReads {
         // with a later index could trigger. That read continues in the next cycle.
         let mut guard = None;
         let mut result = Ok(());
-        let released = self.pass(executed, known, &mut |keys, index| {
+        let released = self.take_ready(executed, known, &mut |keys, index| {
             let execution = &core.execution;
             // R1: a multi-key read may see out-of-order or handed-off writes only together with all earlier writes.
             let ahead = execution.snapshot_index().max(execution.workers.last()).unwrap_or_default();
@@ -137,13 +141,14 @@ impl WaitingReads {
             }
             ready
         });
-        let is_out_of_budget = recovery.end_reads(released.iter().any(|it| it.passes != ReadyReads::Some(Vec::new())));
+        let is_out_of_budget =
+            recovery.end_reads(released.iter().any(|it| it.ready_reads != ReadyReads::Some(Vec::new())));
         core.cx.wake_if(self.parked() > 0 && (guard.take().is_some() || is_out_of_budget));
         let (is_in_order, is_behind) = (core.execution.is_in_order(), core.is_behind());
         // A standalone server answers later reads without a read index, so even these must not overlap parallel
         // execution.
         let guards_all = core.paxos().is_standalone() && core.execution.workers.executor().is_some();
-        for Passing { tell, passes, is_wide } in released {
+        for ReleasedReads { callback, ready_reads, is_wide } in released {
             let view = match is_wide || guards_all {
                 // A checkpoint that replaces this state may be older than what the read must see.
                 _ if !is_in_order => ReadView::Now,
@@ -151,13 +156,13 @@ impl WaitingReads {
                 true if is_behind => ReadView::Now,
                 true => ReadView::Held(core.execution.read_guard()),
             };
-            core.cx.emit(Output::Pass(tell, passes, Ok(view)));
+            core.cx.emit(Output::ReleaseReads(callback, ready_reads, Ok(view)));
         }
         result
     }
 
-    pub(crate) fn add(&mut self, question: ReadBatch) {
-        self.gathering.push(question);
+    pub(crate) fn add(&mut self, batch: ReadBatch) {
+        self.gathering.push(batch);
     }
 
     /// Groups the newly arrived reads, and returns the id under which the caller must request their read index.
@@ -166,8 +171,8 @@ impl WaitingReads {
             return None;
         }
         let read = self.new_id();
-        let questions = std::mem::take(&mut self.gathering);
-        self.groups.push_back(Group { read, index: None, questions, arrived: now });
+        let batches = std::mem::take(&mut self.gathering);
+        self.groups.push_back(Group { read, index: None, batches, arrived: now });
         Some(read)
     }
 
@@ -207,22 +212,22 @@ impl WaitingReads {
 
     /// Returns the reads that may be answered now. Headers are known up to `delivered`, and executed up to `executed`.
     /// `ready` decides from a read's keys and index whether it must wait.
-    pub(crate) fn pass(
+    pub(crate) fn take_ready(
         &mut self,
         executed: Instance,
         delivered: Instance,
         ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready,
-    ) -> Vec<Passing> {
-        let mut passing = Vec::new();
+    ) -> Vec<ReleasedReads> {
+        let mut released = Vec::new();
         while self.parked.first_key_value().is_some_and(|((instance, _), _)| *instance <= executed) {
             let Some((_, parked)) = self.parked.pop_first() else { break };
             // A later batch may have been executed out of order meanwhile, so check again.
-            match ready(&parked.touches, parked.index) {
-                Ready::Now => passing.push(parked.alone()),
+            match ready(&parked.read_set, parked.index) {
+                Ready::Now => released.push(parked.release()),
                 Ready::At(instance) => self.park(instance.max(executed.next()), parked),
             }
         }
-        self.try_parked(&mut passing, ready);
+        self.try_parked(&mut released, ready);
         let is_here = |group: &mut Group| group.index.is_some_and(|index| index <= delivered.max(executed));
         let mut waiting = std::mem::take(&mut self.groups);
         waiting.retain_mut(|group| {
@@ -230,23 +235,23 @@ impl WaitingReads {
                 return true;
             }
             let index = group.index.unwrap_or(delivered);
-            for question in std::mem::take(&mut group.questions) {
-                passing.push(self.split(question, index, group.arrived, ready));
+            for batch in std::mem::take(&mut group.batches) {
+                released.push(self.split(batch, index, group.arrived, ready));
             }
             false
         });
         self.groups = waiting;
-        passing
+        released
     }
 
     /// Rechecks some parked reads, continuing where the previous cycle stopped.
-    fn try_parked(&mut self, passing: &mut Vec<Passing>, ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready) {
+    fn try_parked(&mut self, released: &mut Vec<ReleasedReads>, ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready) {
         let from = self.tried.take().map_or(Bound::Unbounded, Bound::Excluded);
         let keys: Vec<_> = self.parked.range((from, Bound::Unbounded)).map(|(key, _)| *key).take(MAX_TRIES).collect();
         for key in &keys {
-            let is_ready = self.parked.get(key).is_some_and(|it| ready(&it.touches, it.index) == Ready::Now);
+            let is_ready = self.parked.get(key).is_some_and(|it| ready(&it.read_set, it.index) == Ready::Now);
             if is_ready {
-                passing.extend(self.parked.remove(key).map(Parked::alone));
+                released.extend(self.parked.remove(key).map(Parked::release));
             }
         }
         self.tried = keys.last().copied().filter(|_| keys.len() == MAX_TRIES);
@@ -260,28 +265,28 @@ impl WaitingReads {
     /// Releases the ready reads of a read batch, and parks the others.
     fn split(
         &mut self,
-        question: ReadBatch,
+        batch: ReadBatch,
         index: Instance,
         arrived: u64,
         ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready,
-    ) -> Passing {
-        let ReadBatch { touches, tell, .. } = question;
-        let count = touches.len();
-        let mut passing = Vec::new();
+    ) -> ReleasedReads {
+        let ReadBatch { read_sets, callback, .. } = batch;
+        let count = read_sets.len();
+        let mut released = Vec::new();
         let mut is_any_wide = false;
-        for (number, touches) in touches.into_iter().enumerate() {
-            match ready(&touches, index) {
+        for (number, read_set) in read_sets.into_iter().enumerate() {
+            match ready(&read_set, index) {
                 Ready::Now => {
-                    passing.push(number);
-                    is_any_wide |= touches.is_wide();
+                    released.push(number);
+                    is_any_wide |= read_set.is_wide();
                 }
                 Ready::At(instance) => {
-                    self.park(instance, Parked { tell: Arc::clone(&tell), number, touches, index, arrived });
+                    self.park(instance, Parked { callback: Arc::clone(&callback), number, read_set, index, arrived });
                 }
             }
         }
-        let passes = if passing.len() == count { ReadyReads::Rest } else { ReadyReads::Some(passing) };
-        Passing { tell, passes, is_wide: is_any_wide }
+        let ready_reads = if released.len() == count { ReadyReads::Rest } else { ReadyReads::Some(released) };
+        ReleasedReads { callback, ready_reads, is_wide: is_any_wide }
     }
 
     /// Returns the number of reads that are waiting for old commands.
@@ -300,10 +305,10 @@ impl WaitingReads {
         let is_late = |arrived: u64| now.saturating_sub(arrived) >= ticks;
         self.groups.retain_mut(|group| {
             if is_late(group.arrived) {
-                let tell = std::mem::take(&mut group.questions).into_iter().map(|question| question.tell);
+                let callback = std::mem::take(&mut group.batches).into_iter().map(|batch| batch.callback);
                 match group.index {
-                    None => late.without_index.extend(tell),
-                    Some(_) => late.without_headers.extend(tell),
+                    None => late.without_index.extend(callback),
+                    Some(_) => late.without_headers.extend(callback),
                 }
             }
             !is_late(group.arrived)
@@ -312,27 +317,27 @@ impl WaitingReads {
     }
 
     /// Removes and returns the reads that have waited `ticks` ticks for old commands.
-    pub(crate) fn expired_parked(&mut self, now: u64, ticks: u64) -> Vec<Passing> {
+    pub(crate) fn expired_parked(&mut self, now: u64, ticks: u64) -> Vec<ReleasedReads> {
         let late = self.parked.extract_if(.., |_, parked| now.saturating_sub(parked.arrived) >= ticks);
-        late.map(|(_, parked)| parked.alone()).collect()
+        late.map(|(_, parked)| parked.release()).collect()
     }
 
     /// Removes all reads that are not parked, so that they can be rejected.
     pub(crate) fn drain(&mut self) -> Vec<ReadCallback> {
         let groups = std::mem::take(&mut self.groups);
         let gathering = std::mem::take(&mut self.gathering);
-        groups.into_iter().flat_map(|group| group.questions).chain(gathering).map(|question| question.tell).collect()
+        groups.into_iter().flat_map(|group| group.batches).chain(gathering).map(|batch| batch.callback).collect()
     }
 
     /// Removes all parked reads, so that they can be rejected.
-    pub(crate) fn drain_parked(&mut self) -> Vec<Passing> {
-        std::mem::take(&mut self.parked).into_values().map(Parked::alone).collect()
+    pub(crate) fn drain_parked(&mut self) -> Vec<ReleasedReads> {
+        std::mem::take(&mut self.parked).into_values().map(Parked::release).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Instance, Passing, ReadBatch, Ready, ReadyReads, WaitingReads};
+    use super::{Instance, ReadBatch, Ready, ReadyReads, ReleasedReads, WaitingReads};
     use crate::node::{ReadSet, ReadView};
     use crate::recovery::dependency_log::tests::{Planning, at, key, read};
     use parking_lot::Mutex;
@@ -347,24 +352,26 @@ mod tests {
     }
 
     impl Asked {
-        fn ask(&mut self, question: u32, digests: &[u32]) {
+        fn ask(&mut self, batch: u32, digests: &[u32]) {
             let told = Arc::clone(&self.told);
-            let touches = digests.iter().map(|digest| read(*digest)).collect();
-            let tell = Arc::new(move |which, _| told.lock().push((question, which)));
-            self.reads.add(ReadBatch { touches, is_present: false, tell });
+            let read_set = digests.iter().map(|digest| read(*digest)).collect();
+            let callback = Arc::new(move |which, _| told.lock().push((batch, which)));
+            self.reads.add(ReadBatch { read_sets: read_set, allows_stale: false, callback });
         }
 
-        fn pass(&mut self, executed: u64, delivered: u64) -> Vec<(u32, ReadyReads)> {
+        fn take_ready(&mut self, executed: u64, delivered: u64) -> Vec<(u32, ReadyReads)> {
             self.planning.dependency_log.release(at(executed));
             let dependency_log = &self.planning.dependency_log;
-            let mut ready = |touches: &ReadSet, index: Instance| match dependency_log
-                .ready_at(touches, index, |_| Instance::ZERO)
+            let mut ready = |read_set: &ReadSet, index: Instance| match dependency_log
+                .ready_at(read_set, index, |_| Instance::ZERO)
             {
                 Some(instance) if index > at(executed) => Ready::At(instance),
                 _ => Ready::Now,
             };
-            for Passing { tell, passes, .. } in self.reads.pass(at(executed), at(delivered), &mut ready) {
-                tell(passes, Ok(ReadView::Later));
+            for ReleasedReads { callback, ready_reads, .. } in
+                self.reads.take_ready(at(executed), at(delivered), &mut ready)
+            {
+                callback(ready_reads, Ok(ReadView::Later));
             }
             std::mem::take(&mut *self.told.lock())
         }
@@ -379,17 +386,17 @@ mod tests {
         assert!(asked.reads.close_group(0).is_none());
         asked.ask(3, &[1]);
         let second = asked.reads.close_group(7).unwrap();
-        assert!(asked.pass(9, 9).is_empty(), "no read is released without an index");
+        assert!(asked.take_ready(9, 9).is_empty(), "no read is released without an index");
         asked.reads.set_index(second, at(4));
-        assert_eq!(asked.pass(4, 4), [(3, ReadyReads::Rest)], "the later group is ready");
+        assert_eq!(asked.take_ready(4, 4), [(3, ReadyReads::Rest)], "the later group is ready");
         asked.reads.set_index(first, at(5));
-        assert!(asked.pass(4, 4).is_empty(), "its index has not been delivered");
+        assert!(asked.take_ready(4, 4).is_empty(), "its index has not been delivered");
         let again = asked.reads.forget_indexes();
         assert_eq!(again.len(), 1);
         asked.reads.set_index(first, at(1));
-        assert!(asked.pass(9, 9).is_empty(), "an answer to the old request is ignored");
+        assert!(asked.take_ready(9, 9).is_empty(), "an answer to the old request is ignored");
         asked.reads.set_index(again[0], at(5));
-        assert_eq!(asked.pass(5, 5), [(1, ReadyReads::Rest), (2, ReadyReads::Rest)]);
+        assert_eq!(asked.take_ready(5, 5), [(1, ReadyReads::Rest), (2, ReadyReads::Rest)]);
         assert!(asked.reads.drain().is_empty());
     }
 
@@ -404,13 +411,13 @@ mod tests {
         asked.ask(3, &[2]);
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(8));
-        assert!(asked.pass(2, 7).is_empty(), "R2: not until all headers are delivered");
+        assert!(asked.take_ready(2, 7).is_empty(), "R2: not until all headers are delivered");
         let some = |numbers: &[usize]| ReadyReads::Some(numbers.to_vec());
-        assert_eq!(asked.pass(2, 8), [(1, some(&[1])), (2, ReadyReads::Rest), (3, some(&[]))]);
+        assert_eq!(asked.take_ready(2, 8), [(1, some(&[1])), (2, ReadyReads::Rest), (3, some(&[]))]);
         assert!(asked.reads.forget_indexes().is_empty(), "a leader change does not affect parked reads");
-        assert!(asked.pass(3, 8).is_empty());
-        assert_eq!((asked.pass(4, 8), asked.reads.parked()), (vec![(1, some(&[0]))], 2));
-        assert_eq!(asked.pass(6, 8), [(1, some(&[2])), (3, some(&[0]))], "in arrival order");
+        assert!(asked.take_ready(3, 8).is_empty());
+        assert_eq!((asked.take_ready(4, 8), asked.reads.parked()), (vec![(1, some(&[0]))], 2));
+        assert_eq!(asked.take_ready(6, 8), [(1, some(&[2])), (3, some(&[0]))], "in arrival order");
         assert_eq!(asked.reads.parked(), 0);
     }
 
@@ -423,11 +430,11 @@ mod tests {
         asked.ask(1, &[1]);
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(4));
-        assert_eq!(asked.pass(1, 4), [(1, ReadyReads::Some(Vec::new()))]);
+        assert_eq!(asked.take_ready(1, 4), [(1, ReadyReads::Some(Vec::new()))]);
         asked.planning.settle(3, 1);
-        assert!(asked.pass(1, 4).is_empty());
+        assert!(asked.take_ready(1, 4).is_empty());
         asked.planning.settle(4, 1);
-        assert_eq!(asked.pass(1, 4), [(1, ReadyReads::Some(vec![0]))]);
+        assert_eq!(asked.take_ready(1, 4), [(1, ReadyReads::Some(vec![0]))]);
     }
 
     #[test]
@@ -439,7 +446,7 @@ mod tests {
         asked.ask(1, &[1]);
         let read = asked.reads.close_group(0).unwrap();
         asked.reads.set_index(read, at(4));
-        assert_eq!(asked.pass(2, 4), [(1, ReadyReads::Some(Vec::new()))]);
+        assert_eq!(asked.take_ready(2, 4), [(1, ReadyReads::Some(Vec::new()))]);
         asked.ask(2, &[1]);
         assert!(asked.reads.close_group(7).is_some());
         asked.ask(3, &[1]);
@@ -452,7 +459,7 @@ mod tests {
         };
         assert_eq!(late(4), (0, 0, 0));
         assert_eq!(late(12), (1, 1, 1));
-        assert!(asked.pass(9, 9).is_empty());
+        assert!(asked.take_ready(9, 9).is_empty());
         assert!(asked.reads.drain().is_empty() && asked.reads.drain_parked().is_empty());
     }
 }

@@ -165,7 +165,7 @@ impl Recovery {
             Condition::DiskFull
         } else if statuses.is_voteless(now) {
             Condition::NoMajority
-        } else if self.download.is_receiving() || paxos.is_silent() || core.lacks_start() {
+        } else if self.download.is_receiving() || paxos.is_silent() || core.lacks_initial_state() {
             Condition::Installing
         } else if core.ordering.is_down() || statuses.is_cut_off(now) {
             Condition::NoMajority
@@ -176,7 +176,7 @@ impl Recovery {
             // The replica rejects requests until it has the state up to its barrier.
             || core.ordering.is_new()
             || known.get().saturating_sub(self.settled(core).get()) > SMALL_BACKLOG
-            || core.lacks_many_bytes()
+            || core.has_heavy_backlog()
         {
             Condition::CatchingUp
         } else {

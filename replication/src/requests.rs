@@ -6,7 +6,7 @@ use crate::context::output::{Output, ReadCallback, ReadyReads};
 use crate::core::Core;
 use crate::ordering::batches::Late;
 use crate::paxos::ReplicaId;
-use crate::reads::{Passing, WaitingReads};
+use crate::reads::{ReleasedReads, WaitingReads};
 use crate::recovery::Recovery;
 use crate::status::Condition;
 
@@ -38,11 +38,13 @@ pub(crate) fn write_refusal(core: &Core, recovery: &Recovery) -> Option<Refusal>
 }
 
 fn fail_reads(cx: &mut Context, reads: Vec<ReadCallback>, refusal: &Refusal) {
-    reads.into_iter().for_each(|tell| cx.emit(Output::Pass(tell, ReadyReads::Rest, Err(refusal.clone()))));
+    reads
+        .into_iter()
+        .for_each(|callback| cx.emit(Output::ReleaseReads(callback, ReadyReads::Rest, Err(refusal.clone()))));
 }
 
-fn fail_parked_reads(cx: &mut Context, reads: Vec<Passing>, refusal: &Refusal) {
-    reads.into_iter().for_each(|it| cx.emit(Output::Pass(it.tell, it.passes, Err(refusal.clone()))));
+fn fail_parked_reads(cx: &mut Context, reads: Vec<ReleasedReads>, refusal: &Refusal) {
+    reads.into_iter().for_each(|it| cx.emit(Output::ReleaseReads(it.callback, it.ready_reads, Err(refusal.clone()))));
 }
 
 /// Fails the requests that have timed out. If no quorum responds, new requests are rejected until one does.
@@ -94,7 +96,8 @@ pub(crate) fn expire(core: &mut Core, reads: &mut WaitingReads, recovery: &Recov
 /// Returns whether the leader is reachable and a quorum of voters has reported recently.
 fn is_quorum_responsive(core: &Core) -> bool {
     let (statuses, configuration) = (core.statuses(), core.configuration());
-    let is_heard = |it: &&ReplicaId| **it == core.cx.id || statuses.has_vote(**it) && statuses.says(**it).is_some();
+    let is_heard =
+        |it: &&ReplicaId| **it == core.cx.id || statuses.has_vote(**it) && statuses.recent_condition(**it).is_some();
     core.ordering.can_commit(&core.cx.peers)
         && configuration.members().iter().filter(is_heard).count() >= configuration.majority()
 }

@@ -48,7 +48,7 @@ use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::executor::{OnEngine, Workers};
 use crate::parallelizer::pool::{self, TimeSlices};
 use crate::recovery::{RecoveryMode, RecoveryReport};
-use crate::status::{ClusterStatus, Condition, Told};
+use crate::status::{ClusterStatus, Condition, PublishedStatus};
 use crate::thread::spawn;
 use crate::transport::Waker;
 use clock::AgreedClock;
@@ -130,7 +130,7 @@ pub(crate) struct Shared {
     /// Whether this replica is the leader. A standalone replica always is.
     pub(crate) leads: AtomicBool,
     /// Start position of the next WAL file.
-    pub(crate) next_log_file: AtomicU64,
+    pub(crate) next_wal_file: AtomicU64,
     pub(crate) must_stop: AtomicBool,
     pub(crate) statistics: Statistics,
     /// Wakes the replica thread while it polls sockets.
@@ -140,7 +140,7 @@ pub(crate) struct Shared {
     /// The latest recovery report, once there is one.
     pub(crate) recovery: Mutex<Option<RecoveryReport>>,
     /// The last published status of all replicas.
-    pub(crate) cluster_status: Mutex<Told>,
+    pub(crate) cluster_status: Mutex<PublishedStatus>,
     pub(crate) alarms: Alarms,
     pub(crate) corruption: Corruption,
     expiry_guard: ExpiryGuard,
@@ -163,20 +163,20 @@ impl Shared {
             time_ms: AtomicU64::new(node.time_ms()),
             settled_ms: AtomicU64::new(node.settled_time_ms().unwrap_or_default()),
             leads: AtomicBool::default(),
-            next_log_file: AtomicU64::new(node.next_log_file().get()),
+            next_wal_file: AtomicU64::new(node.next_wal_file().get()),
             must_stop: AtomicBool::new(false),
             statistics: Statistics::default(),
             waker,
             sleeper: OnceLock::new(),
             recovery: Mutex::new(None),
-            cluster_status: Mutex::new(Told::now(node.status())),
+            cluster_status: Mutex::new(PublishedStatus::now(node.status())),
             alarms: Alarms::default(),
             corruption: Corruption::default(),
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             room: Mutex::default(),
             pulse: Pulse::default(),
             clock,
-            turns: node.turns(),
+            turns: node.time_slices(),
         }
     }
 
@@ -252,7 +252,7 @@ impl Shared {
 pub struct Replica {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<Result<(), Fault>>>>,
-    alone: Option<Arc<Standalone>>,
+    standalone: Option<Arc<Standalone>>,
 }
 
 fn broken_invariant() -> Fault {
@@ -286,7 +286,7 @@ impl Replica {
         }
         let (joined, mut transport) = match &options.cluster {
             Some(cluster) => joining::join(&environment, root, &options, cluster)?,
-            None => joining::alone(&environment, root, &options)?,
+            None => joining::standalone(&environment, root, &options)?,
         };
         let Joined { membership, engine, mut cluster_identity } = joined;
         let started = Instant::now();
@@ -337,13 +337,13 @@ impl Replica {
         if shared.options.cluster.is_some() {
             return Self::spawn(shared, None, move || runner.run(background_thread));
         }
-        let alone = Standalone::new(Arc::clone(&shared), runner);
-        Self::spawn(shared, Some(Arc::clone(&alone)), move || alone.run(background_thread))
+        let standalone = Standalone::new(Arc::clone(&shared), runner);
+        Self::spawn(shared, Some(Arc::clone(&standalone)), move || standalone.run(background_thread))
     }
 
     fn spawn(
         shared: Arc<Shared>,
-        alone: Option<Arc<Standalone>>,
+        standalone: Option<Arc<Standalone>>,
         run: impl FnOnce() -> Result<(), Fault> + Send + 'static,
     ) -> Result<Replica, Fault> {
         let ends = Arc::clone(&shared);
@@ -362,7 +362,7 @@ impl Replica {
             shared.has_stopped.store(true, Ordering::Release);
             result
         })?;
-        Ok(Replica { shared, thread: Mutex::new(Some(thread)), alone })
+        Ok(Replica { shared, thread: Mutex::new(Some(thread)), standalone })
     }
 
     /// Returns whether starting on this data directory blocks until the other replicas are reachable.
@@ -412,9 +412,9 @@ impl Replica {
     /// other thread is running it, the caller logs and executes all queued batches itself and invokes their reply
     /// callbacks.
     pub fn submit_and_help(&self, batch: LocalBatch, reply: BatchReply) {
-        let Some(alone) = &self.alone else { return self.submit(batch, reply) };
+        let Some(standalone) = &self.standalone else { return self.submit(batch, reply) };
         match self.shared.add(Job::Batch(Box::new(batch), reply)) {
-            Ok(true) => alone.help(),
+            Ok(true) => standalone.help(),
             // The caller that queued the first job wakes the replica thread or executes this batch too.
             Ok(false) => {}
             Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown.into())),
@@ -450,7 +450,7 @@ impl Replica {
 
     /// Returns the tracker of parallel execution, if there are workers. An unsynchronized read during parallel
     /// execution may see a state that never existed in log order.
-    pub fn turns(&self) -> Option<&TimeSlices> {
+    pub fn time_slices(&self) -> Option<&TimeSlices> {
         self.shared.turns.as_deref()
     }
 
@@ -461,18 +461,18 @@ impl Replica {
         crate::batch::max_len(self.engine().log_files().max_body_len().min(longest))
     }
 
-    /// Starts a linearizable read barrier. The callback of `question` is invoked for each read, like a reply callback,
+    /// Starts a linearizable read barrier. The callback of `batch` is invoked for each read, like a reply callback,
     /// once this replica has executed every write to the read's keys that any replica had acknowledged by now. A read
     /// made then or later is linearizable.
-    pub fn when_current(&self, question: ReadBatch) {
-        if let Err(Job::Current(question)) = self.shared.push(Job::Current(question)) {
-            (question.tell)(ReadyReads::Rest, Err(Refusal::ShuttingDown));
+    pub fn when_current(&self, batch: ReadBatch) {
+        if let Err(Job::Current(batch)) = self.shared.push(Job::Current(batch)) {
+            (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown));
         }
     }
 
     /// Returns the status of all replicas, as known to this one.
     pub fn status(&self) -> ClusterStatus {
-        let mut status = self.shared.cluster_status.lock().as_of_now();
+        let mut status = self.shared.cluster_status.lock().current();
         // The local counters are fresher than the last published status.
         let executed = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or_default();
         if let Some(own) = status.replicas.iter_mut().find(|replica| replica.replica == status.own) {

@@ -159,18 +159,18 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 
 /// A cluster status and the time at which it was published.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct PublishedStatus {
     at: Instant,
     status: ClusterStatus,
 }
 
-impl Told {
-    pub(crate) fn now(status: ClusterStatus) -> Told {
-        Told { at: Instant::now(), status }
+impl PublishedStatus {
+    pub(crate) fn now(status: ClusterStatus) -> PublishedStatus {
+        PublishedStatus { at: Instant::now(), status }
     }
 
     /// Returns the status. If it is stale, peers are marked unreachable and a serving replica is marked stalled.
-    pub(crate) fn as_of_now(&self) -> ClusterStatus {
+    pub(crate) fn current(&self) -> ClusterStatus {
         let mut status = self.status.clone();
         if self.at.elapsed() >= MAX_AGE {
             for replica in &mut status.replicas {
@@ -189,7 +189,7 @@ impl Told {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterStatus, Condition, Instance, MAX_AGE, ReplicaId, ReplicaStatus, Role, Told};
+    use super::{ClusterStatus, Condition, Instance, MAX_AGE, PublishedStatus, ReplicaId, ReplicaStatus, Role};
 
     #[test]
     fn stale_status_marks_replicas_stalled_or_unreachable() {
@@ -212,10 +212,10 @@ mod tests {
             replicas,
             peer_alarms: Vec::new(),
         };
-        let mut told = Told::now(status.clone());
-        assert_eq!(told.as_of_now(), status);
+        let mut told = PublishedStatus::now(status.clone());
+        assert_eq!(told.current(), status);
         told.at = told.at.checked_sub(MAX_AGE).unwrap();
-        let conditions: Vec<Condition> = told.as_of_now().replicas.iter().map(|replica| replica.condition).collect();
+        let conditions: Vec<Condition> = told.current().replicas.iter().map(|replica| replica.condition).collect();
         assert_eq!(conditions, [Condition::Stalled, Condition::Unreachable]);
     }
 }

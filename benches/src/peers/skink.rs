@@ -64,7 +64,7 @@ impl Skink {
                 let _ = sender.send(());
             }
         };
-        self.replica.when_current(ReadBatch { touches, is_present: false, tell: Arc::new(tell) });
+        self.replica.when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: Arc::new(tell) });
         let _ = passed.recv();
     }
 

@@ -198,9 +198,6 @@ fn long_lived_pin_defers_compaction() {
     assert!(!engine.maintain(&|_| ()).unwrap(), "two thirds are dead");
     let _of_a_read = engine.pin(Instance::new(3000).unwrap(), 1_000);
     drop(pinned);
-    engine.set_catching_up(true);
-    assert!(!engine.maintain(&|_| ()).unwrap(), "also deferred while catching up");
-    engine.set_catching_up(false);
     assert!(engine.maintain(&|_| ()).unwrap(), "read pins must not defer compaction");
 }
 

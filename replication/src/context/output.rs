@@ -120,11 +120,11 @@ impl ReadSet {
 /// A read batch: reads that are submitted together.
 pub struct ReadBatch {
     /// The read set of each read.
-    pub touches: Vec<ReadSet>,
+    pub read_sets: Vec<ReadSet>,
     /// Whether the local, possibly stale, state suffices. The reads then wait only for parallel execution to pause.
-    pub is_present: bool,
+    pub allows_stale: bool,
     /// The callback, which is notified exactly once for each read.
-    pub tell: ReadCallback,
+    pub callback: ReadCallback,
 }
 
 /// An action for the runtime to perform.
@@ -180,7 +180,7 @@ pub enum Output {
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
     /// Invoke a read callback.
-    Pass(ReadCallback, ReadyReads, Result<ReadView, Refusal>),
+    ReleaseReads(ReadCallback, ReadyReads, Result<ReadView, Refusal>),
     /// Make a cut durable, then call [`Node::checkpoint_done`](crate::node::Node::checkpoint_done).
     Checkpoint {
         /// The cut.

@@ -22,9 +22,9 @@ use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
 /// Bytes of a file per message.
-const CHUNK: usize = 256 << 10;
+const CHUNK_LEN: usize = 256 << 10;
 /// A second transfer to a peer within this many ticks is not throttled: the log was trimmed before the first finished.
-const AGAIN: u64 = 6000;
+const REPEAT_TICKS: u64 = 6000;
 /// Initial back-off, in ticks, before resending to a peer that did not install the last checkpoint.
 const FIRST_PAUSE: u64 = 10;
 
@@ -68,7 +68,7 @@ impl CheckpointDonor {
             source.checkpoints.save_now(now);
             return Ok(());
         }
-        let ended = self.ended.get(&peer).copied().filter(|ended| now < ended.at + AGAIN);
+        let ended = self.ended.get(&peer).copied().filter(|ended| now < ended.at + REPEAT_TICKS);
         // A peer that asks again without having the last checkpoint could not install it, perhaps for lack of disk
         // space.
         let failed = ended.filter(|ended| source.core.statuses().of(peer).checkpoint < ended.instance);
@@ -162,7 +162,7 @@ impl CheckpointDonor {
             if donation.is_throttled && !source.throttle.has_room() {
                 break;
             }
-            let len = (length - offset).min(CHUNK as u64) as usize;
+            let len = (length - offset).min(CHUNK_LEN as u64) as usize;
             let bytes = match donation.checkpoint.read(segment, offset, len) {
                 Ok(bytes) => Bytes::from(bytes),
                 Err(fault @ Fault::Corrupt { .. }) => {

@@ -22,11 +22,11 @@ use std::thread::{self, JoinHandle};
 /// Approximate minimum and maximum number of keys in a chunk.
 const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
 /// Scanning a few thousand index entries for changes is charged as examining this many records.
-const LOOKS_OF_A_SIFTING: usize = 16;
+const INDEX_SCAN_COST: usize = 16;
 
 /// A chunk to read.
 #[derive(Clone)]
-pub(crate) struct Asked {
+pub(crate) struct ChunkQuery {
     pub(crate) peer: ReplicaId,
     pub(crate) cut: Arc<PinnedCut>,
     /// The chunk contains the versions written after `base` and up to `snapshot_index`.
@@ -41,30 +41,30 @@ pub(crate) struct Asked {
 
 /// A chunk that has been read.
 #[derive(Default)]
-pub(crate) struct Answer {
+pub(crate) struct ChunkResult {
     pub(crate) part: Chunk,
     /// Present if the chunk lists only changes.
     pub(crate) removals: Option<Removals>,
     /// Keys that were examined without sending a version.
-    pub(crate) looks: usize,
+    pub(crate) examined: usize,
 }
 
-impl Asked {
+impl ChunkQuery {
     /// Reads the chunk. Its range is empty if this cut cannot reconstruct the segment as of `snapshot_index`.
-    pub(crate) fn read(&self) -> Result<Answer, Fault> {
-        let Asked { ref cut, base, snapshot_index, segment, from, bytes, .. } = *self;
+    pub(crate) fn read(&self) -> Result<ChunkResult, Fault> {
+        let ChunkQuery { ref cut, base, snapshot_index, segment, from, bytes, .. } = *self;
         let (id, mut part) = (SegmentId(segment), Chunk { segment, from, to: from.into(), ..Chunk::default() });
         let tombstone_horizon = cut.tombstone_horizon(id)?;
         if snapshot_index < cut.instance() && tombstone_horizon > snapshot_index {
             // A key that is absent now may have existed at `snapshot_index`.
-            return Ok(Answer { part, ..Answer::default() });
+            return Ok(ChunkResult { part, ..ChunkResult::default() });
         }
         // If tombstones may be gone, list all keys so that the receiver can detect deletions by comparison.
         let among = if tombstone_horizon <= base { Among::ChangedSince(base) } else { Among::All };
         let mean = cut.mean_version_len(id).max(1);
         let limit = (bytes as u64 / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
         let mut versions = VersionsWriter::with_capacity(bytes + mean as usize);
-        let (mut removed, mut removed_len, mut looks, mut seen) = (Vec::new(), 0, 0, 0);
+        let (mut removed, mut removed_len, mut examined, mut seen) = (Vec::new(), 0, 0, 0);
         let is_unneeded = |revision: Revision| revision.instance() <= base || revision.instance() > snapshot_index;
         // Unchanged keys cost at most a hash, so keep adding keys. Stop at half full: filling the rest would examine
         // more keys than it sends.
@@ -74,7 +74,7 @@ impl Asked {
         {
             let bounds = (limit, bytes - versions.len() - removed_len);
             part.to = cut.versions(id, start, among, bounds, &is_unneeded, &mut |hash, revision, found| {
-                looks += usize::from(!matches!(found, Found::Version(_)));
+                examined += usize::from(!matches!(found, Found::Version(_)));
                 match found {
                     _ if revision.instance() > snapshot_index => part.left_out.push(hash.get()),
                     Found::Version(version) => versions.add(&version),
@@ -87,21 +87,21 @@ impl Asked {
                 }
             })?;
             seen += limit as u64;
-            looks += if among == Among::All { 0 } else { LOOKS_OF_A_SIFTING };
+            examined += if among == Among::All { 0 } else { INDEX_SCAN_COST };
         }
         let keys_before = |digest: u64| ((u128::from(cut.key_count(id)) * u128::from(digest)) >> 32) as u64;
         let removals = Removals { removed, keys: keys_before(part.to) - keys_before(from.into()) };
         part.versions = versions.finish();
-        Ok(Answer { part, removals: (among != Among::All).then_some(removals), looks })
+        Ok(ChunkResult { part, removals: (among != Among::All).then_some(removals), examined })
     }
 }
 
-type Read = (Asked, thread::Result<Result<Answer, Fault>>);
+type Read = (ChunkQuery, thread::Result<Result<ChunkResult, Fault>>);
 
 /// Reads chunks for other replicas. Its thread starts with the first chunk and ends when the reader is dropped.
 pub(crate) struct ChunkReader {
     wake: Arc<dyn Fn() + Send + Sync>,
-    thread: Option<(Sender<Asked>, Receiver<Read>, JoinHandle<()>)>,
+    thread: Option<(Sender<ChunkQuery>, Receiver<Read>, JoinHandle<()>)>,
     in_flight: usize,
 }
 
@@ -112,9 +112,9 @@ impl ChunkReader {
     }
 
     /// Starts reading a chunk. Returns `false` if no thread is available; the caller must then read it itself.
-    pub(crate) fn begin(&mut self, asked: &Asked) -> bool {
+    pub(crate) fn begin(&mut self, asked: &ChunkQuery) -> bool {
         if self.thread.is_none() {
-            let ((asks, queue), (results, read)) = (channel::<Asked>(), channel());
+            let ((asks, queue), (results, read)) = (channel::<ChunkQuery>(), channel());
             let wake = Arc::clone(&self.wake);
             let run = move || {
                 for asked in queue {
@@ -138,7 +138,7 @@ impl ChunkReader {
     }
 
     /// Takes the next finished chunk without blocking. Propagates a panic of the reader thread.
-    pub(crate) fn take(&mut self) -> Option<(Asked, Result<Answer, Fault>)> {
+    pub(crate) fn take(&mut self) -> Option<(ChunkQuery, Result<ChunkResult, Fault>)> {
         let (asked, part) = self.thread.as_ref()?.1.try_recv().ok()?;
         self.in_flight -= 1;
         Some((asked, part.unwrap_or_else(|panic| resume_unwind(panic))))

@@ -7,7 +7,7 @@ use super::Source;
 use crate::checkpoint::Checkpoints;
 use crate::context::output::Channel;
 use crate::core::{Core, SMALL_BACKLOG};
-use crate::donor::chunk_reader::{Answer, Asked, ChunkReader};
+use crate::donor::chunk_reader::{ChunkQuery, ChunkReader, ChunkResult};
 use crate::donor::throttle::RecoveryThrottle;
 use crate::metadata::fast_forward::FastForward;
 use crate::paxos::ReplicaId;
@@ -42,7 +42,7 @@ const MAX_CHUNKS: usize = 64;
 const MAX_BEGUN: usize = 2;
 
 /// A peer's outstanding chunk request.
-struct Awaited {
+struct PendingChunk {
     base: Instance,
     segment: u16,
     from: u32,
@@ -57,7 +57,7 @@ struct DonatedCut {
     /// Only versions written up to this instance are served. On a secondary donor this is the primary donor's cut,
     /// which may be older.
     snapshot_index: Instance,
-    parts: VecDeque<Awaited>,
+    chunks: VecDeque<PendingChunk>,
     heard: u64,
     /// The tick of the last request that was not just a keep-alive.
     taken: u64,
@@ -65,7 +65,7 @@ struct DonatedCut {
 
 impl DonatedCut {
     fn new(cut: PinnedCut, snapshot_index: Instance, now: u64) -> DonatedCut {
-        DonatedCut { cut: Arc::new(cut), snapshot_index, parts: VecDeque::new(), heard: now, taken: now }
+        DonatedCut { cut: Arc::new(cut), snapshot_index, chunks: VecDeque::new(), heard: now, taken: now }
     }
 }
 
@@ -76,7 +76,7 @@ struct CutRequest {
     log_end: Instance,
     since: u64,
     /// Whether the request is for a secondary donor. The requester then does not wait for an answer.
-    is_help: bool,
+    is_secondary: bool,
 }
 
 /// The donor-side state.
@@ -108,11 +108,11 @@ impl HandoffDonor {
         let since = cx.now;
         match message {
             Handoff::Ask { executed, at_least, log_end } => {
-                self.asked(peer, CutRequest { executed, at_least, log_end, since, is_help: false })
+                self.asked(peer, CutRequest { executed, at_least, log_end, since, is_secondary: false })
             }
-            Handoff::AskHelp { snapshot_index } => {
+            Handoff::AskSecondary { snapshot_index } => {
                 let (executed, at_least, log_end) = (snapshot_index, snapshot_index, Instance::ZERO);
-                self.asked(peer, CutRequest { executed, at_least, log_end, since, is_help: true });
+                self.asked(peer, CutRequest { executed, at_least, log_end, since, is_secondary: true });
             }
             Handoff::PullKeys { instance, hashes } => {
                 if let Err(fault) = self.serve_keys(source, peer, instance, hashes) {
@@ -150,13 +150,13 @@ impl HandoffDonor {
         let donated = self.cuts.get_mut(&peer).filter(|donated| donated.cut.instance() == instance);
         let Some(donated) = donated else { return Some(Handoff::Refused) };
         (donated.heard, donated.taken) = (now, now);
-        if let Some(part) = donated.parts.iter().find(|part| (part.segment, part.from) == (segment, from)) {
+        if let Some(part) = donated.chunks.iter().find(|part| (part.segment, part.from) == (segment, from)) {
             // A response without keys is a keep-alive.
             let sign = Handoff::Keys { instance, hashes: Vec::new(), versions: Versions::default() };
             return (now.saturating_sub(part.since) < READING_TICKS).then_some(sign);
         }
-        if donated.parts.len() < MAX_CHUNKS {
-            donated.parts.push_back(Awaited { base, segment, from, since: now, is_begun: false });
+        if donated.chunks.len() < MAX_CHUNKS {
+            donated.chunks.push_back(PendingChunk { base, segment, from, since: now, is_begun: false });
         }
         None
     }
@@ -201,7 +201,7 @@ impl HandoffDonor {
     pub(crate) fn serve(&mut self, source: &mut Source<'_>) -> Result<(), Fault> {
         for (peer, request) in std::mem::take(&mut self.cut_requests) {
             match self.answer(source, peer, &request) {
-                Some(Handoff::Refused) if request.is_help => {}
+                Some(Handoff::Refused) if request.is_secondary => {}
                 Some(answer) => source.core.cx.send(peer, answer),
                 None => drop(self.cut_requests.insert(peer, request)),
             }
@@ -214,14 +214,15 @@ impl HandoffDonor {
         let (core, at_least, log_end) = (&*source.core, request.at_least, request.log_end);
         let (executed, start) = (core.executed(), core.configuration().start());
         let missing = executed.get().saturating_sub(request.executed.get());
-        let is_complete = source.recovery.has_complete_state(core) && !core.lacks_start() && !core.paxos().is_silent();
+        let is_complete =
+            source.recovery.has_complete_state(core) && !core.lacks_initial_state() && !core.paxos().is_silent();
         // Versions alone cannot carry a peer across a membership change, so it must already be past that.
         if !is_complete || self.is_corrupt || start > request.executed.max(at_least) {
             return Some(Handoff::Refused);
         }
         if missing < core.cx.options.handoff.lag as u64 && at_least == Instance::ZERO {
             // A replica that is itself recovering does not yet know how much was missed.
-            return Some(if source.recovery.is_recovering() { Handoff::Refused } else { Handoff::Little });
+            return Some(if source.recovery.is_recovering() { Handoff::Refused } else { Handoff::SmallLag });
         }
         let fast_forward = || fast_forward_for(core, source.checkpoints, peer, log_end);
         // A newly added replica needs a fast-forward, and the peers may not have reported their configuration switch
@@ -239,11 +240,11 @@ impl HandoffDonor {
             return Some(Handoff::Refused);
         }
         let time_ms = core.execution.progress().time_ms;
-        let snapshot_index = if request.is_help { at_least } else { executed };
+        let snapshot_index = if request.is_secondary { at_least } else { executed };
         self.cuts
             .insert(peer, DonatedCut::new(core.cx.engine.pin_lasting(executed, time_ms), snapshot_index, core.cx.now));
-        if request.is_help {
-            return Some(Handoff::Helps { snapshot_index, instance: executed });
+        if request.is_secondary {
+            return Some(Handoff::SecondaryPinned { snapshot_index, instance: executed });
         }
         tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
         Some(Handoff::Pinned { instance: executed, time_ms, fast_forward: fast_forward().map(Box::new) })
@@ -271,7 +272,7 @@ impl HandoffDonor {
     /// Returns whether a chunk is ready to be started.
     pub(crate) fn has_work(&self, throttle: &RecoveryThrottle) -> bool {
         self.may_begin_chunk(throttle)
-            && self.cuts.values().any(|donated| donated.parts.iter().any(|part| !part.is_begun))
+            && self.cuts.values().any(|donated| donated.chunks.iter().any(|part| !part.is_begun))
     }
 
     fn may_begin_chunk(&self, throttle: &RecoveryThrottle) -> bool {
@@ -291,11 +292,11 @@ impl HandoffDonor {
     }
 
     /// Starts the next chunk that a peer has requested, with a size of about `bytes` bytes.
-    fn begin_chunk(&mut self, peer: ReplicaId, bytes: usize) -> Option<Asked> {
-        let DonatedCut { cut, snapshot_index, parts, .. } = self.cuts.get_mut(&peer)?;
-        let Awaited { base, segment, from, is_begun, .. } = parts.iter_mut().find(|part| !part.is_begun)?;
+    fn begin_chunk(&mut self, peer: ReplicaId, bytes: usize) -> Option<ChunkQuery> {
+        let DonatedCut { cut, snapshot_index, chunks, .. } = self.cuts.get_mut(&peer)?;
+        let PendingChunk { base, segment, from, is_begun, .. } = chunks.iter_mut().find(|part| !part.is_begun)?;
         (*is_begun, self.last) = (true, Some(peer));
-        Some(Asked {
+        Some(ChunkQuery {
             peer,
             cut: Arc::clone(cut),
             base: *base,
@@ -326,8 +327,8 @@ impl HandoffDonor {
     fn send_chunk(
         &mut self,
         source: &mut Source<'_>,
-        asked: &Asked,
-        answer: Result<Answer, Fault>,
+        asked: &ChunkQuery,
+        answer: Result<ChunkResult, Fault>,
     ) -> Result<(), Fault> {
         let (peer, instance) = (asked.peer, asked.cut.instance());
         let answer = match answer {
@@ -336,19 +337,19 @@ impl HandoffDonor {
             Err(Fault::Refused(_)) => None,
             Err(fault) => return self.on_fault(source, peer, fault),
         };
-        if let Some(Answer { part, removals, looks }) =
+        if let Some(ChunkResult { part, removals, examined }) =
             answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from))
         {
             let look = (source.core.cx.options.handoff.part / KEYS_PER_CHUNK).max(size_of::<u64>());
             let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.len()).sum();
-            source.throttle.charge(part.versions.len() + removed + looks * look);
+            source.throttle.charge(part.versions.len() + removed + examined * look);
         }
         // The peer may have disconnected, or received another cut, while the chunk was read.
         let Some(donated) = self.cuts.get_mut(&peer).filter(|donated| Arc::ptr_eq(&donated.cut, &asked.cut)) else {
             return Ok(());
         };
-        donated.parts.retain(|part| (part.segment, part.from) != (asked.segment, asked.from));
-        let Some(Answer { part, removals, .. }) = answer else {
+        donated.chunks.retain(|part| (part.segment, part.from) != (asked.segment, asked.from));
+        let Some(ChunkResult { part, removals, .. }) = answer else {
             self.cuts.remove(&peer);
             return Ok(());
         };

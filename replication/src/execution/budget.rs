@@ -13,7 +13,7 @@ use std::time::Duration;
 pub(crate) const MAX_SLICE_COMMANDS: u64 = 512;
 pub(crate) const MAX_SLICE_BYTES: usize = 1 << 20;
 /// Budget multiplier for a lagging replica, which gives time slices of about 10 ms.
-const LONGER: usize = 8;
+const CATCH_UP_FACTOR: usize = 8;
 
 /// Time after which a time slice starts no further batch. Counting commands is no bound if each waits for the disk.
 const MAX_TIME_SLICE: Duration = Duration::from_millis(20);
@@ -67,17 +67,17 @@ impl ReplayBackoff {
     }
 
     /// Ends a time slice of `commands` old commands, and starts a back-off if it was slow and clients are active.
-    pub(crate) fn after(&mut self, turn: &TimeSlice<'_>, commands: u64, now: u64) {
-        let end = turn.clock.elapsed();
-        let taken = end.saturating_sub(turn.began);
+    pub(crate) fn after(&mut self, slice: &TimeSlice<'_>, commands: u64, now: u64) {
+        let end = slice.clock.elapsed();
+        let taken = end.saturating_sub(slice.began);
         if self.has_clients(now) && taken >= MIN_BACKOFF.max(SLOW_COMMAND.saturating_mul(commands as u32)) {
             self.until = end + taken.min(MAX_BACKOFF);
         }
     }
 
     /// Returns whether a time slice should end now because clients are active.
-    pub(crate) fn cuts_short(&self, turn: &TimeSlice<'_>, now: u64) -> bool {
-        self.has_clients(now) && turn.clock.elapsed() >= turn.began + SHORT_TIME_SLICE
+    pub(crate) fn cuts_short(&self, slice: &TimeSlice<'_>, now: u64) -> bool {
+        self.has_clients(now) && slice.clock.elapsed() >= slice.began + SHORT_TIME_SLICE
     }
 
     /// Returns whether clients have been active recently.
@@ -86,8 +86,8 @@ impl ReplayBackoff {
     }
 
     /// Returns whether a time slice that is about to start falls within the back-off.
-    pub(crate) fn forbids(&self, turn: &TimeSlice<'_>) -> bool {
-        turn.began < self.until
+    pub(crate) fn forbids(&self, slice: &TimeSlice<'_>) -> bool {
+        slice.began < self.until
     }
 }
 
@@ -121,14 +121,14 @@ impl ExecutionBudget {
 
     /// Returns whether the budget is exhausted.
     pub(crate) fn is_over(&self) -> bool {
-        let times = if self.batches < self.least { LONGER } else { 1 };
+        let times = if self.batches < self.least { CATCH_UP_FACTOR } else { 1 };
         self.commands >= times as u64 * MAX_SLICE_COMMANDS || self.bytes >= times * MAX_SLICE_BYTES
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ExecutionBudget, LONGER, MAX_SLICE_BYTES, MAX_SLICE_COMMANDS};
+    use super::{CATCH_UP_FACTOR, ExecutionBudget, MAX_SLICE_BYTES, MAX_SLICE_COMMANDS};
 
     /// Returns how many batches of the given size fit in one time slice.
     fn batches(mut burst: ExecutionBudget, commands: u64, bytes: usize) -> u64 {
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(batches(ExecutionBudget::behind(3), 50, 50_000), 11);
         assert_eq!(batches(ExecutionBudget::behind(20), 50, 50_000), 40);
         assert_eq!(batches(ExecutionBudget::behind(20), 16_384, 100), 1);
-        assert_eq!(batches(ExecutionBudget::behind(10_000), 1, 100), LONGER as u64 * MAX_SLICE_COMMANDS);
-        assert_eq!(batches(ExecutionBudget::behind(10_000), 1, MAX_SLICE_BYTES), LONGER as u64);
+        assert_eq!(batches(ExecutionBudget::behind(10_000), 1, 100), CATCH_UP_FACTOR as u64 * MAX_SLICE_COMMANDS);
+        assert_eq!(batches(ExecutionBudget::behind(10_000), 1, MAX_SLICE_BYTES), CATCH_UP_FACTOR as u64);
     }
 }

@@ -37,7 +37,7 @@ impl LocalReads {
         }
         let mut keys = Vec::new();
         for local in commands {
-            let Some(touches) = touches_of(&local.command, &hash) else { return LocalReads::Everything };
+            let Some(touches) = keys_of_command(&local.command, &hash) else { return LocalReads::Everything };
             keys.extend(touches.iter().map(|key| key.digest()));
         }
         keys.sort_unstable();
@@ -77,7 +77,7 @@ impl Loaded {
     }
 
     pub(crate) fn new(commands: Vec<LocalCommand>, hash: impl Fn(&[u8]) -> KeyHash) -> Loaded {
-        let mut touches: Vec<_> = commands.iter().map(|local| touches_of(&local.command, &hash)).collect();
+        let mut touches: Vec<_> = commands.iter().map(|local| keys_of_command(&local.command, &hash)).collect();
         let mut accessors = Vec::with_capacity(touches.len());
         for (keys, number) in touches.iter_mut().zip(0..) {
             let Some(keys) = keys else { continue };
@@ -126,7 +126,7 @@ impl Loaded {
     }
 
     /// Returns the distinct key digests of all commands, or `None` if one of them accesses all keys.
-    pub(crate) fn all_touches(&self) -> Option<Vec<u32>> {
+    pub(crate) fn all_digests(&self) -> Option<Vec<u32>> {
         let mut digests: Vec<u32> = self.accessors.iter().map(|(digest, _)| *digest).collect();
         digests.dedup();
         self.touches.iter().all(Option::is_some).then_some(digests)
@@ -134,7 +134,7 @@ impl Loaded {
 }
 
 /// Returns the keys of a command, or `None` if it accesses all keys.
-pub(crate) fn touches_of(command: &Command, hash: &impl Fn(&[u8]) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
+pub(crate) fn keys_of_command(command: &Command, hash: &impl Fn(&[u8]) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
     let mut keys = SmallVec::new();
     let footprint = command.footprint(&mut |key, _| keys.push(hash(key)));
     (footprint == Footprint::Keys).then_some(keys)

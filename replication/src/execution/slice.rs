@@ -30,13 +30,13 @@ use skink_engine::wal::BodyReader;
 
 /// Maximum batches advanced over in one time slice. Those already executed out of order cost almost nothing.
 const MAX_PASSED: usize = 4096;
-/// Backlog, in batches, at which prefetching starts (`MANY`) and below which it stops (`FEW`).
-const MANY: usize = 128;
-const FEW: usize = 16;
+/// Backlog, in batches, at which prefetching starts (`PREFETCH_START`) and below which it stops (`PREFETCH_STOP`).
+const PREFETCH_START: usize = 128;
+const PREFETCH_STOP: usize = 16;
 /// This many next batches are not prefetched: they are executed before another thread could read them.
-const NEXT: u64 = 8;
+const PREFETCH_SKIP: u64 = 8;
 /// Maximum prefetch distance, in batches.
-const FAR: u64 = 1024;
+const PREFETCH_DISTANCE: u64 = 1024;
 
 /// A log entry that in-order execution has just passed, and that concerns more than the state.
 pub(crate) enum Boundary {
@@ -367,10 +367,11 @@ impl Execution {
     pub(crate) fn prefetch_payloads(&mut self, ordering: &Ordering, partial: &dyn PartialBatches, is_executing: bool) {
         let (next, has_next, waiting) = (self.executed().next().get(), self.has_next(), self.backlog.len());
         let Some(ahead) = &mut self.read_ahead else { return };
-        if waiting < FEW || !is_executing || ahead.is_busy() && ahead.last() < next {
+        if waiting < PREFETCH_STOP || !is_executing || ahead.is_busy() && ahead.last() < next {
             ahead.end();
-        } else if ahead.has_room() && has_next && (ahead.is_busy() || waiting >= MANY) {
-            let (first, end) = ((ahead.last() + 1).max(next + NEXT), next + FAR.min(waiting as u64));
+        } else if ahead.has_room() && has_next && (ahead.is_busy() || waiting >= PREFETCH_START) {
+            let (first, end) =
+                ((ahead.last() + 1).max(next + PREFETCH_SKIP), next + PREFETCH_DISTANCE.min(waiting as u64));
             let entries = self.backlog.iter().take((end - next) as usize).skip((first - next) as usize);
             if let Some(last) = entries.clone().next_back() {
                 ahead.ask(last.instance.get(), entries.filter_map(|it| only_in_wal(it, ordering, partial)).collect());

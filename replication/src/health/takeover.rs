@@ -19,17 +19,17 @@ use crate::status::{Condition, Role};
 /// find the quorum.
 const TIMEOUT: u64 = 100;
 /// Additional ticks per member with a lower id, so that its ballot arrives first.
-const TURN: u64 = 50;
+const STAGGER_TICKS: u64 = 50;
 /// Maximum number of takeovers that do not help. The wait doubles after each.
 const MAX_TRIES: u32 = 3;
 /// Ticks without a cut-off member after which the wait is reset.
-const CALM: u64 = 3000;
+const RESET_TICKS: u64 = 3000;
 
 /// Tracks how long a member has been cut off from the leader.
 #[derive(Default)]
 pub(crate) struct Takeover {
     /// The leader's ballot, and the first tick at which a member was cut off from it.
-    apart: Option<(Ballot, u64)>,
+    cut_off: Option<(Ballot, u64)>,
     /// The last tick at which a member was cut off.
     last: u64,
     /// Takeovers since the wait was last reset.
@@ -38,21 +38,21 @@ pub(crate) struct Takeover {
 
 impl Takeover {
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, health: &Health) {
-        let (now, ballot, apart) = (core.cx.now, core.paxos().promise(), apart_from_leader(core));
-        let wait = (TIMEOUT + core.ordering.members_before() * TURN) << self.tries;
-        if apart.is_some() {
+        let (now, ballot, cut_off) = (core.cx.now, core.paxos().promise(), cut_off_member(core));
+        let wait = (TIMEOUT + core.ordering.members_before() * STAGGER_TICKS) << self.tries;
+        if cut_off.is_some() {
             self.last = now;
-        } else if now >= self.last + CALM {
+        } else if now >= self.last + RESET_TICKS {
             self.tries = 0;
         }
-        let Some(member) = apart.filter(|_| self.tries < MAX_TRIES && could_lead_all(core, recovery, health)) else {
-            self.apart = None;
+        let Some(member) = cut_off.filter(|_| self.tries < MAX_TRIES && could_lead_all(core, recovery, health)) else {
+            self.cut_off = None;
             return;
         };
-        let since = self.apart.filter(|(of, _)| *of == ballot).map_or(now, |(_, since)| since);
-        self.apart = Some((ballot, since));
+        let since = self.cut_off.filter(|(of, _)| *of == ballot).map_or(now, |(_, since)| since);
+        self.cut_off = Some((ballot, since));
         if now - since >= wait {
-            (self.apart, self.tries) = (None, self.tries + 1);
+            (self.cut_off, self.tries) = (None, self.tries + 1);
             tracing::warn!(
                 %member,
                 "a member cannot reach the leader; taking over because this replica reaches all members (check the \
@@ -69,15 +69,15 @@ fn other_members(core: &Core) -> impl Iterator<Item = ReplicaId> {
 
 /// Returns a member that is cut off from the leader. Ignores members that have not switched to this configuration,
 /// as no leader would help them.
-fn apart_from_leader(core: &Core) -> Option<ReplicaId> {
+fn cut_off_member(core: &Core) -> Option<ReplicaId> {
     other_members(core).filter(|member| Some(*member) != core.ordering.leader()).find(|member| {
         let status = core.statuses().of(*member);
-        let is_apart = match status.condition {
+        let is_cut_off = match status.condition {
             Condition::NoMajority => true,
             Condition::Unreachable => false,
             _ => matches!(status.role, Role::Leader | Role::Candidate),
         };
-        is_apart && status.executed >= core.configuration().start()
+        is_cut_off && status.executed >= core.configuration().start()
     })
 }
 
@@ -86,7 +86,8 @@ fn apart_from_leader(core: &Core) -> Option<ReplicaId> {
 fn could_lead_all(core: &Core, recovery: &Recovery, health: &Health) -> bool {
     matches!(core.paxos().leadership(), Leadership::Follows(_))
         && core.paxos().accepts()
-        && other_members(core).all(|member| core.statuses().says(member).is_some() && core.statuses().has_vote(member))
+        && other_members(core)
+            .all(|member| core.statuses().recent_condition(member).is_some() && core.statuses().has_vote(member))
         && recovery.is_up_to_date(core)
         && health.candidacy(core, recovery) == Candidacy::Stands
         && health.corruption().is_none()

@@ -11,7 +11,7 @@ use skink_engine::manifest::ProxyPosition;
 use skink_engine::position::Instance;
 
 /// The catalog key under which the fast-forward is stored.
-pub(crate) const FACT: &str = "jump";
+pub(crate) const CATALOG_KEY: &str = "jump";
 const VERSION: u8 = 1;
 
 /// The consensus and execution state at a cut.
@@ -33,7 +33,7 @@ impl FastForward {
     /// # Errors
     /// Returns a description if the stored record cannot be decoded.
     pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<FastForward>, String> {
-        let Some(bytes) = catalog.get(FACT) else { return Ok(None) };
+        let Some(bytes) = catalog.get(CATALOG_KEY) else { return Ok(None) };
         let fast_forward = match bytes.split_first() {
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
             Some((version, _)) => Err(format!("unsupported version {version}")),
@@ -46,7 +46,7 @@ impl FastForward {
 
     /// Records this fast-forward durably.
     pub(crate) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
-        catalog.put(FACT, &self.encode())
+        catalog.put(CATALOG_KEY, &self.encode())
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -61,14 +61,14 @@ impl FastForward {
     ///
     /// # Errors
     /// Returns a description if it is missing or cannot be decoded.
-    pub fn facts(&self) -> Result<OrderingMetadata, String> {
+    pub fn metadata(&self) -> Result<OrderingMetadata, String> {
         OrderingMetadata::decode(&self.ordering)?.ok_or_else(|| "the consensus state is missing".into())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Catalog, FACT, FastForward, Instance};
+    use super::{CATALOG_KEY, Catalog, FastForward, Instance};
     use skink_engine::env::sim::environment;
     use skink_engine::manifest::ProxyPosition;
     use std::path::Path;
@@ -83,13 +83,17 @@ mod tests {
         let proxies = vec![ProxyPosition { proxy: 1, incarnation: 2, sequence: 3 }];
         let fast_forward = FastForward { instance: at(9), time_ms: 7, proxies, ordering: vec![1, 2] };
         fast_forward.store(&catalog).unwrap();
-        assert_eq!(catalog.get(FACT).unwrap(), [1, 9, 7, 1, 1, 2, 3, 2, 1, 2], "format changes need a new version");
+        assert_eq!(
+            catalog.get(CATALOG_KEY).unwrap(),
+            [1, 9, 7, 1, 1, 2, 3, 2, 1, 2],
+            "format changes need a new version"
+        );
         assert_eq!(load(8), Ok(Some(fast_forward.clone())));
         assert_eq!(load(9), Ok(None));
         let progress = fast_forward.progress();
         assert_eq!((progress.instance, progress.time_ms), (at(9), 7));
         for bytes in [&[][..], &[2], &[1, 0]] {
-            catalog.put(FACT, bytes).unwrap();
+            catalog.put(CATALOG_KEY, bytes).unwrap();
             assert!(load(0).is_err(), "{bytes:?}");
         }
     }

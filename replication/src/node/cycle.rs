@@ -131,7 +131,7 @@ impl Node {
         // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote first.
         let backlog = core.execution.backlog();
         if backlog.len() > core.execution.burst(&core.cx.options)
-            || !backlog.iter().all(is_of_commands)
+            || !backlog.iter().all(is_command_batch)
             || !core.execution.is_in_order()
         {
             return Ok(());
@@ -289,7 +289,7 @@ impl Node {
     // ---- the effects of Paxos ----
 
     pub(super) fn perform_effects(&mut self) -> Result<(), Fault> {
-        assert!(!self.has_unread_log(), "R2: Paxos must not run until the WAL is fully read");
+        assert!(!self.has_unread_wal(), "R2: Paxos must not run until the WAL is fully read");
         loop {
             let effects = self.core.ordering.paxos.take_effects();
             if effects.is_empty() {
@@ -362,6 +362,6 @@ impl Node {
     }
 }
 
-fn is_of_commands(delivered: &Delivered) -> bool {
+fn is_command_batch(delivered: &Delivered) -> bool {
     matches!(&delivered.content, DeliveredContent::Header { header, .. } if matches!(header.content, Content::Commands { .. }))
 }

@@ -32,8 +32,8 @@ impl Node {
 
     /// Returns whether this replica should query its peers for the membership: it reaches no quorum or no leader, or it
     /// was removed and does not know which members are aware of that.
-    pub fn is_looking(&self) -> bool {
-        self.members.is_looking(&self.core)
+    pub fn needs_discovery(&self) -> bool {
+        self.members.needs_discovery(&self.core)
     }
 
     /// Returns the members to query for the membership, which also informs them of it. A member without a session may
@@ -166,8 +166,8 @@ impl Node {
     }
 
     /// Returns whether the backlog has so many bytes that it is slow to execute, however few batches it has.
-    pub(crate) fn lacks_many_bytes(&self) -> bool {
-        self.core.lacks_many_bytes()
+    pub(crate) fn has_heavy_backlog(&self) -> bool {
+        self.core.has_heavy_backlog()
     }
 
     /// Returns the number of local batches that are not yet executed.
@@ -198,7 +198,7 @@ impl Node {
     }
 
     /// Returns the start position of the next WAL file that will be needed.
-    pub fn next_log_file(&self) -> LogPosition {
+    pub fn next_wal_file(&self) -> LogPosition {
         self.core.ordering.wal.next_file()
     }
 
@@ -208,14 +208,14 @@ impl Node {
     }
 
     /// Returns the handle that tells when the pool's threads are executing, if the pool has threads.
-    pub fn turns(&self) -> Option<Arc<TimeSlices>> {
-        self.core.execution.workers.executor()?.turns()
+    pub fn time_slices(&self) -> Option<Arc<TimeSlices>> {
+        self.core.execution.workers.executor()?.time_slices()
     }
 
     // ---- recovery ----
 
     /// Returns whether only the tail of the WAL has been read, so that Paxos is paused.
-    pub fn has_unread_log(&self) -> bool {
+    pub fn has_unread_wal(&self) -> bool {
         self.core.ordering.has_unread_wal()
     }
 

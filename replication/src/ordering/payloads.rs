@@ -107,7 +107,7 @@ impl Payloads {
     /// sent it already.
     pub(crate) fn is_fetch_due(&mut self, id: BatchId, now: u64, is_sent: bool) -> bool {
         self.want(id, now);
-        let grace = if self.is_line_busy(now) { BUSY_GRACE } else { GRACE };
+        let grace = if self.is_link_busy(now) { BUSY_GRACE } else { GRACE };
         self.wanted.get(&id).is_none_or(|want| !is_sent && want.asked.is_none() || now >= want.since + grace)
     }
 
@@ -120,12 +120,12 @@ impl Payloads {
         self.wanted.get(id)?.asked
     }
 
-    pub(crate) fn is_line_busy(&self, now: u64) -> bool {
+    pub(crate) fn is_link_busy(&self, now: u64) -> bool {
         now < self.busy_until
     }
 
     /// Records that a payload link is saturated: a tick found a message on it still only partly received.
-    pub(crate) fn note_busy_line(&mut self, now: u64) {
+    pub(crate) fn note_busy_link(&mut self, now: u64) {
         self.busy_until = now + GRACE;
     }
 

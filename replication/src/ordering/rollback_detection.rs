@@ -14,7 +14,7 @@ use skink_engine::catalog::Catalog;
 use skink_engine::error::Fault;
 
 /// The catalog key that marks a rolled-back directory.
-const FACT: &str = "older-copy";
+const CATALOG_KEY: &str = "older-copy";
 
 fn refusal(own: ReplicaId) -> Fault {
     Fault::Refused(format!(
@@ -28,7 +28,7 @@ fn refusal(own: ReplicaId) -> Fault {
 /// # Errors
 /// Fails if an earlier run detected a rollback.
 pub(crate) fn check(catalog: &Catalog, own: ReplicaId) -> Result<(), Fault> {
-    if catalog.get(FACT).is_some() { Err(refusal(own)) } else { Ok(()) }
+    if catalog.get(CATALOG_KEY).is_some() { Err(refusal(own)) } else { Ok(()) }
 }
 
 /// Checks delivered entries for signs of a rollback before they are executed.
@@ -53,7 +53,7 @@ pub(crate) fn check_ids(cx: &Context, batches: &OwnBatches, ids: &IdWindow) -> R
 }
 
 fn mark_rolled_back(cx: &Context) -> Fault {
-    if let Err(fault) = cx.catalog().and_then(|catalog| catalog.put(FACT, &[])) {
+    if let Err(fault) = cx.catalog().and_then(|catalog| catalog.put(CATALOG_KEY, &[])) {
         tracing::error!(%fault, "cannot mark this data directory as rolled back; do not use it again");
     }
     refusal(cx.id)

@@ -47,7 +47,7 @@ pub trait ParallelExecutor: Send {
     fn parallel(&self) -> u64;
 
     /// Returns the tracker that tells readers when workers are executing, if there are worker threads.
-    fn turns(&self) -> Option<Arc<TimeSlices>> {
+    fn time_slices(&self) -> Option<Arc<TimeSlices>> {
         None
     }
 }
@@ -139,8 +139,8 @@ impl ParallelExecutor for Workers {
         self.pool.handed_over()
     }
 
-    fn turns(&self) -> Option<Arc<TimeSlices>> {
-        Some(self.pool.turns())
+    fn time_slices(&self) -> Option<Arc<TimeSlices>> {
+        Some(self.pool.time_slices())
     }
 }
 

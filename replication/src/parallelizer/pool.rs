@@ -355,7 +355,7 @@ impl Pool {
     }
 
     /// Returns the tracker that tells concurrent readers when workers are executing.
-    pub fn turns(&self) -> Arc<TimeSlices> {
+    pub fn time_slices(&self) -> Arc<TimeSlices> {
         Arc::clone(&self.turns)
     }
 }

@@ -12,11 +12,8 @@ use serde::{Deserialize, Serialize};
 use skink_engine::position::{Instance, LogPosition};
 use thiserror::Error;
 
-/// The version written.
+/// The format version.
 const VERSION: u8 = 3;
-/// The oldest version read; its headers do not list overwritten keys. Version 1, with longer digests, was never
-/// released.
-const OLDEST: u8 = 2;
 
 /// The last entry of a configuration's log, which defines the next configuration (rule 15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,14 +75,12 @@ impl OrderingFrame {
     /// The frame is malformed or has an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<OrderingFrame, FrameError> {
         match bytes.split_first() {
-            Some((&(OLDEST..=VERSION), body)) => match postcard::take_from_bytes(body) {
+            Some((&VERSION, body)) => match postcard::take_from_bytes(body) {
                 Ok((frame, [])) => Ok(frame),
                 Ok((_, rest)) => Err(FrameError(format!("{} trailing bytes", rest.len()))),
                 Err(error) => Err(FrameError(error.to_string())),
             },
-            Some((version, _)) => {
-                Err(FrameError(format!("unsupported version {version}, expected {OLDEST} to {VERSION}")))
-            }
+            Some((version, _)) => Err(FrameError(format!("unsupported version {version}, expected {VERSION}"))),
             None => Err(FrameError("empty input".into())),
         }
     }

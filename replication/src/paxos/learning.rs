@@ -36,11 +36,11 @@ impl Protocol {
 
     /// Returns whether the next entry may be delivered before it is locally durable.
     pub(super) fn is_next_learned(&self, state: &LogState) -> bool {
-        let is_of_commands = |(entry, _): (&Entry, _)| entry.payload().is_some();
+        let is_command_batch = |(entry, _): (&Entry, _)| entry.payload().is_some();
         self.learns_ahead
             && self.delivered < state.decided()
             && (self.follows_durably(state) || !self.options.rules.hold(Rule::LearnAsFollower))
-            && state.entry(self.delivered).is_some_and(is_of_commands)
+            && state.entry(self.delivered).is_some_and(is_command_batch)
     }
 
     fn follows_durably(&self, state: &LogState) -> bool {

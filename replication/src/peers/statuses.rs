@@ -11,11 +11,11 @@ use std::time::Duration;
 /// suspended.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 /// Time within which a healthy peer reports again; an older report is not recent.
-const MOMENT: Duration = Duration::from_millis(500);
+const RECENT: Duration = Duration::from_millis(500);
 /// Ticks without a quorum or a leader after which a replica reports that, even if it has no requests.
-const ALONE: u64 = 100;
+const ISOLATION_TICKS: u64 = 100;
 /// Ticks after which a lack of voters is reported.
-const VOTELESS: u64 = 500;
+const VOTERLESS_TICKS: u64 = 500;
 
 /// The latest status reports of the peers.
 #[derive(Default)]
@@ -69,7 +69,7 @@ impl PeerStatuses {
         let members = configuration.members();
         let voters = members.iter().filter(|it| if **it == own { reach.is_voter } else { self.has_vote(**it) }).count();
         let is_voteless =
-            voters < configuration.majority() && members.iter().all(|it| *it == own || self.is_there(*it));
+            voters < configuration.majority() && members.iter().all(|it| *it == own || self.has_reported(*it));
         let has_quorum_again = self.is_alone(now) && reach.has_quorum;
         self.alone_since = (!reach.has_quorum).then(|| self.alone_since.unwrap_or(now));
         self.has_met_leader = (reach.knows_decided || self.has_met_leader) && !self.is_alone(now);
@@ -132,7 +132,7 @@ impl PeerStatuses {
     fn note_votes(&mut self, now: u64, is_voteless: bool) {
         if !is_voteless {
             self.voteless_since = None;
-        } else if now.saturating_sub(*self.voteless_since.get_or_insert(now)) == VOTELESS {
+        } else if now.saturating_sub(*self.voteless_since.get_or_insert(now)) == VOTERLESS_TICKS {
             tracing::error!(
                 "too many of the replicas have lost their disks: the cluster can no longer commit. Stop a replica that \
                  still has its disk and create a new cluster from it with \
@@ -143,37 +143,37 @@ impl PeerStatuses {
 
     /// Returns whether the cluster permanently has too few voters.
     pub(crate) fn is_voteless(&self, now: u64) -> bool {
-        self.voteless_since.is_some_and(|since| now.saturating_sub(since) >= VOTELESS)
+        self.voteless_since.is_some_and(|since| now.saturating_sub(since) >= VOTERLESS_TICKS)
     }
 
     fn is_alone(&self, now: u64) -> bool {
-        self.alone_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
+        self.alone_since.is_some_and(|since| now.saturating_sub(since) >= ISOLATION_TICKS)
     }
 
     /// Returns whether a quorum or a leader has been unreachable for a while. Either way, this replica cannot commit.
     pub(crate) fn is_cut_off(&self, now: u64) -> bool {
-        self.is_alone(now) || self.leaderless_since.is_some_and(|since| now.saturating_sub(since) >= ALONE)
+        self.is_alone(now) || self.leaderless_since.is_some_and(|since| now.saturating_sub(since) >= ISOLATION_TICKS)
     }
 
     /// Returns whether a peer has reported its status in the current session.
-    fn is_there(&self, peer: ReplicaId) -> bool {
+    fn has_reported(&self, peer: ReplicaId) -> bool {
         self.heard.get(&peer).is_some_and(|(status, _)| status.condition != Condition::Unreachable)
     }
 
     /// Returns whether a peer recently reported that it serves.
     pub(crate) fn serves_now(&self, peer: ReplicaId) -> bool {
-        self.says(peer).is_some_and(|condition| condition == Condition::Serving)
+        self.recent_condition(peer).is_some_and(|condition| condition == Condition::Serving)
     }
 
     /// Returns whether any of these members recently reported that it is catching up.
     pub(crate) fn is_any_catching_up(&self, configuration: &Configuration) -> bool {
-        configuration.members().iter().any(|member| self.says(*member) == Some(Condition::CatchingUp))
+        configuration.members().iter().any(|member| self.recent_condition(*member) == Some(Condition::CatchingUp))
     }
 
     /// Returns the condition that a peer reported recently. A hung peer stops reporting long before its session ends.
-    pub(crate) fn says(&self, peer: ReplicaId) -> Option<Condition> {
+    pub(crate) fn recent_condition(&self, peer: ReplicaId) -> Option<Condition> {
         let (status, at) = self.heard.get(&peer)?;
-        let is_new = self.time.saturating_sub(*at) < MOMENT;
+        let is_new = self.time.saturating_sub(*at) < RECENT;
         Some(status.condition).filter(|condition| is_new && *condition != Condition::Unreachable)
     }
 

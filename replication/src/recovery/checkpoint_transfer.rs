@@ -44,7 +44,7 @@ struct Receiving {
     /// The tick at which the last chunk arrived.
     heard: u64,
     /// The last tick at which a large message from the donor was in flight.
-    line_was_busy: u64,
+    link_was_busy: u64,
 }
 
 #[derive(Default)]
@@ -129,7 +129,7 @@ impl Download {
     /// Records that a large message from `peer` is in flight.
     pub(super) fn hears(&mut self, peer: ReplicaId, now: u64) {
         if let Some(receiving) = self.receiving_from(peer) {
-            receiving.line_was_busy = now;
+            receiving.link_was_busy = now;
         }
     }
 
@@ -204,7 +204,7 @@ impl Download {
                     offer,
                     incoming: Box::new(incoming),
                     heard: now,
-                    line_was_busy: 0,
+                    link_was_busy: 0,
                 });
                 Ok(())
             }
@@ -237,11 +237,11 @@ impl Download {
     }
 
     pub(crate) fn tick(&mut self, core: &mut Core) {
-        let Stage::Receiving(Receiving { from, ref offer, heard, line_was_busy, .. }) = self.stage else { return };
+        let Stage::Receiving(Receiving { from, ref offer, heard, link_was_busy, .. }) = self.stage else { return };
         let instance = offer.manifest.instance;
         if instance <= core.executed() {
             tracing::info!(%instance, "checkpoint transfer cancelled: no longer needed");
-        } else if core.cx.now >= (heard.max(line_was_busy) + TIMEOUT).min(heard + LONG_TIMEOUT) {
+        } else if core.cx.now >= (heard.max(link_was_busy) + TIMEOUT).min(heard + LONG_TIMEOUT) {
             tracing::warn!("checkpoint transfer timed out; requesting it again");
         } else {
             return;

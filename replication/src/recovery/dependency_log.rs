@@ -53,9 +53,9 @@ impl Hasher for DigestHasher {
 /// Search budget, in batches (about 10 ms). Once it is spent, requests wait for the table.
 const MAX_SEARCHED: usize = 1 << 18;
 /// Search budget earned per indexed key, so that searching takes about as long as indexing.
-const SEARCHED_FOR_A_KEY: usize = 2;
+const SEARCHES_PER_KEY: usize = 2;
 /// Approximate number of batches that can be skipped, without reading their headers, in the time to search one.
-const PASSED_FOR_A_SEARCH: usize = 16;
+const SKIPS_PER_SEARCH: usize = 16;
 /// Number of searches over all unindexed batches that one key is assumed to need.
 const SEARCHES: usize = 2;
 /// Table capacity, in entries, retained when the dependency log is cleared.
@@ -182,7 +182,7 @@ impl DependencyLog {
                 let links: Box<[Cell<Link>]> = vec![Cell::default(); self.batches[at].key_count()].into();
                 self.make_room(links.len(), executed);
                 keys = keys.saturating_sub(links.len());
-                self.searched.set(self.searched.get().saturating_sub(SEARCHED_FOR_A_KEY * links.len()));
+                self.searched.set(self.searched.get().saturating_sub(SEARCHES_PER_KEY * links.len()));
                 let own = u32::try_from(instance.get() - self.base).unwrap_or(u32::MAX);
                 let back = |last| if last == 0 { 0 } else { own - last };
                 let overwritten = self.batches[at].overwritten();
@@ -213,7 +213,7 @@ impl DependencyLog {
                 *(if log_entry.may_be(among) { &mut searched } else { &mut passed }) += 1;
                 log_entry.may_be(among) && log_entry.number(digest, among).is_some()
             });
-            self.searched.set(self.searched.get() + searched + passed / PASSED_FOR_A_SEARCH);
+            self.searched.set(self.searched.get() + searched + passed / SKIPS_PER_SEARCH);
             Instance::new(last.get() - back? as u64)
         })
     }

@@ -32,7 +32,7 @@ use crate::context::Context;
 use crate::context::output::ReadSet;
 use crate::core::Core;
 use crate::deduplication::Verdict;
-use crate::execution::partial_batch::touches_of;
+use crate::execution::partial_batch::keys_of_command;
 use crate::metadata::fast_forward::FastForward;
 use crate::ordering::batches::STATE_REPLACED;
 use crate::paxos::{Delivered, DeliveredContent, ReplicaId, Request, SessionNumber};
@@ -106,7 +106,7 @@ impl Recovery {
         let Some(handoff) = self.phase.handoff_mut() else { return };
         let reading = commands.iter().filter(|local| !local.command.is_blind());
         handoff.prefetch(
-            reading.filter_map(|local| touches_of(&local.command, &|key| cx.engine.hash(key))).flatten(),
+            reading.filter_map(|local| keys_of_command(&local.command, &|key| cx.engine.hash(key))).flatten(),
             cx.now,
         );
     }
@@ -161,7 +161,7 @@ impl Recovery {
             (Handoff::Pinned { instance, time_ms, fast_forward }, _) => {
                 self.pinned(core, checkpoints, from, instance, time_ms, fast_forward)
             }
-            (Handoff::Helps { snapshot_index, instance }, handoff) => {
+            (Handoff::SecondaryPinned { snapshot_index, instance }, handoff) => {
                 let may_be_donor = is_awaited
                     || handoff.as_ref().is_some_and(|it| it.donor().or(self.search.last_asked()) == Some(from));
                 if handoff.is_some_and(|handoff| handoff.add_secondary(from, snapshot_index, instance)) {
@@ -171,7 +171,7 @@ impl Recovery {
                 }
             }
             (Handoff::Refused, None) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
-            (Handoff::Little, None) if is_awaited => self.continue_without_donor(core, Fallback::Little),
+            (Handoff::SmallLag, None) if is_awaited => self.continue_without_donor(core, Fallback::SmallLag),
             (Handoff::Refused, Some(_)) => self.refused_during_handoff(core, from)?,
             (Handoff::Keys { instance, hashes, versions }, Some(handoff)) => {
                 handoff.apply_keys(core, from, instance, &hashes, &versions)?
@@ -243,7 +243,7 @@ impl Recovery {
         let objection = if trigger == Trigger::Gap {
             // Without a fast-forward, the headers up to the cut would never arrive.
             Some("its headers are trimmed, and no quorum of peers is up to date")
-        } else if core.lacks_start() {
+        } else if core.lacks_initial_state() {
             Some("the membership has changed, and no quorum of other replicas is up to date")
         } else {
             (self.phase.is_seeking_donor() && !core.execution.may_leave_order())
@@ -312,7 +312,7 @@ impl Recovery {
         core.cx.send(donor, Handoff::Done { instance });
         // An active hand-off cannot fall back to replay.
         if !self.phase.is_handoff() {
-            self.continue_without_donor(core, Fallback::Health);
+            self.continue_without_donor(core, Fallback::Unusable);
         }
     }
 

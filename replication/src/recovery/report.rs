@@ -82,7 +82,7 @@ pub struct HandoffReport {
     /// Bytes of versions received.
     pub bytes: u64,
     /// The part of `bytes` that came from secondary donors.
-    pub helped_bytes: u64,
+    pub secondary_bytes: u64,
     /// Whether the hand-off is complete.
     pub is_done: bool,
 }
@@ -91,22 +91,22 @@ pub struct HandoffReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fallback {
     /// So little was missed that replay is just as fast.
-    Little,
+    SmallLag,
     /// No connected peer has a complete, up-to-date state.
     Refused,
     /// The peer that was asked timed out or disconnected.
     Silence,
     /// The offered cut is incompatible with the local state.
-    Health,
+    Unusable,
 }
 
 impl fmt::Display for Fallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Fallback::Little => "too few batches were missed",
+            Fallback::SmallLag => "too few batches were missed",
             Fallback::Refused => "no other replica is up to date",
             Fallback::Silence => "no other replica responded",
-            Fallback::Health => "the donor's state is not usable",
+            Fallback::Unusable => "the donor's state is not usable",
         })
     }
 }

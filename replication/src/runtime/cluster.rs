@@ -21,7 +21,7 @@ use crate::options::{
     NodeOptions, max_sync_len,
 };
 use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
-use crate::status::Told;
+use crate::status::PublishedStatus;
 use crate::transport::{Channel, Transport, TransportEvent};
 use crate::wire::WireVersion;
 use bytes::Bytes;
@@ -160,7 +160,7 @@ impl Runner {
 
     fn serve(&mut self) -> Result<(), Fault> {
         while !self.is_done() {
-            let was_unread = self.node.has_unread_log();
+            let was_unread = self.node.has_unread_wal();
             self.gather()?;
             self.turn()?;
             if was_unread {
@@ -187,7 +187,7 @@ impl Runner {
         if self.shared.must_stop.load(Ordering::Acquire) {
             return Ok(());
         }
-        self.node.seal_log()?;
+        self.node.seal_wal()?;
         let cut = self.node.last_cut();
         let waits = cut.is_none() && self.node.is_full();
         if let Some(cut) = cut {
@@ -308,7 +308,7 @@ impl Runner {
                 let proxy = u16::try_from(batch.proxy).unwrap_or(u16::MAX);
                 self.node.submit(proxy, *batch, reply);
             }
-            Job::Current(question) => self.node.when_current(question),
+            Job::Current(batch) => self.node.when_current(batch),
             Job::Pin(reply) => reply(self.shared.engine.pin(self.node.executed(), self.node.time_ms())),
             Job::Sweep(keys) => self.node.sweep(keys),
             Job::Damaged(fault) => self.node.on_corruption(fault),
@@ -337,8 +337,8 @@ impl Runner {
                 self.send();
             }
         }
-        let next_log_file = self.node.next_log_file().get();
-        if self.shared.next_log_file.swap(next_log_file, Ordering::AcqRel) != next_log_file {
+        let next_wal_file = self.node.next_wal_file().get();
+        if self.shared.next_wal_file.swap(next_wal_file, Ordering::AcqRel) != next_wal_file {
             self.log_preparation.iter().for_each(LogPreparation::wake);
         }
         Ok(())
@@ -386,11 +386,11 @@ impl Runner {
                     }
                     reply(outcome);
                 }
-                Output::Pass(tell, passes, result) => {
-                    if result.is_ok() && passes != ReadyReads::Some(Vec::new()) {
+                Output::ReleaseReads(callback, ready_reads, result) => {
+                    if result.is_ok() && ready_reads != ReadyReads::Some(Vec::new()) {
                         self.watch.answered();
                     }
-                    tell(passes, result);
+                    callback(ready_reads, result);
                 }
                 Output::Checkpoint { cut, replies, turn } => {
                     self.background.push(BackgroundJob::Checkpoint { cut, replies, turn });
@@ -401,15 +401,15 @@ impl Runner {
                     if self.roster.is_some() {
                         tracing::info!(%leadership, "leader changed");
                     }
-                    *self.shared.cluster_status.lock() = Told::now(self.node.status());
+                    *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
                 }
                 Output::MembersChanged(configuration) => {
                     self.members_changed(&configuration);
-                    *self.shared.cluster_status.lock() = Told::now(self.node.status());
+                    *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
                 }
                 Output::AnswerChange(reply, result) => {
                     // Publish first: the client may query the membership as soon as it has the reply.
-                    *self.shared.cluster_status.lock() = Told::now(self.node.status());
+                    *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
                     reply(result);
                 }
             }
@@ -464,7 +464,7 @@ impl Runner {
             health::check(&self.shared, &mut self.node);
             let is_ready = self.is_stopping.is_none() && self.node.is_ready();
             self.shared.statistics.is_ready.store(is_ready, Ordering::Relaxed);
-            *self.shared.cluster_status.lock() = Told::now(self.node.status());
+            *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
         }
     }
 }

@@ -40,7 +40,7 @@ impl Job {
         match self {
             Job::Batch(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Checkpoint(reply) => reply(Err(SHUTTING_DOWN.into())),
-            Job::Current(question) => (question.tell)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
+            Job::Current(batch) => (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
             Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Pin(_)
             | Job::CheckpointDone(_)

@@ -46,7 +46,7 @@ pub(super) struct ClusterIdentity {
 ///
 /// # Errors
 /// The directory belongs to a replica of a cluster.
-pub(super) fn alone(
+pub(super) fn standalone(
     environment: &Environment,
     root: &Path,
     options: &ReplicaOptions,
@@ -373,13 +373,16 @@ mod tests {
     fn waiting_message_names_the_cause() {
         let members @ [one, two, three] = [1, 2, 3].map(|number| ReplicaId::new(number).unwrap());
         let warnings = BTreeMap::from([(one, "add it".to_string())]);
-        let says = |answered: &[ReplicaId], warnings| {
+        let recent_condition = |answered: &[ReplicaId], warnings| {
             what_is_awaited(&members, two, &answered.iter().copied().collect(), warnings)
         };
         let none = BTreeMap::new();
-        assert!(says(&[], &none).ends_with("missing: 1, 3"));
-        assert!(says(&[one, three], &none).contains("replica 1 must reach them"));
-        assert_eq!(says(&[one, three], &warnings), "still waiting: add it");
-        assert!(says(&[three], &warnings).ends_with("missing: 1"), "a silent peer's old problem is ignored");
+        assert!(recent_condition(&[], &none).ends_with("missing: 1, 3"));
+        assert!(recent_condition(&[one, three], &none).contains("replica 1 must reach them"));
+        assert_eq!(recent_condition(&[one, three], &warnings), "still waiting: add it");
+        assert!(
+            recent_condition(&[three], &warnings).ends_with("missing: 1"),
+            "a silent peer's old problem is ignored"
+        );
     }
 }

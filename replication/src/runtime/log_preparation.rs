@@ -57,7 +57,7 @@ fn run(shared: &Shared) -> Result<(), Fault> {
             std::thread::park_timeout(OLD_STEP);
             continue;
         }
-        let next = LogPosition::new(shared.next_log_file.load(Ordering::Acquire));
+        let next = LogPosition::new(shared.next_wal_file.load(Ordering::Acquire));
         let engine = &shared.engine;
         let files = engine.log_files();
         let room = if files.needs_room(next) { engine.check_disk_space_for_log_file() } else { Ok(()) };

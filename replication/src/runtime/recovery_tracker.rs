@@ -132,7 +132,7 @@ impl RecoveryTracker {
             if left == 0 {
                 self.report.last_old.get_or_insert(self.report.since_start);
             }
-            if left == 0 && !gets_state && node.lag() <= SMALL_BACKLOG && !node.lacks_many_bytes() {
+            if left == 0 && !gets_state && node.lag() <= SMALL_BACKLOG && !node.has_heavy_backlog() {
                 self.report.state = RecoveryState::UpToDate;
                 node.forget_fallback();
                 (self.report.time_left, self.report.batches_per_second, self.report.handoff_rate) = (None, 0, 0);

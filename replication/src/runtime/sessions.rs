@@ -56,10 +56,10 @@ impl Runner {
     pub(super) fn poll_links(&mut self) {
         for peer in self.sessions.keys() {
             if self.transport.take_is_busy(*peer, Channel::Payload) {
-                self.node.line_is_busy();
+                self.node.on_link_busy();
             }
             if self.transport.is_within_long_message(*peer, Channel::Payload) {
-                self.node.hears(*peer);
+                self.node.on_long_message(*peer);
             }
         }
     }

@@ -46,11 +46,11 @@ pub(super) enum OperationResult {
 }
 
 /// Waits until the state includes every write acknowledged so far (a linearizable read barrier), then runs `read` on
-/// the thread that drives the replica. With `is_present`, any state between two batches is accepted.
+/// the thread that drives the replica. With `allows_stale`, any state between two batches is accepted.
 pub(super) fn read_barrier<T: Send + 'static>(
     replica: Arc<Replica>,
     read_set: ReadSet,
-    is_present: bool,
+    allows_stale: bool,
     read: impl Fn() -> T + Send + Sync + 'static,
 ) -> impl Future<Output = Result<Result<T, Refusal>, RecvError>> {
     let (sender, current) = oneshot::channel();
@@ -66,7 +66,7 @@ pub(super) fn read_barrier<T: Send + 'static>(
     match replica.keeps_clients_waiting() {
         // A stalled replica does not drain its request queue.
         Some(duration) => tell(ReadyReads::Rest, Err(StallErrors::of(duration).refused)),
-        None => replica.when_current(ReadBatch { touches: vec![read_set], is_present, tell: Arc::new(tell) }),
+        None => replica.when_current(ReadBatch { read_sets: vec![read_set], allows_stale, callback: Arc::new(tell) }),
     }
     unless_stalled(replica, current, |it| it.refused)
 }

@@ -206,12 +206,12 @@ impl Pipeline {
     /// Serves a read from the local state, without a barrier. The queue must be empty. Returns `false`, having written
     /// nothing, if the read may have seen the partial results of running workers.
     pub(super) fn try_read(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> bool {
-        let (start, before) = (self.output.len(), self.context.server.replica.turns().map(|turns| turns.look()));
+        let (start, before) = (self.output.len(), self.context.server.replica.time_slices().map(|turns| turns.look()));
         let LocalRead::Answered(newest) = self.read_local(command, shape, freshness) else {
             self.read_through_log(command.clone(), shape.clone());
             return true;
         };
-        let turns = self.context.server.replica.turns();
+        let turns = self.context.server.replica.time_slices();
         let is_consistent = turns.zip(before).is_none_or(|(turns, before)| turns.is_whole(before, newest));
         if !is_consistent {
             self.output.truncate(start);

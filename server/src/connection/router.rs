@@ -103,7 +103,7 @@ impl Router<'_> {
                 return;
             }
             // Without workers, the read succeeds as soon as the queue is empty.
-            if replica.turns().is_none() {
+            if replica.time_slices().is_none() {
                 return self.defer(command, shape);
             }
         }

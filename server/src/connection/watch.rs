@@ -92,7 +92,7 @@ impl Watches {
             return self.finish(pipeline, Err("ERR too many keys are watched".into()));
         }
         let replica = &context.server.replica;
-        let before = replica.turns().map(|turns| (turns, turns.look()));
+        let before = replica.time_slices().map(|turns| (turns, turns.look()));
         let found = replica.is_current().then(|| revisions(replica, &keys, 0).transpose()).flatten();
         // Discard partial results of running workers: a later read might see an older state.
         match found.filter(|_| before.is_none_or(|(turns, before)| turns.is_whole(before, None))) {

@@ -58,7 +58,7 @@ struct PendingRead {
     /// Bytes charged to its connection.
     bytes: usize,
     /// Whether the local state may serve it without consulting other replicas.
-    is_present: bool,
+    allows_stale: bool,
 }
 
 /// The reads of one connection.
@@ -79,7 +79,7 @@ impl ReadQueue {
 
     /// Returns whether the local state may serve the next unit without consulting other replicas.
     fn is_next_present(&self) -> bool {
-        self.pending.borrow().front().is_some_and(|first| first.is_present)
+        self.pending.borrow().front().is_some_and(|first| first.allows_stale)
     }
 
     /// Removes and returns the next unit. The caller must have answered all earlier ones.
@@ -88,8 +88,8 @@ impl ReadQueue {
         let Some(first) = pending.front() else { return Vec::new() };
         // A read of the whole state forms its own unit, so that other reads do not wait with it.
         let is_wide = |read: &PendingRead| read.touches == ReadSet::Everything;
-        let (is_present, is_standalone) = (first.is_present, is_wide(first));
-        let joins = |read: &&PendingRead| !is_standalone && !is_wide(read) && read.is_present == is_present;
+        let (allows_stale, is_standalone) = (first.allows_stale, is_wide(first));
+        let joins = |read: &&PendingRead| !is_standalone && !is_wide(read) && read.allows_stale == allows_stale;
         let count = 1 + pending.iter().skip(1).take(MAX_UNIT - 1).take_while(joins).count();
         self.in_flight.set(self.in_flight.get() + count);
         pending.drain(..count).collect()
@@ -186,9 +186,9 @@ impl Units {
 
 impl Proxy {
     /// Queues a read of a connection with no write in flight; the mailbox later reports that it is ready. `bytes` is its
-    /// size. `is_present` means that the local state may serve it without consulting other replicas.
-    pub fn submit_read(&self, command: &Command, bytes: usize, is_present: bool, mailbox: &Rc<Mailbox>) {
-        let pending = self.pending_read(command, bytes, is_present, mailbox.reserve());
+    /// size. `allows_stale` means that the local state may serve it without consulting other replicas.
+    pub fn submit_read(&self, command: &Command, bytes: usize, allows_stale: bool, mailbox: &Rc<Mailbox>) {
+        let pending = self.pending_read(command, bytes, allows_stale, mailbox.reserve());
         mailbox.reads.pending.borrow_mut().push_back(pending);
         self.schedule_reads(mailbox);
     }
@@ -225,7 +225,7 @@ impl Proxy {
     pub fn retry_reads<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize, bool)>, mailbox: &Rc<Mailbox>) {
         let reads = reads.take(mailbox.take_retries()).zip(mailbox.taken()..);
         let pending =
-            |((command, bytes, is_present), position)| self.pending_read(command, bytes, is_present, position);
+            |((command, bytes, allows_stale), position)| self.pending_read(command, bytes, allows_stale, position);
         let unit = reads.map(pending).collect();
         self.state.borrow_mut().reads.retries.push((Rc::clone(mailbox), unit));
         self.has_pending.notify_one();
@@ -237,11 +237,11 @@ impl Proxy {
         self.state.borrow_mut().bytes -= bytes;
     }
 
-    fn pending_read(&self, command: &Command, bytes: usize, is_present: bool, position: u64) -> PendingRead {
+    fn pending_read(&self, command: &Command, bytes: usize, allows_stale: bool, position: u64) -> PendingRead {
         self.state.borrow_mut().bytes += bytes;
         let engine = self.replica.engine();
         let touches = ReadSet::of(command, |key| engine.hash(key));
-        PendingRead { command: command.clone(), touches, position, bytes, is_present }
+        PendingRead { command: command.clone(), touches, position, bytes, allows_stale }
     }
 
     /// Issues the queued reads.
@@ -250,41 +250,41 @@ impl Proxy {
         let (mut current, mut present) = (Units::default(), Units::default());
         // Reads that need no other replica are exempt from the limit on read batches.
         let is_open = reads.unacknowledged < MAX_READ_BATCHES;
-        let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.is_present);
+        let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.allows_stale);
         for (owner, unit) in reads.retries.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
             let units = if are_present(&unit) { &mut present } else { &mut current };
             units.add(owner, unit);
         }
         for owner in reads.listed.extract_if(.., |owner| is_open || owner.reads.is_next_present()) {
             owner.reads.is_listed.set(false);
-            let is_present = owner.reads.is_next_present();
+            let allows_stale = owner.reads.is_next_present();
             let unit = owner.reads.next_unit();
-            let units = if is_present { &mut present } else { &mut current };
+            let units = if allows_stale { &mut present } else { &mut current };
             if !unit.is_empty() {
                 units.add(owner, unit);
             }
         }
-        for (units, is_present) in [(current, false), (present, true)] {
+        for (units, allows_stale) in [(current, false), (present, true)] {
             if !units.waiting.is_empty() {
-                self.issue(reads, units, is_present);
+                self.issue(reads, units, allows_stale);
             }
         }
     }
 
-    fn issue(&self, reads: &mut Reads, units: Units, is_present: bool) {
+    fn issue(&self, reads: &mut Reads, units: Units, allows_stale: bool) {
         let Units { waiting: units, touches, inline } = units;
         reads.last_batch += 1;
         let number = reads.last_batch;
         let waiting = units.len();
-        reads.issued.insert(number, IssuedBatch { units, waiting, is_acknowledged: is_present });
-        reads.unacknowledged += usize::from(!is_present);
+        reads.issued.insert(number, IssuedBatch { units, waiting, is_acknowledged: allows_stale });
+        reads.unacknowledged += usize::from(!allows_stale);
         let (outcomes, held) = (self.outcomes.clone(), Arc::clone(&self.held));
         let replica = Arc::downgrade(&self.replica);
         let tell = move |ready: ReadyReads, result| {
             let replies = match (&result, replica.upgrade()) {
                 (Ok(ReadView::Now), Some(replica)) => {
                     // In a cluster, only stale reads are served without consulting other replicas.
-                    let is_stale = is_present && replica.is_clustered();
+                    let is_stale = allows_stale && replica.is_clustered();
                     reply_memory::execute(&inline, &ready, &held, |command, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
                             replica.engine().read_local(command, time)
@@ -295,7 +295,7 @@ impl Proxy {
             };
             let _ = outcomes.send(Outcome::Reads(number, ready, result, replies));
         };
-        self.replica.when_current(ReadBatch { touches, is_present, tell: Arc::new(tell) });
+        self.replica.when_current(ReadBatch { read_sets: touches, allows_stale, callback: Arc::new(tell) });
     }
 
     /// Delivers `ReadReady`, or results, for the reads that the replica has released.

@@ -83,7 +83,7 @@ impl Session {
             Unit::Command(line) => match words(line) {
                 Err(problem) => failed(&statement_syntax_error(line).unwrap_or(problem)),
                 Ok(words) if is_quit(&words) => Outcome::Quit,
-                Ok(words) if is_help(&words) => {
+                Ok(words) if is_secondary(&words) => {
                     out.write_all(HELP.as_bytes()).map_err(ShellError::Output)?;
                     Outcome::Done
                 }
@@ -225,7 +225,7 @@ fn statement_syntax_error(line: &[u8]) -> Option<String> {
 }
 
 /// Returns whether the input is `HELP` or `?`, which act like `.help`.
-fn is_help(words: &Arguments) -> bool {
+fn is_secondary(words: &Arguments) -> bool {
     words.len() == 1 && words.iter().any(|word| word.eq_ignore_ascii_case(b"HELP") || word.as_ref() == b"?")
 }
 

@@ -86,7 +86,7 @@ impl World {
             return Ok(());
         }
         match chance {
-            0..20 => engine.log_files().prepare(process.node.next_log_file())?,
+            0..20 => engine.log_files().prepare(process.node.next_wal_file())?,
             20..25 => engine.refresh_images(0)?,
             25..28 => while engine.remove_obsolete_file()? {},
             28..31 => engine.scrub(chance as usize % engine.segment_count())?,

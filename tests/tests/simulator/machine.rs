@@ -213,7 +213,7 @@ impl Machine {
         if let Ok(Some(fast_forward)) = FastForward::load(&catalog, self.log.checkpoint) {
             self.log.fast_forwarded = fast_forward.instance;
             self.log.fast_forward_promise =
-                fast_forward.facts().map_or(NO_PROMISE, |it| (it.configuration.id(), it.promise));
+                fast_forward.metadata().map_or(NO_PROMISE, |it| (it.configuration.id(), it.promise));
         }
         Ok(())
     }

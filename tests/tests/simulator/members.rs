@@ -143,8 +143,8 @@ impl World {
 
     /// Lets a replica that knows no leader ask all reachable peers for their configuration.
     pub fn look_around(&mut self, at: usize) {
-        let is_looking = self.machines[at].process.as_ref().is_some_and(|process| process.node.is_looking());
-        for peer in (0..self.machines.len()).filter(|peer| is_looking && *peer != at) {
+        let needs_discovery = self.machines[at].process.as_ref().is_some_and(|process| process.node.needs_discovery());
+        for peer in (0..self.machines.len()).filter(|peer| needs_discovery && *peer != at) {
             let told = self.machines[peer].process.as_ref().map(|process| process.node.configuration().clone());
             if let Some(configuration) = told
                 && self.network.is_passable(at, peer, self.now)

@@ -29,7 +29,7 @@ impl World {
             // A standalone server skips the read barrier.
             tell(ReadyReads::Rest, Ok(ReadView::Later));
         } else {
-            process.node.when_current(ReadBatch { touches, is_present: false, tell });
+            process.node.when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });
         }
         let operations = reads.into_iter().map(|(operation, _)| Some(operation)).collect();
         self.clients.questions.insert(question, (at, self.machines[at].life, operations));

@@ -258,7 +258,7 @@ impl World {
                 self.refuse(at, index(peer));
             }
             Output::Answer(reply, outcome) => reply(outcome),
-            Output::Pass(tell, passes, result) => tell(passes, result),
+            Output::ReleaseReads(tell, passes, result) => tell(passes, result),
             Output::Checkpoint { cut, replies, .. } => {
                 self.note(|| format!("{at} cuts at {}", cut.instance));
                 if self.plan.mistake == Some(Mistake::CheckpointIsDoneEarly) {

@@ -12,7 +12,7 @@ impl World {
         let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else {
             return Ok(());
         };
-        if let Err(fault) = process.node.seal_log() {
+        if let Err(fault) = process.node.seal_wal() {
             return self.failed(at, &fault);
         }
         if let Some(cut) = process.node.last_cut() {

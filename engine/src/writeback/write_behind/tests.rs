@@ -189,7 +189,7 @@ fn checkpoint_writes_overdue_data_in_pauses() {
     let mut throttle = WritebackThrottle::sharing_disk_with_wal(&writeback(&filled.engine).data, false);
     throttle.write(|| filled.clock.advance(2));
     // Prevents compaction of the segment.
-    filled.engine.set_catching_up(true);
+    filled.engine.set_adopting(true);
     pause_for_wal(&filled.engine, &mut throttle).unwrap();
     assert!(filled.kept() < ALLOWANCE);
 }

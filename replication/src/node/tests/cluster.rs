@@ -267,7 +267,9 @@ impl Cluster {
         for own in self.running() {
             for (peer, configuration) in &told {
                 let is_told = *peer != own && !self.cut_off.contains(peer) && !self.cut_off.contains(&own);
-                if is_told && self.node(own.get()).is_looking() && self.node(own.get()).discovered(*peer, configuration)
+                if is_told
+                    && self.node(own.get()).needs_discovery()
+                    && self.node(own.get()).discovered(*peer, configuration)
                 {
                     self.machines.get_mut(&own).unwrap().membership.configuration = configuration.clone();
                     self.node(own.get()).join(configuration.clone());
@@ -356,7 +358,7 @@ impl Cluster {
                     self.cut_off(peer.get());
                 }
                 Output::Answer(reply, outcome) => reply(outcome),
-                Output::Pass(tell, passes, result) => tell(passes, result),
+                Output::ReleaseReads(tell, passes, result) => tell(passes, result),
                 Output::Checkpoint { cut, replies, turn } => {
                     self.turns.push((own.get(), turn));
                     match &mut self.slow {

@@ -95,7 +95,7 @@ fn empty_replica_serves_without_replaying_whole_log() {
 fn reports_fallback_reason() {
     let mut cluster = missed(&busy(50));
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(cluster.node(3).fallback(), Some(Fallback::Little));
+    assert_eq!(cluster.node(3).fallback(), Some(Fallback::SmallLag));
     cluster.kill(3);
     write(&mut cluster, &busy(900));
     for number in [1, 2] {
@@ -191,7 +191,7 @@ fn reports_serving_while_awaiting_recovering_peer() {
         node.on_peer_status(id(back), catches_up, node.machine_ms());
         node.tick().unwrap();
     }
-    assert_eq!((node.is_looking(), node.own_status().condition), (true, Condition::Serving));
+    assert_eq!((node.needs_discovery(), node.own_status().condition), (true, Condition::Serving));
 }
 
 /// Few keys changed, so almost nothing is sent; the donors' cost is the scan over all keys.

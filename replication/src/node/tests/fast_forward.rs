@@ -43,7 +43,7 @@ fn late_answer_cannot_skip_newly_accepted_entries() {
         node.fast_forward().unwrap();
         assert_eq!(node.recovery.phase().is_handoff(), !has_accepted_more);
         if has_accepted_more {
-            assert_eq!(node.fallback(), Some(Fallback::Health));
+            assert_eq!(node.fallback(), Some(Fallback::Unusable));
             cluster.check_equal(&[1, 2, 3]);
         }
     }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Counts how often a leader requests a payload that never arrives, over 30 ticks of five cycles each.
-fn questions(is_line_busy: bool) -> usize {
+fn questions(is_link_busy: bool) -> usize {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
@@ -32,8 +32,8 @@ fn questions(is_line_busy: bool) -> usize {
     for _ in 0..30 {
         // Advance only the node's time; Paxos would otherwise time out on its peers.
         cluster.node(leader).core.cx.now += 1;
-        if is_line_busy {
-            cluster.node(leader).line_is_busy();
+        if is_link_busy {
+            cluster.node(leader).on_link_busy();
         }
         (0..5).for_each(|_| _ = cluster.cycle(id(leader)));
     }
@@ -141,7 +141,7 @@ fn transfer_on_slow_link_times_out_only_eventually() {
     let node = cluster.node(3);
     let donor = node.transfer().unwrap().donor;
     let waits = |_: &u64| {
-        node.hears(donor);
+        node.on_long_message(donor);
         node.core.cx.now += 1;
         node.recovery.download.tick(&mut node.core);
         node.recovery.download.is_receiving()
@@ -333,7 +333,7 @@ fn with_a_replay(intervals: f64) -> Cluster {
     cluster.run(30);
     let leader = cluster.leader().unwrap();
     let node = cluster.node(leader);
-    assert_eq!(node.core.cx.peers.statuses.says(id(3)), Some(Condition::CatchingUp));
+    assert_eq!(node.core.cx.peers.statuses.recent_condition(id(3)), Some(Condition::CatchingUp));
     node.core.cx.options.checkpoint_interval = node.core.cx.options.tick.mul_f64(node.core.cx.now as f64 / intervals);
     cluster.turns.clear();
     cluster

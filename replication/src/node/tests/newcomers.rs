@@ -36,7 +36,7 @@ fn new_member_votes_before_it_has_state() {
     let leader = cluster.leader().unwrap();
     cluster.kill(leader);
     cluster.put(leader % 3 + 1, "after");
-    assert!(cluster.node(4).core.lacks_start() && cluster.leader() != Some(4));
+    assert!(cluster.node(4).core.lacks_initial_state() && cluster.leader() != Some(4));
     cluster.loses = None;
     cluster.heal();
     cluster.check_equal(&[1, 2, 3, 4]);

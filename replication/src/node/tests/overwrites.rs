@@ -71,7 +71,7 @@ fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
             *sees.lock() = engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
         }
     });
-    cluster.node(3).when_current(ReadBatch { touches, is_present: false, tell });
+    cluster.node(3).when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });
     cluster.until("it is read", |_| seen.lock().is_some());
     seen.lock().take().unwrap()
 }

@@ -35,7 +35,7 @@ fn multi_key_read_blocks_parallel_execution() {
     let view = Arc::clone(&told);
     let tell = Arc::new(move |_, result: Result<ReadView, _>| *view.lock() = result.ok());
     let touches = vec![cluster.touches_all(&["a", "b"])];
-    cluster.node(3).when_current(ReadBatch { touches, is_present: false, tell });
+    cluster.node(3).when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });
     cluster.until("it is answered", |_| told.lock().is_some());
     let held = told.lock().take();
     assert!(matches!(held, Some(ReadView::Held(_))));

@@ -133,7 +133,11 @@ fn whole_state_read_sees_consistent_prefix() {
             *seen_when_told.lock() = Some((is_there("later"), is_there("earlier/199")));
         }
     });
-    cluster.node(3).when_current(ReadBatch { touches: vec![ReadSet::Everything], is_present: false, tell });
+    cluster.node(3).when_current(ReadBatch {
+        read_sets: vec![ReadSet::Everything],
+        allows_stale: false,
+        callback: tell,
+    });
     // The read gets its read index.
     cluster.run(3);
     // The later write is sent only after these are acknowledged.
@@ -170,7 +174,7 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
                 seen.lock().push((revision("x"), revision("y")));
             }
         });
-        cluster.node(3).when_current(ReadBatch { touches: vec![touches], is_present: false, tell });
+        cluster.node(3).when_current(ReadBatch { read_sets: vec![touches], allows_stale: false, callback: tell });
         let parked = cluster.node(3).out_of_order_counts().parked_reads;
         cluster.until("it waits", |cluster| cluster.node(3).out_of_order_counts().parked_reads > parked);
     };
@@ -228,7 +232,7 @@ fn read_callback_provides_suitable_view() {
                 *told.lock() = result.ok();
             }
         });
-        cluster.node(3).when_current(ReadBatch { touches: vec![touches], is_present: false, tell });
+        cluster.node(3).when_current(ReadBatch { read_sets: vec![touches], allows_stale: false, callback: tell });
         cluster.until("it is answered", |_| view.lock().is_some());
         view.lock().take().unwrap()
     };
@@ -282,7 +286,11 @@ fn read_timeout_during_replay_is_retryable() {
     let refusal: Arc<Mutex<Option<Refusal>>> = Arc::default();
     let told = Arc::clone(&refusal);
     let tell = Arc::new(move |_, result: Result<ReadView, Refusal>| *told.lock() = result.err());
-    cluster.node(3).when_current(ReadBatch { touches: vec![ReadSet::Everything], is_present: false, tell });
+    cluster.node(3).when_current(ReadBatch {
+        read_sets: vec![ReadSet::Everything],
+        allows_stale: false,
+        callback: tell,
+    });
     cluster.until("it is refused", |_| refusal.lock().is_some());
     let refusal = refusal.lock().take();
     assert!(matches!(&refusal, Some(Refusal::CatchingUp(why)) if why.contains("has not executed")), "{refusal:?}");
@@ -344,7 +352,7 @@ impl Overtaken {
                 *told.lock() = Some((result.ok(), is_there));
             }
         });
-        self.cluster.node(3).when_current(ReadBatch { touches, is_present: false, tell });
+        self.cluster.node(3).when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });
         seen
     }
 }

@@ -8,7 +8,7 @@ use skink_engine::position::Instance;
 use std::sync::Arc;
 
 fn has_secondary_donors(cluster: &mut Cluster) -> bool {
-    cluster.node(3).handoff().is_some_and(|report| report.helped_bytes > 0)
+    cluster.node(3).handoff().is_some_and(|report| report.secondary_bytes > 0)
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn two_donors_with_different_cuts_give_consistent_state() {
     cluster.until("all is answered", |_| added.iter().chain(&removed).all(|answer| answer.lock().is_some()));
     cluster.check_equal(&[1, 2, 3]);
     let report = report(&mut cluster, 3);
-    assert!(report.is_done && report.helped_bytes < report.bytes, "{report:?}");
+    assert!(report.is_done && report.secondary_bytes < report.bytes, "{report:?}");
 }
 
 /// A command decided before a key's deletion must see the key, even on a replica that executes it later.
@@ -86,7 +86,7 @@ fn promoted_secondary_donor_keeps_its_cut() {
     let executed = cluster.node(helper).executed();
     // Its answer to an earlier request arrives late.
     let late = |cluster: &mut Cluster, snapshot_index: Instance| {
-        let helps = Handoff::Helps { snapshot_index, instance: executed };
+        let helps = Handoff::SecondaryPinned { snapshot_index, instance: executed };
         cluster.node(3).inject(id(helper), helps).unwrap();
         cluster.node(3).take_outputs().len()
     };

@@ -24,7 +24,7 @@ fn with_one_back() -> (Cluster, Vec<String>) {
     cluster.put(1, "missed");
     cluster.run(30);
     cluster.heal();
-    assert!(cluster.node(3).has_unread_log());
+    assert!(cluster.node(3).has_unread_wal());
     (cluster, keys)
 }
 
@@ -44,7 +44,7 @@ fn full_restart_scans_all_wals() {
     let (mut cluster, keys) = with_long_logs();
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.heal();
-    assert!((1..=3).all(|number| cluster.node(number).has_unread_log()));
+    assert!((1..=3).all(|number| cluster.node(number).has_unread_wal()));
     cluster.put(2, "new");
     cluster.check_equal(&[1, 2, 3]);
     cluster.is_there(3, &keys);

@@ -11,7 +11,7 @@
 
 use super::sync::{Condvar, Mutex, MutexGuard, now_ns};
 use super::{Batch, Done, learn_cost};
-use crate::executor::{Executor, FORESEEN};
+use crate::executor::{Executor, PREFETCH_COUNT};
 use crate::parallelizer::{self, BatchNumber, Footprints, Parallelizer, Unit};
 use skink_engine::error::Fault;
 use std::any::Any;
@@ -40,7 +40,7 @@ impl Run {
         while let Some(first) = numbers.next() {
             // Prefetch each run of consecutive commands.
             let mut end = first + 1;
-            while end - first < FORESEEN && numbers.next_if_eq(&end).is_some() {
+            while end - first < PREFETCH_COUNT && numbers.next_if_eq(&end).is_some() {
                 end += 1;
             }
             if end - first > 1 {

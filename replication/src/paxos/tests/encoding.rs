@@ -136,7 +136,7 @@ fn written_messages_match_version_1() {
 }
 
 #[test]
-fn frames_written_as_version_3_read_from_2() {
+fn frames_match_golden_bytes_and_other_versions_are_refused() {
     let stop_sign = StopSign {
         configuration: 2,
         members: vec![replica(0), replica(3)],
@@ -155,15 +155,11 @@ fn frames_written_as_version_3_read_from_2() {
         ("OrderingFrame".into(), frame.encode())
     });
     golden::check("ordering-frames-3.txt", &encoded);
-    let older = [&encoded[0], &encoded[1]].map(|(name, bytes)| {
-        let older = [&[2], &bytes[1..]].concat();
-        assert_eq!(OrderingFrame::decode(&older).unwrap(), OrderingFrame::decode(bytes).unwrap());
-        (name.clone(), older)
-    });
-    golden::check("ordering-frames.txt", &older);
-    let newer = [&[4], &encoded[0].1[1..]].concat();
-    let error = OrderingFrame::decode(&newer).unwrap_err().to_string();
-    assert!(error.contains("unsupported version 4, expected 2 to 3"), "{error}");
+    for version in [2, 4] {
+        let other = [&[version], &encoded[0].1[1..]].concat();
+        let error = OrderingFrame::decode(&other).unwrap_err().to_string();
+        assert!(error.contains(&format!("unsupported version {version}, expected 3")), "{error}");
+    }
 }
 
 #[test]

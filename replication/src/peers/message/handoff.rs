@@ -47,7 +47,7 @@ pub enum Handoff {
     /// The sender cannot act as donor.
     Refused,
     /// The requester has missed too little to justify a hand-off.
-    Little,
+    SmallLag,
     /// Requests the versions of all keys with these hashes.
     PullKeys {
         /// The instance of the cut.
@@ -89,13 +89,13 @@ pub enum Handoff {
         instance: Instance,
     },
     /// Asks the recipient to act as a secondary donor.
-    AskHelp {
+    AskSecondary {
         /// The last instance in the primary donor's cut.
         snapshot_index: Instance,
     },
     /// The sender acts as a secondary donor: it has pinned a cut and serves the versions written up to
     /// `snapshot_index`.
-    Helps {
+    SecondaryPinned {
         /// The last instance in the primary donor's cut.
         snapshot_index: Instance,
         /// The last instance in the sender's cut.
@@ -118,7 +118,7 @@ impl Handoff {
         matches!(
             self,
             Handoff::Ask { .. }
-                | Handoff::AskHelp { .. }
+                | Handoff::AskSecondary { .. }
                 | Handoff::PullKeys { .. }
                 | Handoff::PullRange { .. }
                 | Handoff::Done { .. }
@@ -253,7 +253,7 @@ pub(crate) fn samples() -> Vec<Handoff> {
         Handoff::Pinned { instance, time_ms: fast_forward.time_ms, fast_forward: Some(Box::new(fast_forward)) },
         Handoff::Pinned { instance, time_ms: 300, fast_forward: None },
         Handoff::Refused,
-        Handoff::Little,
+        Handoff::SmallLag,
         Handoff::PullKeys { instance, hashes: hashes.clone() },
         Handoff::Keys { instance, hashes: hashes.clone(), versions: versions.clone() },
         Handoff::PullRange { instance, base: earlier, segment: 255, from: 1 << 31 },
@@ -262,8 +262,8 @@ pub(crate) fn samples() -> Vec<Handoff> {
             part: Chunk { segment: 255, from: 0, to: 1 << 32, kept: hashes, left_out: vec![5], versions },
         },
         Handoff::Done { instance },
-        Handoff::AskHelp { snapshot_index: earlier },
-        Handoff::Helps { snapshot_index: earlier, instance },
+        Handoff::AskSecondary { snapshot_index: earlier },
+        Handoff::SecondaryPinned { snapshot_index: earlier, instance },
     ]
 }
 

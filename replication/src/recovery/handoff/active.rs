@@ -26,7 +26,7 @@ const MAX_BEHIND: u64 = 1000;
 /// Ticks without a request after which local clients count as inactive.
 const QUIET_TICKS: u64 = 20;
 /// Ticks after which active clients no longer limit the number of chunks in flight.
-const IMPATIENT_TICKS: u64 = 450;
+const NARROW_WINDOW_TICKS: u64 = 450;
 /// Maximum ticks for which a large message in flight can postpone the retry of a chunk request.
 const LONG_TICKS: u64 = 6000;
 /// The same limit for a key request, for which a client is waiting.
@@ -54,7 +54,7 @@ struct KeyRequest {
 /// A chunk request in flight.
 struct ChunkRequest {
     /// The replica that was asked.
-    source_donor: ReplicaId,
+    peer: ReplicaId,
     /// The tick of the request.
     since: u64,
     /// The last tick at which a large message from that replica was in flight.
@@ -77,9 +77,9 @@ pub(crate) struct ActiveHandoff {
     /// The secondary donors and the instances of their cuts.
     secondaries: BTreeMap<ReplicaId, Instance>,
     /// Segments that only the primary donor can serve.
-    only_donor: BTreeSet<u16>,
+    primary_only: BTreeSet<u16>,
     /// Segments with a chunk request in flight.
-    on_the_way: BTreeMap<u16, ChunkRequest>,
+    in_flight: BTreeMap<u16, ChunkRequest>,
     /// Keys received ahead of their segments.
     pulled: FxHashSet<KeyHash>,
     /// Keys in received chunks that a secondary donor could not serve as of the donor's cut.
@@ -121,8 +121,8 @@ impl ActiveHandoff {
             segments: vec![0; segments],
             bases: vec![base; segments],
             secondaries: BTreeMap::new(),
-            only_donor: BTreeSet::new(),
-            on_the_way: BTreeMap::new(),
+            primary_only: BTreeSet::new(),
+            in_flight: BTreeMap::new(),
             pulled: FxHashSet::default(),
             left_out: FxHashSet::default(),
             next: snapshot_index.next(),
@@ -142,7 +142,7 @@ impl ActiveHandoff {
                 pulled_keys: 0,
                 versions: 0,
                 bytes: 0,
-                helped_bytes: 0,
+                secondary_bytes: 0,
                 is_done: false,
             }),
         }
@@ -230,7 +230,7 @@ impl ActiveHandoff {
     /// Returns the keys to request now, grouped into messages.
     fn next_to_ask(&mut self, now: u64) -> Vec<Vec<u64>> {
         let mut hashes = Vec::new();
-        let asked: usize = self.asked.iter().map(|question| question.hashes.len()).sum();
+        let asked: usize = self.asked.iter().map(|request| request.hashes.len()).sum();
         let few = Some(std::mem::take(&mut self.newly_wanted)).filter(|count| *count <= FEW_KEYS).unwrap_or(0);
         let most = (asked + few).clamp(MAX_ASKED, 2 * MAX_ASKED);
         while asked + hashes.len() < most
@@ -242,35 +242,35 @@ impl ActiveHandoff {
                 hashes.push(hash);
             }
         }
-        let questions = hashes.chunks(MAX_KEYS);
-        self.asked.extend(questions.clone().map(|hashes| KeyRequest {
+        let requests = hashes.chunks(MAX_KEYS);
+        self.asked.extend(requests.clone().map(|hashes| KeyRequest {
             hashes: hashes.to_vec(),
             bytes: 0,
             since: now,
             heard: now,
         }));
-        questions.map(|hashes| hashes.iter().map(|hash| hash.get()).collect()).collect()
+        requests.map(|hashes| hashes.iter().map(|hash| hash.get()).collect()).collect()
     }
 
     /// Records keys that arrived ahead of their segments, in a response with `bytes` bytes of versions.
-    fn came(&mut self, hashes: &FxHashSet<KeyHash>, bytes: usize, now: u64) {
+    fn keys_arrived(&mut self, hashes: &FxHashSet<KeyHash>, bytes: usize, now: u64) {
         for hash in hashes {
             self.wanted.remove(hash);
             self.left_out.remove(hash);
             self.pulled.insert(*hash);
         }
-        for question in &mut self.asked {
-            if question.hashes.extract_if(.., |hash| hashes.contains(hash)).count() > 0 {
-                (question.bytes, question.heard) = (question.bytes + bytes, now);
+        for request in &mut self.asked {
+            if request.hashes.extract_if(.., |hash| hashes.contains(hash)).count() > 0 {
+                (request.bytes, request.heard) = (request.bytes + bytes, now);
             }
         }
-        self.end_questions(|question| question.hashes.is_empty() || question.bytes >= MAX_ANSWERS);
+        self.end_requests(|request| request.hashes.is_empty() || request.bytes >= MAX_ANSWERS);
     }
 
     /// Ends the matching requests and queues their outstanding keys again.
-    fn end_questions(&mut self, is_over: impl Fn(&KeyRequest) -> bool) {
-        let over = self.asked.extract_if(.., |question| is_over(question));
-        self.unasked.extend(over.flat_map(|question| question.hashes));
+    fn end_requests(&mut self, is_over: impl Fn(&KeyRequest) -> bool) {
+        let over = self.asked.extract_if(.., |request| is_over(request));
+        self.unasked.extend(over.flat_map(|request| request.hashes));
     }
 
     pub(crate) fn has(&self, hash: KeyHash) -> bool {
@@ -316,7 +316,7 @@ impl ActiveHandoff {
     /// Asks a peer to act as a secondary donor, unless it is the donor.
     pub(crate) fn request_secondary(&self, cx: &mut Context, peer: ReplicaId) {
         if self.donor.is_some_and(|donor| donor != peer) {
-            cx.send(peer, Handoff::AskHelp { snapshot_index: self.snapshot_index });
+            cx.send(peer, Handoff::AskSecondary { snapshot_index: self.snapshot_index });
         }
     }
 
@@ -364,31 +364,31 @@ impl ActiveHandoff {
     /// Removes a secondary donor and forgets its chunks in flight.
     fn lose_secondary(&mut self, secondary: ReplicaId) {
         if self.secondaries.remove(&secondary).is_some() {
-            self.on_the_way.retain(|_, way| way.source_donor != secondary);
+            self.in_flight.retain(|_, request| request.peer != secondary);
         }
     }
 
-    /// Records that a message from `source_donor` is in flight, which postpones retries.
-    pub(crate) fn hears(&mut self, source_donor: ReplicaId, now: u64) {
+    /// Records that a message from `peer` is in flight, which postpones retries.
+    pub(crate) fn hears(&mut self, peer: ReplicaId, now: u64) {
         // The message may be unrelated, so a lost request is still retried eventually.
         let may_come =
-            |way: &&mut ChunkRequest| way.source_donor == source_donor && now.saturating_sub(way.since) < LONG_TICKS;
-        self.on_the_way.values_mut().filter(may_come).for_each(|way| way.heard = now);
-        if self.donor == Some(source_donor) {
+            |request: &&mut ChunkRequest| request.peer == peer && now.saturating_sub(request.since) < LONG_TICKS;
+        self.in_flight.values_mut().filter(may_come).for_each(|request| request.heard = now);
+        if self.donor == Some(peer) {
             self.heard = now;
-            let may_come = |question: &&mut KeyRequest| now.saturating_sub(question.since) < LONG_ANSWER_TICKS;
-            self.asked.iter_mut().filter(may_come).for_each(|question| question.heard = now);
+            let may_come = |request: &&mut KeyRequest| now.saturating_sub(request.since) < LONG_ANSWER_TICKS;
+            self.asked.iter_mut().filter(may_come).for_each(|request| request.heard = now);
         }
     }
 
     /// Queues timed-out requests again, and drops the secondary donors that failed to answer.
     fn forget_late(&mut self, now: u64) {
-        let late = |way: &ChunkRequest| now.saturating_sub(way.heard) >= RETRY_TICKS;
+        let late = |request: &ChunkRequest| now.saturating_sub(request.heard) >= RETRY_TICKS;
         let all_donors: Vec<ReplicaId> =
-            self.on_the_way.values().filter(|way| late(way)).map(|way| way.source_donor).collect();
-        self.on_the_way.retain(|_, way| !late(way));
-        all_donors.into_iter().for_each(|source_donor| self.lose_secondary(source_donor));
-        self.end_questions(|question| now.saturating_sub(question.heard) >= RETRY_TICKS);
+            self.in_flight.values().filter(|request| late(request)).map(|request| request.peer).collect();
+        self.in_flight.retain(|_, request| !late(request));
+        all_donors.into_iter().for_each(|peer| self.lose_secondary(peer));
+        self.end_requests(|request| now.saturating_sub(request.heard) >= RETRY_TICKS);
     }
 
     // ---- requests ----
@@ -404,7 +404,7 @@ impl ActiveHandoff {
             tracing::warn!(%donor, "hand-off donor timed out; trying another replica");
         }
         // Send keep-alives during a long transfer or while the disk is full, so that donors keep their cuts pinned.
-        if now.is_multiple_of(RETRY_TICKS) && (!accepts_chunks || !self.on_the_way.is_empty()) {
+        if now.is_multiple_of(RETRY_TICKS) && (!accepts_chunks || !self.in_flight.is_empty()) {
             for (donor, instance) in self.all_donors() {
                 cx.send(donor, Handoff::PullKeys { instance, hashes: Vec::new() });
             }
@@ -420,23 +420,23 @@ impl ActiveHandoff {
         // Background chunks would delay the first client requests, both here and on the donor.
         let may_begin = has_answered || now.saturating_sub(self.opened) >= FIRST_TICKS;
         let window = if may_begin && accepts_chunks { self.window(now) } else { 0 };
-        let load = |peer| self.on_the_way.values().filter(|way| way.source_donor == peer).count();
+        let load = |peer| self.in_flight.values().filter(|request| request.peer == peer).count();
         let mut donors: Vec<_> = self.all_donors().into_iter().map(|(peer, cut)| (load(peer), peer, cut)).collect();
         for (number, next) in self.segments.iter().enumerate() {
             let segment = number as u16;
-            if self.on_the_way.len() >= window * donors.len() {
+            if self.in_flight.len() >= window * donors.len() {
                 break;
             }
-            if *next >= END || self.on_the_way.contains_key(&segment) {
+            if *next >= END || self.in_flight.contains_key(&segment) {
                 continue;
             }
             // Pick the least loaded replica, preferring the primary donor.
             let free = donors
                 .iter_mut()
-                .filter(|(load, peer, _)| *load < window && (*peer == donor || !self.only_donor.contains(&segment)));
+                .filter(|(load, peer, _)| *load < window && (*peer == donor || !self.primary_only.contains(&segment)));
             let Some((load, peer, instance)) = free.min_by_key(|(load, ..)| *load) else { continue };
             *load += 1;
-            self.on_the_way.insert(segment, ChunkRequest { source_donor: *peer, since: now, heard: now });
+            self.in_flight.insert(segment, ChunkRequest { peer: *peer, since: now, heard: now });
             cx.send(
                 *peer,
                 Handoff::PullRange { instance: *instance, base: self.bases[number], segment, from: *next as u32 },
@@ -449,65 +449,65 @@ impl ActiveHandoff {
     /// limited time.
     fn window(&self, now: u64) -> usize {
         let is_asked = now.saturating_sub(self.served) < QUIET_TICKS;
-        if is_asked && now.saturating_sub(self.opened) < IMPATIENT_TICKS { 1 } else { 2 }
+        if is_asked && now.saturating_sub(self.opened) < NARROW_WINDOW_TICKS { 1 } else { 2 }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{
-        ActiveHandoff, IMPATIENT_TICKS, Instance, KeyHash, LONG_ANSWER_TICKS, MAX_ANSWERS, QUIET_TICKS, RETRY_TICKS,
-        ReplicaId,
+        ActiveHandoff, Instance, KeyHash, LONG_ANSWER_TICKS, MAX_ANSWERS, NARROW_WINDOW_TICKS, QUIET_TICKS,
+        RETRY_TICKS, ReplicaId,
     };
 
     /// Returns a hand-off that has requested keys 1 to 4.
     fn asking() -> ActiveHandoff {
-        let mut open = ActiveHandoff::new(None, Instance::ZERO, Instance::ZERO, 2, 0);
-        (1..=4).rev().for_each(|hash| open.want(KeyHash::from_raw(hash)));
-        assert_eq!(open.next_to_ask(0), [[1, 2, 3, 4]]);
-        open
+        let mut handoff = ActiveHandoff::new(None, Instance::ZERO, Instance::ZERO, 2, 0);
+        (1..=4).rev().for_each(|hash| handoff.want(KeyHash::from_raw(hash)));
+        assert_eq!(handoff.next_to_ask(0), [[1, 2, 3, 4]]);
+        handoff
     }
 
-    fn answer(open: &mut ActiveHandoff, hash: u64, bytes: usize, now: u64) {
-        open.came(&[KeyHash::from_raw(hash)].into_iter().collect(), bytes, now);
+    fn answer(handoff: &mut ActiveHandoff, hash: u64, bytes: usize, now: u64) {
+        handoff.keys_arrived(&[KeyHash::from_raw(hash)].into_iter().collect(), bytes, now);
     }
 
     #[test]
     fn rest_of_truncated_response_is_requested_immediately() {
-        let mut open = asking();
-        answer(&mut open, 1, MAX_ANSWERS - 1, 0);
-        assert!(open.next_to_ask(0).is_empty());
-        answer(&mut open, 2, 1, 0);
-        assert_eq!(open.next_to_ask(0), [[3, 4]]);
+        let mut handoff = asking();
+        answer(&mut handoff, 1, MAX_ANSWERS - 1, 0);
+        assert!(handoff.next_to_ask(0).is_empty());
+        answer(&mut handoff, 2, 1, 0);
+        assert_eq!(handoff.next_to_ask(0), [[3, 4]]);
     }
 
     #[test]
     fn window_shrinks_temporarily_for_active_clients() {
-        let mut open = asking();
-        assert_eq!([open.window(0), open.window(QUIET_TICKS)], [1, 2]);
-        open.served = IMPATIENT_TICKS - 1;
-        assert_eq!([open.window(IMPATIENT_TICKS - 1), open.window(IMPATIENT_TICKS)], [1, 2]);
+        let mut handoff = asking();
+        assert_eq!([handoff.window(0), handoff.window(QUIET_TICKS)], [1, 2]);
+        handoff.served = NARROW_WINDOW_TICKS - 1;
+        assert_eq!([handoff.window(NARROW_WINDOW_TICKS - 1), handoff.window(NARROW_WINDOW_TICKS)], [1, 2]);
     }
 
     #[test]
     fn large_transfer_postpones_retry_up_to_limit() {
-        let mut open = asking();
-        open.donor = Some(ReplicaId::FIRST);
+        let mut handoff = asking();
+        handoff.donor = Some(ReplicaId::FIRST);
         let repeated = (0..1000).find(|now| {
-            open.hears(ReplicaId::FIRST, *now);
-            open.forget_late(*now);
-            !open.next_to_ask(*now).is_empty()
+            handoff.hears(ReplicaId::FIRST, *now);
+            handoff.forget_late(*now);
+            !handoff.next_to_ask(*now).is_empty()
         });
         assert_eq!(repeated, Some(LONG_ANSWER_TICKS - 1 + RETRY_TICKS));
     }
 
     #[test]
     fn request_is_retried_only_after_responses_stop() {
-        let mut open = asking();
-        answer(&mut open, 1, 100, RETRY_TICKS - 1);
-        open.forget_late(RETRY_TICKS);
-        assert!(open.next_to_ask(RETRY_TICKS).is_empty());
-        open.forget_late(2 * RETRY_TICKS);
-        assert_eq!(open.next_to_ask(2 * RETRY_TICKS), [[2, 3, 4]]);
+        let mut handoff = asking();
+        answer(&mut handoff, 1, 100, RETRY_TICKS - 1);
+        handoff.forget_late(RETRY_TICKS);
+        assert!(handoff.next_to_ask(RETRY_TICKS).is_empty());
+        handoff.forget_late(2 * RETRY_TICKS);
+        assert_eq!(handoff.next_to_ask(2 * RETRY_TICKS), [[2, 3, 4]]);
     }
 }

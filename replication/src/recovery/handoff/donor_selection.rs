@@ -124,7 +124,7 @@ impl Recovery {
     /// Returns whether segments may be fetched from a donor as needed instead of as a full checkpoint (on-demand state
     /// recovery, paper section V.B).
     fn can_take_donor(&self, core: &Core) -> bool {
-        !core.lacks_start() && self.can_fast_forward(core)
+        !core.lacks_initial_state() && self.can_fast_forward(core)
     }
 
     /// Like `can_take_donor`, for a hand-off with a fast-forward, which does not need the log from before the current
@@ -268,7 +268,7 @@ impl Recovery {
         let (executed, at_least) = match self.phase.handoff() {
             Some(handoff) if trigger == Trigger::Gap => (handoff.base(), handoff.snapshot_index().max(ahead)),
             Some(handoff) => (handoff.base(), handoff.snapshot_index()),
-            None if core.lacks_start() => (core.executed(), core.configuration().start()),
+            None if core.lacks_initial_state() => (core.executed(), core.configuration().start()),
             None if !core.execution.is_in_order() => (core.executed(), ahead),
             None => (core.executed(), Instance::ZERO),
         };
@@ -305,7 +305,7 @@ impl Recovery {
 
     /// Falls back to replay, and releases the sessions and proposals that were held back.
     pub(super) fn continue_without_donor(&mut self, core: &mut Core, fallback: Fallback) {
-        if self.search.fallback.replace(fallback) != Some(fallback) && fallback != Fallback::Little {
+        if self.search.fallback.replace(fallback) != Some(fallback) && fallback != Fallback::SmallLag {
             tracing::info!(why = %fallback, "no hand-off donor available; replaying the missed commands");
         }
         self.phase.give_up_search();

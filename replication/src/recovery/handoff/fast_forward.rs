@@ -68,7 +68,7 @@ impl Recovery {
         // The donor's quorum check covered only the log as of the request. Entries accepted since may be on too few
         // replicas.
         let is_recent = instance > base && instance >= ahead && core.paxos().accepted() <= checked_log_end;
-        let metadata = match record.facts() {
+        let metadata = match record.metadata() {
             Ok(metadata) if is_recent && metadata.configuration.id() == core.configuration().id() => {
                 store(core, &record)?.map(|()| metadata)
             }
@@ -104,9 +104,9 @@ impl Recovery {
 fn store(core: &Core, record: &FastForward) -> Result<Result<(), String>, Fault> {
     let catalog = core.cx.catalog()?;
     let stored = match core.ordering.has_unread_wal() {
-        true => {
-            core.ordering.store_incarnation(&catalog, Some((crate::metadata::fast_forward::FACT, &record.encode())))
-        }
+        true => core
+            .ordering
+            .store_incarnation(&catalog, Some((crate::metadata::fast_forward::CATALOG_KEY, &record.encode()))),
         false => record.store(&catalog),
     };
     match stored {

@@ -12,7 +12,7 @@
 use super::stays_in_order;
 use crate::execution::budget::TimeSlice;
 use crate::execution::partial_batch::{Loaded, PartialBatch};
-use crate::executor::FORESEEN;
+use crate::executor::PREFETCH_COUNT;
 use crate::recovery::speedy::out_of_order::OutOfOrder;
 use rustc_hash::FxHashSet;
 use skink_engine::error::Fault;
@@ -94,7 +94,7 @@ impl OutOfOrder<'_> {
             return Ok(None);
         }
         let Some((ready, size)) = self.ready_commands(instance) else { return Ok(None) };
-        for numbers in ready.commands.chunks(FORESEEN) {
+        for numbers in ready.commands.chunks(PREFETCH_COUNT) {
             if let Some(loaded) = self.state.log.partial(instance).and_then(PartialBatch::loaded) {
                 self.core.cx.engine.prefetch(numbers.iter().filter_map(|number| loaded.command(*number)));
             }

@@ -31,7 +31,7 @@ const PAUSE_TICKS: u64 = 2;
 /// Maximum number of waiting local batches that are tried per cycle.
 const MAX_TRIES: usize = 64;
 /// A batch costs one extra load per this many bytes of commands, capped so that it never takes the whole budget.
-const BYTES_OF_A_LOAD: usize = 512 << 10;
+const BYTES_PER_LOAD: usize = 512 << 10;
 /// Ticks after which a payload that a client waits for is requested again.
 const ASK_AGAIN: u64 = 10;
 
@@ -93,7 +93,7 @@ impl<'a> OutOfOrder<'a> {
         if self.state.has_barrier(instance) || is_handed_off || !self.load(instance, reader)? {
             return Ok(false);
         }
-        let digests = self.state.log.partial(instance).and_then(PartialBatch::loaded).and_then(Loaded::all_touches);
+        let digests = self.state.log.partial(instance).and_then(PartialBatch::loaded).and_then(Loaded::all_digests);
         let Some(digests) = digests.filter(|keys| self.state.log.can_look_up(keys.len(), instance)) else {
             return Ok(false);
         };
@@ -356,7 +356,7 @@ impl<'a> OutOfOrder<'a> {
         };
         let bytes = loaded.bytes();
         entry.part.get_or_insert_default().load(loaded, is_own);
-        state.loads_left = state.loads_left.saturating_sub((1 + bytes / BYTES_OF_A_LOAD).min(MAX_LOADS / 4));
+        state.loads_left = state.loads_left.saturating_sub((1 + bytes / BYTES_PER_LOAD).min(MAX_LOADS / 4));
         state.asked.remove(&header.id);
         state.loaded.push_back((instance, bytes));
         state.loaded_bytes += bytes;
@@ -374,7 +374,7 @@ impl<'a> OutOfOrder<'a> {
             || ordering.payload_in_memory(&id).is_some();
         let (since, tries) = self.state.asked.get(&id).copied().unwrap_or_default();
         // On a busy link the payload is probably still in flight, and each duplicate delays later traffic.
-        let timeout = ASK_AGAIN << if ordering.payloads.is_line_busy(cx.now) { 2 * tries.min(3) } else { 0 };
+        let timeout = ASK_AGAIN << if ordering.payloads.is_link_busy(cx.now) { 2 * tries.min(3) } else { 0 };
         if is_here || Some(instance) <= self.incoming || tries > 0 && cx.now < since + timeout {
             return;
         }

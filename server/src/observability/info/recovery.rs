@@ -74,7 +74,7 @@ fn handoff(report: &RecoveryReport) -> Fields {
         ("handoff_pulled_keys", text(|it| it.pulled_keys)),
         ("handoff_versions", text(|it| it.versions)),
         ("handoff_bytes", text(|it| it.bytes)),
-        ("handoff_helped_bytes", text(|it| it.helped_bytes)),
+        ("handoff_helped_bytes", text(|it| it.secondary_bytes)),
         ("handoff_bytes_per_second", report.handoff.map(|_| report.handoff_rate.to_string()).unwrap_or_default()),
         ("fallback", report.fallback.map(|fallback| fallback.to_string()).unwrap_or_default()),
     ]
@@ -154,7 +154,7 @@ mod tests {
                 pulled_keys: 4,
                 versions: 70,
                 bytes: 9000,
-                helped_bytes: 0,
+                secondary_bytes: 0,
                 is_done: false,
             }),
             handoff_rate: 5000,

@@ -75,7 +75,7 @@ impl Cluster {
         let told = Told::default();
         let teller = Arc::clone(&told);
         let tell = Arc::new(move |passes, result: Result<ReadView, _>| teller.lock().push((passes, result.is_ok())));
-        self.node(number).when_current(ReadBatch { touches, is_present: false, tell });
+        self.node(number).when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });
         self.take(id(number));
         told
     }

@@ -2,7 +2,7 @@
 
 use super::{ActiveHandoff, END};
 use crate::core::Core;
-use crate::executor::FORESEEN;
+use crate::executor::PREFETCH_COUNT;
 use crate::paxos::ReplicaId;
 use crate::peers::message::handoff::{Chunk, Removals, Versions};
 use bytes::Bytes;
@@ -67,7 +67,7 @@ impl ActiveHandoff {
                 return Ok(());
             }
         }
-        self.came(&hashes, versions.len(), core.cx.now);
+        self.keys_arrived(&hashes, versions.len(), core.cx.now);
         if let Some(report) = &mut self.report {
             report.pulled_keys += hashes.len() as u64;
         }
@@ -95,8 +95,8 @@ impl ActiveHandoff {
         let (segment, digests) = (SegmentId(chunk.segment), u64::from(chunk.from)..chunk.to);
         let is_next = self.segments.get(segment.index()) == Some(&digests.start);
         if is_next && digests.is_empty() && !is_donor {
-            self.only_donor.insert(segment.0);
-            self.on_the_way.remove(&segment.0);
+            self.primary_only.insert(segment.0);
+            self.in_flight.remove(&segment.0);
             core.cx.wake();
             return Ok(());
         }
@@ -115,7 +115,7 @@ impl ActiveHandoff {
         }
         let Some(received) = self.adopt(core, from, &chunk.versions, is_in)? else {
             // The chunk must be requested again.
-            self.on_the_way.remove(&segment.0);
+            self.in_flight.remove(&segment.0);
             return Ok(());
         };
         let settled = match removals {
@@ -131,7 +131,7 @@ impl ActiveHandoff {
             return Ok(());
         }
         self.segments[segment.index()] = end;
-        self.on_the_way.remove(&segment.0);
+        self.in_flight.remove(&segment.0);
         let is_missing = |hash: &&KeyHash| u64::from(hash.digest()) < end && !self.pulled.contains(hash);
         let left_out: Vec<KeyHash> = left_out.iter().filter(is_missing).copied().collect();
         self.left_out.extend(&left_out);
@@ -139,7 +139,7 @@ impl ActiveHandoff {
         if let Some(report) = &mut self.report {
             report.keys = report.keys.saturating_add(keys);
             report.segments.0 += u64::from(end >= END);
-            report.helped_bytes += if is_donor { 0 } else { chunk.versions.len() as u64 };
+            report.secondary_bytes += if is_donor { 0 } else { chunk.versions.len() as u64 };
         }
         core.cx.wake();
         Ok(())
@@ -158,9 +158,9 @@ impl ActiveHandoff {
         let mut received: FxHashMap<KeyHash, u64> = FxHashMap::default();
         let mut ahead = versions.iter().flatten();
         for (number, version) in versions.iter().enumerate() {
-            if number % FORESEEN == 0 {
-                let next = ahead.by_ref().take(FORESEEN);
-                let keys: SmallVec<[_; FORESEEN]> =
+            if number % PREFETCH_COUNT == 0 {
+                let next = ahead.by_ref().take(PREFETCH_COUNT);
+                let keys: SmallVec<[_; PREFETCH_COUNT]> =
                     next.map(|version| (engine.hash(version.key), Access::Write)).collect();
                 engine.prefetch_keys(&keys);
             }

@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! three replicas (demo/cluster.rs), or one server with --single (demo/single.rs)
-//!   concurrent writes -> kill -9 -> restart: first correct reply, caught up -> check every acknowledged write, or exit
-//!   1
+//!   concurrent writes -> kill -9 -> restart: first correct reply, caught up -> check every acknowledged write
 //! ```
 //!
 //! The servers are child processes that use a temporary directory and free ports, so the demo sees what any client
@@ -21,6 +20,7 @@ pub use error::DemoError;
 
 use crate::cli::DemoArguments;
 use crate::client::Timeouts;
+use crate::numbers::thousands;
 use crate::verify::bytes;
 use clap::ValueEnum;
 use report::step;
@@ -104,7 +104,7 @@ fn verify(name: &str, data: &Path) -> Result<(), DemoError> {
     }
     let (files, frames) = (found.segment_files, found.log_frames);
     let read = bytes(found.segment_bytes);
-    step(name, &format!("clean: {files} segment files ({read}), {frames} WAL frames"));
+    step(name, &format!("no corruption in {files} segment files ({read}) and {} WAL frames", thousands(frames as u64)));
     Ok(())
 }
 

@@ -149,10 +149,14 @@ impl Recovery {
     }
 
     fn ahead(&self) -> String {
+        let count = |field, noun: &str| match self.number(field).unwrap_or_default() {
+            1 => format!("1 {noun}"),
+            count => format!("{} {noun}s", thousands(count)),
+        };
         format!(
-            "{} reads and {} commands executed ahead of older commands",
-            thousands(self.number("early_reads").unwrap_or_default()),
-            thousands(self.number("early_commands").unwrap_or_default()),
+            "{} and {} executed ahead of older commands",
+            count("early_reads", "read"),
+            count("early_commands", "command")
         )
     }
 }

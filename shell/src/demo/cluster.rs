@@ -15,14 +15,14 @@ mod watch;
 
 use super::check::{Reads, check};
 use super::ledger::{Ledger, VALUE_LEN};
-use super::report::{ms, rate, say, step};
+use super::report::{ms, rate, say, step, summary};
 use super::{DemoError, client_keys, interrupted, server_options, show_options, verify};
 use crate::cli::DemoArguments;
 use crate::numbers::thousands;
 use crate::verify::bytes;
 use load::Load;
 use members::{MEMBERS, Members};
-use round::{Victim, poll_until, until};
+use round::{Round, Victim, poll_until, until};
 use screen::Screen;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the cluster demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
     say(&format!(
-        "{MEMBERS} replicas, {} keys, values of {}, {CLIENTS} clients; temporary data in {}\n",
+        "{MEMBERS} replicas, {} keys, values of {}, {CLIENTS} clients\ntemporary data in {}\n",
         thousands(u64::from(arguments.keys)),
         bytes(VALUE_LEN as u64),
         folder.display(),
@@ -50,7 +50,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))
     })?;
     step("start cluster", &format!("all three replicas serving after {}", ms(started.elapsed())));
-    let mut ledgers = load_and_kill(arguments, &mut members, signal)?;
+    let Outcome { mut ledgers, rounds: [leader, follower], writes } = load_and_kill(arguments, &mut members, signal)?;
     check_all(&members, &mut ledgers, signal)?;
     let started = Instant::now();
     members.stop()?;
@@ -58,19 +58,35 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     for member in 0..MEMBERS {
         verify(&format!("verify replica {}", member + 1), members.data(member))?;
     }
-    say("\nEvery acknowledged write is present on every replica.");
+    let pause = |round: Round| format!("writes paused for {}", ms(round.write_pause));
+    let restart =
+        |round: Round| format!("answered after {}, caught up after {}", ms(round.first_reply), ms(round.caught_up));
+    let findings = [
+        ("load", writes),
+        ("leader killed", pause(leader)),
+        ("  and restarted", restart(leader)),
+        ("follower killed", pause(follower)),
+        ("  and restarted", restart(follower)),
+    ];
+    summary(&findings, "Every acknowledged write is present on every replica.");
     Ok(())
 }
 
-/// Runs the write load while killing two replicas in turn, and returns each client's ledger.
-fn load_and_kill(
-    arguments: &DemoArguments,
-    members: &mut Members,
-    signal: &AtomicUsize,
-) -> Result<Vec<Ledger>, DemoError> {
+/// The result of the load.
+struct Outcome {
+    /// Each client's ledger.
+    ledgers: Vec<Ledger>,
+    /// The rounds that killed the leader and a follower.
+    rounds: [Round; 2],
+    /// The number of writes and their rate, formatted.
+    writes: String,
+}
+
+/// Runs the write load while killing two replicas in turn.
+fn load_and_kill(arguments: &DemoArguments, members: &mut Members, signal: &AtomicUsize) -> Result<Outcome, DemoError> {
     let load = Load::new(members.addresses());
     let screen = Screen::new();
-    let ledgers = std::thread::scope(|scope| {
+    let (ledgers, rounds) = std::thread::scope(|scope| {
         // Stops the threads on every exit from this scope.
         let _end = load.end_on_drop();
         let (shared, shown) = (&load, &screen);
@@ -83,13 +99,14 @@ fn load_and_kill(
         scope.spawn(move || watch::watch(shared, shown));
         let seconds = Duration::from_secs(u64::from(arguments.seconds));
         let is_failed = || clients.iter().any(|client| client.is_finished());
-        let rounds = (|| {
-            for victim in [Victim::Leader, Victim::Follower] {
-                until(seconds, signal, &is_failed)?;
-                round::play(victim, members, &load, &screen, signal, &is_failed)?;
-            }
-            until(seconds / 2, signal, &is_failed)
-        })();
+        let mut play = |victim| {
+            until(seconds, signal, &is_failed)?;
+            round::play(victim, members, &load, &screen, signal, &is_failed)
+        };
+        let rounds = play(Victim::Leader).and_then(|leader| {
+            let follower = play(Victim::Follower)?;
+            until(seconds / 2, signal, &is_failed).map(|()| [leader, follower])
+        });
         load.finish();
         if rounds.is_err() {
             load.abort();
@@ -98,16 +115,17 @@ fn load_and_kill(
             clients.into_iter().map(|client| client.join().map_err(|_| DemoError::Panicked)?).collect();
         // A client's error is the root cause of a failed round, so report it first.
         let ledgers = ledgers?;
-        rounds.map(|()| ledgers)
+        rounds.map(|rounds| (ledgers, rounds))
     })?;
     interrupted(signal)?;
     if load.acknowledged() == 0 {
         return Err(DemoError::NothingWritten);
     }
-    step("total load", &rate(load.acknowledged(), load.elapsed()));
+    let writes = rate(load.acknowledged(), load.elapsed());
+    step("total load", &writes);
     let retried = load.pace.retried.load(Ordering::Relaxed);
     step("", &format!("{} writes were retried on another replica", thousands(retried)));
-    Ok(ledgers)
+    Ok(Outcome { ledgers, rounds, writes })
 }
 
 /// Reads every key on every replica: first linearizably, then from local state once all replicas have caught up.

@@ -9,7 +9,7 @@ mod load;
 
 use super::check::{Reads, check};
 use super::ledger::{Ledger, VALUE_LEN};
-use super::report::{ms, rate, say, step};
+use super::report::{ms, rate, say, step, summary};
 use super::server::{Place, Server};
 use super::{DemoError, TIMEOUTS, client_keys, interrupted, is_not_ready, server_options, show_options, verify};
 use crate::cli::DemoArguments;
@@ -30,7 +30,7 @@ const FIRST_ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 /// Runs the standalone demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
     say(&format!(
-        "{} keys, values of {}, {CLIENTS} clients; temporary data in {}\n",
+        "{} keys, values of {}, {CLIENTS} clients\ntemporary data in {}\n",
         thousands(u64::from(arguments.keys)),
         bytes(VALUE_LEN as u64),
         folder.display(),
@@ -43,25 +43,30 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     Client::connect(server.address(), TIMEOUTS)?;
     step("new data directory", &format!("first reply after {}", ms(started.elapsed())));
 
-    let mut ledgers = load_and_kill(arguments, &mut server, signal)?;
+    let (mut ledgers, writes) = load_and_kill(arguments, &mut server, signal)?;
 
-    let mut server = start_again(&place, &options, &ledgers)?;
+    let (mut server, after_kill) = restart(&place, &options, &ledgers)?;
     check_all(&server, &mut ledgers, signal)?;
     stop(&mut server)?;
-    let mut server = start_again(&place, &options, &ledgers)?;
+    let (mut server, after_shutdown) = restart(&place, &options, &ledgers)?;
     check_all(&server, &mut ledgers, signal)?;
     stop(&mut server)?;
     verify("verify", &place.data)?;
-    say("\nEvery acknowledged write is present.");
+    let findings = [
+        ("load", writes),
+        ("restart after kill -9", format!("answered after {}", ms(after_kill))),
+        ("restart after SIGTERM", format!("answered after {}", ms(after_shutdown))),
+    ];
+    summary(&findings, "Every acknowledged write is present.");
     Ok(())
 }
 
-/// Runs the write load, kills the server under it, and returns each client's ledger.
+/// Runs the write load, kills the server under it, and returns each client's ledger and the formatted throughput.
 fn load_and_kill(
     arguments: &DemoArguments,
     server: &mut Server,
     signal: &AtomicUsize,
-) -> Result<Vec<Ledger>, DemoError> {
+) -> Result<(Vec<Ledger>, String), DemoError> {
     let load = Load::new(server.address().to_string());
     let seconds = Duration::from_secs(u64::from(arguments.seconds));
     let (ledgers, elapsed) = std::thread::scope(|scope| {
@@ -88,17 +93,18 @@ fn load_and_kill(
         Ok::<_, DemoError>((ledgers?, elapsed))
     })?;
     interrupted(signal)?;
-    step("load", &format!("{} in {:.1} s", rate(load.acknowledged(), elapsed), elapsed.as_secs_f64()));
+    let writes = rate(load.acknowledged(), elapsed);
+    step("load", &writes);
     let in_flight: usize = ledgers.iter().map(Ledger::in_flight).sum();
     step("kill -9 under load", &format!("with {in_flight} writes in flight"));
     if load.acknowledged() == 0 {
         return Err(DemoError::NothingWritten);
     }
-    Ok(ledgers)
+    Ok((ledgers, writes))
 }
 
-/// Restarts the server on its data directory, and reports the time to its first correct reply.
-fn start_again(place: &Place, options: &[String], ledgers: &[Ledger]) -> Result<Server, DemoError> {
+/// Restarts the server on its data directory, and returns it with the time to its first correct reply.
+fn restart(place: &Place, options: &[String], ledgers: &[Ledger]) -> Result<(Server, Duration), DemoError> {
     let started = Instant::now();
     let server = start_server(place, options)?;
     let mut client = Client::connect(server.address(), TIMEOUTS)?;
@@ -123,7 +129,7 @@ fn start_again(place: &Place, options: &[String], ledgers: &[Ledger]) -> Result<
         examples: loss.to_string(),
     })?;
     step("restart", &format!("first correct reply {} after process start", ms(elapsed)));
-    Ok(server)
+    Ok((server, elapsed))
 }
 
 fn check_all(server: &Server, ledgers: &mut [Ledger], signal: &AtomicUsize) -> Result<(), DemoError> {

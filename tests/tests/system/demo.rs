@@ -31,14 +31,17 @@ fn assert_servers_end(folder: &Path) {
     wait_until("the servers to end", || processes().is_empty(), || processes().join("\n"));
 }
 
-/// Runs the demo, checks that it succeeds, and returns its output.
-fn said(arguments: &[&str]) -> String {
+/// Runs the demo, checks that it succeeds and fits 100 columns, and returns its output.
+fn run_demo(arguments: &[&str]) -> String {
     let folder = tempfile::tempdir().unwrap();
     let output = start(folder.path(), arguments).wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!((output.status.code(), errors.as_str()), (Some(0), ""), "{text}");
     assert_nothing_is_left(folder.path());
+    // The length of the temporary directory's path depends on the environment.
+    let too_long = text.lines().find(|line| line.chars().count() > 100 && !line.starts_with("temporary data in"));
+    assert_eq!(too_long, None, "{text}");
     text
 }
 
@@ -65,12 +68,14 @@ fn cluster_demo_runs_the_papers_pipeline() {
 
 /// Runs a short cluster demo, checks its steps and its verdict, and returns its output.
 fn run_cluster_demo(options: &[&str]) -> String {
-    let text = said(&[&["--keys", "16", "--seconds", "1"], options].concat());
+    let text = run_demo(&[&["--keys", "16", "--seconds", "1"], options].concat());
     let round = ["load", "kill -9", "while it is down", "restart", "caught up"];
     let end = ["total load", "read back", "read back locally", "shut down (SIGTERM)", "verify replica 1"];
     let steps = [&["start cluster"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]].concat();
     assert_steps(&text, &steps);
     assert_steps(&text, &["kill -9 the leader", "kill -9 a follower"]);
+    let summary = ["Summary", "load", "leader killed", "and restarted", "follower killed", "and restarted"];
+    assert_steps(&text, &[&["verify replica 3"], &summary[..]].concat());
     assert!(text.ends_with("\n\nEvery acknowledged write is present on every replica.\n"), "{text}");
     text
 }
@@ -78,10 +83,11 @@ fn run_cluster_demo(options: &[&str]) -> String {
 #[test]
 fn single_server_demo_loses_nothing() {
     let _watchdog = Watchdog::minutes(5, "single_server_demo_loses_nothing");
-    let text = said(&["--single", "--keys", "16", "--seconds", "1"]);
+    let text = run_demo(&["--single", "--keys", "16", "--seconds", "1"]);
     let again = ["restart", "read back", "shut down (SIGTERM)"];
     let steps = [&["new data directory", "load", "kill -9 under load"], &again[..], &again, &["verify"]].concat();
     assert_steps(&text, &steps);
+    assert_steps(&text, &["verify", "Summary", "load", "restart after kill -9", "restart after SIGTERM"]);
     assert!(text.ends_with("\n\nEvery acknowledged write is present.\n"), "{text}");
 }
 

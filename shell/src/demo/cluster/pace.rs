@@ -1,6 +1,8 @@
 //! Write statistics: acknowledgements per replica, and the longest stalls.
 
 use super::members::MEMBERS;
+use crate::demo::report::ms;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -23,9 +25,15 @@ pub struct Pace {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pauses {
     /// The longest time in which no write was acknowledged.
-    pub of_all: Duration,
+    pub cluster: Duration,
     /// The longest time that one client waited for a write.
-    pub of_a_client: Duration,
+    pub client: Duration,
+}
+
+impl fmt::Display for Pauses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "longest pause in writes {}, slowest write {}", ms(self.cluster), ms(self.client))
+    }
 }
 
 impl Pace {
@@ -63,13 +71,10 @@ impl Pace {
 
     /// Returns and resets the longest stalls, including one that is still ongoing.
     pub fn pauses(&self) -> Pauses {
-        let present_us = us(self.started.elapsed()).saturating_sub(self.last_us.load(Ordering::Relaxed));
-        let of_all = self.longest_pause_us.swap(0, Ordering::Relaxed).max(present_us);
-        let of_a_client = self.longest_wait_us.swap(0, Ordering::Relaxed);
-        Pauses {
-            of_all: Duration::from_micros(of_all),
-            of_a_client: Duration::from_micros(of_a_client.max(present_us)),
-        }
+        let ongoing_us = us(self.started.elapsed()).saturating_sub(self.last_us.load(Ordering::Relaxed));
+        let cluster = self.longest_pause_us.swap(0, Ordering::Relaxed).max(ongoing_us);
+        let client = self.longest_wait_us.swap(0, Ordering::Relaxed);
+        Pauses { cluster: Duration::from_micros(cluster), client: Duration::from_micros(client.max(ongoing_us)) }
     }
 }
 
@@ -91,8 +96,8 @@ mod tests {
         pace.acknowledge(2, Duration::from_millis(40));
         pace.acknowledge(2, Duration::from_micros(5));
         let pauses = pace.pauses();
-        assert!(pauses.of_all >= Duration::from_millis(30), "{pauses:?}");
-        assert!(pauses.of_a_client >= Duration::from_millis(40), "{pauses:?}");
+        assert!(pauses.cluster >= Duration::from_millis(30), "{pauses:?}");
+        assert!(pauses.client >= Duration::from_millis(40), "{pauses:?}");
         assert_eq!((pace.acknowledged(0), pace.acknowledged(1), pace.acknowledged(2)), (1, 0, 2));
     }
 
@@ -102,6 +107,6 @@ mod tests {
         pace.acknowledge(0, Duration::ZERO);
         pace.pauses();
         std::thread::sleep(Duration::from_millis(30));
-        assert!(pace.pauses().of_all >= Duration::from_millis(30));
+        assert!(pace.pauses().cluster >= Duration::from_millis(30));
     }
 }

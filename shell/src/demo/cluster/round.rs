@@ -5,7 +5,6 @@
 
 use super::load::Load;
 use super::members::{MEMBERS, Members, TIMEOUTS};
-use super::pace::Pauses;
 use super::screen::Screen;
 use crate::client::{Client, Reply};
 use crate::demo::report::ms;
@@ -17,7 +16,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 /// How long a replica stays down.
-const DEAD: Duration = Duration::from_secs(3);
+const DOWNTIME: Duration = Duration::from_secs(3);
 /// Timeout for a restarted replica to answer or catch up, and for a leader election.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
@@ -43,6 +42,17 @@ impl fmt::Display for Victim {
     }
 }
 
+/// The times that one round measured.
+#[derive(Debug, Clone, Copy)]
+pub struct Round {
+    /// The longest time without an acknowledged write while the replica was down.
+    pub write_pause: Duration,
+    /// The time from the restart to the replica's first correct reply.
+    pub first_reply: Duration,
+    /// The time from the restart until the replica had caught up.
+    pub caught_up: Duration,
+}
+
 /// Runs one round.
 ///
 /// # Errors
@@ -54,18 +64,16 @@ pub fn play(
     screen: &Screen,
     signal: &AtomicUsize,
     is_failed: &dyn Fn() -> bool,
-) -> Result<(), DemoError> {
+) -> Result<Round, DemoError> {
     let (killed, decided_before) = choose(victim, members, signal)?;
     let number = killed + 1;
-    let Pauses { of_all, .. } = load.pace.pauses();
-    screen.step("load", &format!("longest write stall {}", ms(of_all)));
+    screen.step("load", &load.pace.pauses().to_string());
+    screen.step(&format!("kill -9 {victim}"), &format!("replica {number}; the load continues"));
     load.set_dead(killed);
     members.kill(killed)?;
-    screen.step(&format!("kill -9 {victim}"), &format!("replica {number}; the load continues"));
-    until(DEAD, signal, is_failed)?;
-    let Pauses { of_all, of_a_client } = load.pace.pauses();
-    let stopped = format!("longest write stall {}, longest client wait {}", ms(of_all), ms(of_a_client));
-    screen.step("while it is down", &stopped);
+    until(DOWNTIME, signal, is_failed)?;
+    let while_down = load.pace.pauses();
+    screen.step("while it is down", &while_down.to_string());
 
     let written = format!("while replica {number} was down, at {} ns", load.elapsed().as_nanos());
     write_probe(load, (killed + 1) % MEMBERS, written.as_bytes(), signal)?;
@@ -74,23 +82,22 @@ pub fn play(
     load.set_alive(killed);
     members.start_again(killed)?;
     read_probe(load, killed, &written, signal)?;
-    let answer = format!("first correct reply {} after process start", ms(started.elapsed()));
-    screen.step("restart", &answer);
+    let first_reply = started.elapsed();
+    screen.step("restart", &format!("first correct reply {} after process start", ms(first_reply)));
     load.set_up(killed);
     poll_until("the replica did not catch up", TIMEOUT, signal, || {
         let replicas = members.ask()?;
         let own = replicas.iter().find(|replica| replica.replica == number as u64);
         Ok(is_failed() || own.is_some_and(|own| own.is_serving() && own.executed >= decided))
     })?;
+    let caught_up = started.elapsed();
     let missed = thousands(decided.saturating_sub(decided_before));
-    screen.step("caught up", &format!("{} after process start; it had missed {missed} batches", ms(started.elapsed())));
+    screen.step("caught up", &format!("{} after process start; it had missed {missed} batches", ms(caught_up)));
     if let Some(recovery) = recovery::ask(&mut Client::connect(load.address(killed), TIMEOUTS)?)? {
-        screen.step("", &recovery.summary());
+        screen.step("recovery", &recovery.summary());
     }
-    let Pauses { of_all, of_a_client } = load.pace.pauses();
-    let stopped = format!("longest write stall {}, longest client wait {}", ms(of_all), ms(of_a_client));
-    screen.step("", &stopped);
-    Ok(())
+    screen.step("while it caught up", &load.pace.pauses().to_string());
+    Ok(Round { write_pause: while_down.cluster, first_reply, caught_up })
 }
 
 /// Returns the index of the replica to kill, and its last decided instance.
@@ -135,25 +142,25 @@ fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -
     })
 }
 
-/// Polls `is_so` until it returns true.
+/// Polls `condition` until it returns true.
 ///
 /// # Errors
-/// Fails with the message `otherwise` after the timeout `timeout`, or if `is_so` fails or a signal arrives.
+/// Fails with `message` after `timeout`, or if `condition` fails or a signal arrives.
 pub fn poll_until(
-    otherwise: &str,
+    message: &str,
     timeout: Duration,
     signal: &AtomicUsize,
-    mut is_so: impl FnMut() -> Result<bool, DemoError>,
+    mut condition: impl FnMut() -> Result<bool, DemoError>,
 ) -> Result<(), DemoError> {
     let began = Instant::now();
     while began.elapsed() < timeout {
         interrupted(signal)?;
-        if is_so()? {
+        if condition()? {
             return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(DemoError::TooLate { what: otherwise.to_string(), seconds: timeout.as_secs() })
+    Err(DemoError::TooLate { what: message.to_string(), seconds: timeout.as_secs() })
 }
 
 /// Lets the load run for `duration`.

@@ -4,16 +4,16 @@ use super::load::Load;
 use super::members::{MEMBERS, own_row};
 use super::screen::Screen;
 use crate::client::{Client, Timeouts};
+use crate::demo::report::step_line;
 use crate::numbers::thousands;
 use crate::recovery::{self, Recovery};
 use crate::replicas::ReplicaRow;
 use crate::table::{Column, table};
-use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 /// Refresh intervals: for a terminal, and for other output, where every refresh appends lines.
 const INTERVAL: Duration = Duration::from_millis(250);
-const INTERVAL_OF_LINES: Duration = Duration::from_secs(2);
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// How often to check whether the load has ended.
 const STEP: Duration = Duration::from_millis(25);
 
@@ -32,7 +32,7 @@ const COLUMNS: [Column; 7] = [
 
 /// Refreshes the view until the load ends.
 pub fn watch(load: &Load, screen: &Screen) {
-    let interval = if screen.in_terminal() { INTERVAL } else { INTERVAL_OF_LINES };
+    let interval = if screen.in_terminal() { INTERVAL } else { LOG_INTERVAL };
     let mut clients: [Option<Client>; MEMBERS] = Default::default();
     let mut before = (Instant::now(), [0; MEMBERS]);
     while !load.is_over() {
@@ -44,8 +44,11 @@ pub fn watch(load: &Load, screen: &Screen) {
         let seconds = before.0.elapsed().as_secs_f64();
         let views = clients.iter_mut().enumerate().map(|(member, client)| {
             let writes = acknowledged[member].saturating_sub(before.1[member]);
-            let row = look(load, member, client);
-            let recovery = row.as_ref().filter(|row| !row.is_serving()).and_then(|_| recover(client));
+            let row = query_status(load, member, client);
+            let recovery = row
+                .as_ref()
+                .filter(|row| screen.in_terminal() && !row.is_serving())
+                .and_then(|_| query_recovery(client));
             ReplicaView {
                 member,
                 writes_per_second: (writes as f64 / seconds) as u64,
@@ -58,21 +61,17 @@ pub fn watch(load: &Load, screen: &Screen) {
         before = (Instant::now(), acknowledged);
         if screen.in_terminal() {
             let mut text = table(COLUMNS, views.iter().map(ReplicaView::cells));
-            views
-                .iter()
-                .filter_map(|view| view.recovery_line("\n    "))
-                .for_each(|lines| text.push_str(&format!("{lines}\n")));
+            text.extend(views.iter().filter_map(ReplicaView::recovery_lines).map(|lines| lines + "\n"));
             screen.paint(&text);
         } else {
             screen.say(&line(&views));
-            views.iter().filter_map(|view| view.recovery_line(", ")).for_each(|line| screen.say(&line));
         }
     }
     screen.paint("");
 }
 
 /// Returns a replica's own status, or `None` if it does not answer.
-fn look(load: &Load, member: usize, client: &mut Option<Client>) -> Option<ReplicaRow> {
+fn query_status(load: &Load, member: usize, client: &mut Option<Client>) -> Option<ReplicaRow> {
     if client.is_none() && load.is_alive(member) {
         *client = Client::connect(load.address(member), TIMEOUTS).ok();
     }
@@ -84,7 +83,7 @@ fn look(load: &Load, member: usize, client: &mut Option<Client>) -> Option<Repli
 }
 
 /// Returns a replica's recovery progress, if it is recovering.
-fn recover(client: &mut Option<Client>) -> Option<Recovery> {
+fn query_recovery(client: &mut Option<Client>) -> Option<Recovery> {
     let recovery = recovery::ask(client.as_mut()?);
     if recovery.is_err() {
         *client = None;
@@ -105,9 +104,9 @@ struct ReplicaView {
 
 impl ReplicaView {
     /// Formats the recovery progress, if the replica is recovering.
-    fn recovery_line(&self, separator: &str) -> Option<String> {
+    fn recovery_lines(&self) -> Option<String> {
         let recovery = self.recovery.as_ref()?;
-        Some(format!("  replica {} is {}", self.member + 1, recovery.progress().join(separator)))
+        Some(step_line(&format!("replica {}", self.member + 1), &recovery.progress().join("; ")))
     }
 
     fn cells(&self) -> [String; 7] {
@@ -122,7 +121,7 @@ impl ReplicaView {
             match &self.row {
                 Some(row) => row.state.clone(),
                 None if self.is_alive => "starting".to_string(),
-                None => "dead".to_string(),
+                None => "down".to_string(),
             },
         ]
     }
@@ -130,18 +129,12 @@ impl ReplicaView {
 
 /// Formats all replicas on one line, for output that is not a terminal.
 fn line(views: &[ReplicaView]) -> String {
-    let mut line = String::from("   ");
-    for view in views {
-        let [replica, role, writes, decided, executed, lag, state] = view.cells();
-        let _ = match view.row {
-            Some(_) => write!(
-                line,
-                " | {replica} {role} {writes}/s, {decided} decided, {executed} executed, lag {lag}, {state}"
-            ),
-            None => write!(line, " | {replica} {state}"),
-        };
-    }
-    line
+    let describe = |view: &ReplicaView| {
+        let [replica, role, writes, .., state] = view.cells();
+        let is_serving = view.row.as_ref().is_some_and(ReplicaRow::is_serving);
+        if is_serving { format!("{replica} {role} {writes}/s") } else { format!("{replica} {state}") }
+    };
+    step_line("  writes per replica", &views.iter().map(describe).collect::<Vec<String>>().join(" | "))
 }
 
 #[cfg(test)]
@@ -150,7 +143,7 @@ mod tests {
     use crate::replicas::tests::replica;
 
     #[test]
-    fn killed_replica_is_shown_as_dead() {
+    fn killed_replica_is_shown_as_down() {
         let alive = ReplicaView {
             member: 0,
             writes_per_second: 12_345,
@@ -160,11 +153,11 @@ mod tests {
         };
         assert_eq!(alive.cells(), ["1", "leader", "12,345", "6,789", "6,789", "0", "serving"]);
         let dead = ReplicaView { member: 1, writes_per_second: 0, is_alive: false, row: None, recovery: None };
-        assert_eq!(dead.cells(), ["2", "-", "0", "-", "-", "-", "dead"]);
+        assert_eq!(dead.cells(), ["2", "-", "0", "-", "-", "-", "down"]);
         let starting = ReplicaView { is_alive: true, ..dead };
         assert_eq!(starting.cells().last().map(String::as_str), Some("starting"));
         let dead = ReplicaView { is_alive: false, ..starting };
-        let expected = "    | 1 leader 12,345/s, 6,789 decided, 6,789 executed, lag 0, serving | 2 dead";
+        let expected = "    writes per replica     1 leader 12,345/s | 2 down";
         assert_eq!(line(&[alive, dead]), expected);
     }
 }

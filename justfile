@@ -37,7 +37,12 @@ sim-for MINUTES:
     SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test --workspace --test ordering every_rule_on -- --ignored --nocapture
     SKINK_SIM_SECONDS=$(({{MINUTES}} * 30)) cargo test --workspace --test simulator whole_replicas -- --ignored --nocapture
 
-# Run a benchmark, for example: just bench server --quick
+# Run the benchmark suite, and write docs/benchmarks.md, docs/paper.md and the figures in README.md.
+report *ARGUMENTS:
+    cargo build --profile dist -p skink-shell -p skink-benches --features skink-benches/etcd
+    target/dist/skink-bench report {{ARGUMENTS}}
+
+# Run another benchmark, for example: just bench compare OTHER/skink
 bench NAME *ARGUMENTS:
     cargo build --profile dist -p skink-shell -p skink-benches --features skink-benches/competitors
     target/dist/skink-bench {{NAME}} {{ARGUMENTS}}

@@ -1,173 +1,97 @@
-//! Loads an engine within this process and measures its reads and updates.
+//! Measures storage engines within this process: reads, unsynced updates and durable updates.
 
-use crate::histogram::Latencies;
-use crate::peers::{Embedded, EngineError};
-use crate::workload::{Pick, Picker, Workload};
+pub mod engine;
+#[cfg(feature = "competitors")]
+mod fjall;
+#[cfg(feature = "competitors")]
+mod lmdb;
+#[cfg(feature = "competitors")]
+mod redb;
+mod skink;
+#[cfg(feature = "competitors")]
+mod sled;
+
+use crate::Result;
+use crate::results::Measurement;
+use crate::workload::{Picker, Workload};
+use engine::{Embedded, Engine, Options};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
-use thiserror::Error;
 
-/// Pairs that are loaded at once: 1 MiB of values of 1 KiB, large enough to make a commit cheap.
+/// Keys that are loaded at once, enough to make a commit cheap.
 const LOAD_BATCH: u64 = 1024;
-/// Untimed operations between two clock reads. A clock read costs a tenth of an engine read.
-const OPERATIONS_PER_LOOK: u64 = 16;
+/// Operations between two clock reads. A clock read costs a tenth of an engine read.
+const OPERATIONS_PER_CLOCK_READ: usize = 16;
 
-/// A measurement failed.
-#[derive(Debug, Error)]
-pub enum EmbeddedError {
-    /// The engine failed.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// A key that was written is missing, or has another key's value.
-    #[error("key number {0} has no value or a wrong one")]
-    WrongValue(u64),
-}
-
-/// What is measured.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
-    /// Reads of existing keys.
-    Read,
-    /// Updates of existing keys.
-    Update,
-}
-
-/// The result of a measurement.
-#[derive(Debug)]
-pub struct Outcome {
-    /// Completed operations of all threads.
-    pub operations: u64,
-    /// From the start to the end of the last operation.
-    pub elapsed: Duration,
-    /// Latencies, if they were requested.
-    pub latencies: Option<Latencies>,
-}
-
-impl Outcome {
-    /// Returns the operations per second.
-    pub fn throughput(&self) -> f64 {
-        self.operations as f64 / self.elapsed.as_secs_f64()
-    }
-}
-
-/// The parameters of a measurement.
-#[derive(Debug, Clone, Copy)]
-pub struct Plan {
-    /// Reads or updates.
-    pub operation: Operation,
-    /// Threads, each in a closed loop.
-    pub threads: u64,
-    /// Time after which threads stop.
-    pub duration: Duration,
-    /// Whether to time each operation. This costs two clock reads, so use it only for slow operations.
-    pub timed: bool,
-    /// Distinguishes the key sequences and versions of several measurements on one engine. Must not be zero.
-    pub stretch: u64,
-}
-
-/// Writes every key once, as `version`, and makes it durable.
-pub fn fill(engine: &dyn Embedded, workload: &Workload, version: u64) -> Result<(), EngineError> {
-    let mut start = 0;
-    while start < workload.keys() {
-        let end = workload.keys().min(start + LOAD_BATCH);
-        let pair = |number| {
-            let mut value = Vec::with_capacity(workload.value_bytes());
-            workload.append_value(number, version, &mut value);
-            (workload.key(number), value)
-        };
-        engine.put_many(&(start..end).map(pair).collect::<Vec<_>>())?;
-        start = end;
-    }
-    engine.flush()
-}
-
-/// Reads every key once to warm up the caches, stopping early after `limit`.
-pub fn warm_up(engine: &dyn Embedded, workload: &Workload, limit: Duration) -> Result<(), EmbeddedError> {
-    let deadline = Instant::now() + limit;
-    let mut value = Vec::new();
-    for number in 0..workload.keys() {
-        read(engine, workload, number, &mut value)?;
-        if number % OPERATIONS_PER_LOOK == 0 && Instant::now() >= deadline {
-            break;
+/// Loads the workload into a new engine in `folder`, and measures each kind of operation for one window.
+pub fn measure(engine: &Engine, folder: &Path, workload: &Workload, window: Duration) -> Result<Vec<Measurement>> {
+    let open = |durable| (engine.open)(folder, &Options::new(workload.live_bytes(), durable));
+    let read = |engine: &dyn Embedded, number: u64, value: &mut Vec<u8>| {
+        let is_correct = engine.get(&workload.key(number), value)? && workload.check_header(number, value).is_some();
+        if is_correct { Ok(()) } else { Err(format!("key number {number} has a wrong value or none").into()) }
+    };
+    let update = |engine: &dyn Embedded, number: u64, value: &mut Vec<u8>| {
+        value.clear();
+        workload.append_value(number, 1, value);
+        Ok(engine.put(&workload.key(number), value)?)
+    };
+    let (start, unsynced) = (Instant::now(), open(false)?);
+    load(&*unsynced, workload)?;
+    let mut measurements = vec![Measurement::new("load", "/s", workload.keys() as f64 / start.elapsed().as_secs_f64())];
+    // Warm up the caches.
+    (0..workload.keys()).try_for_each(|number| read(&*unsynced, number, &mut Vec::new()))?;
+    for (name, operation) in [("read", &read as Operation<'_>), ("update", &update)] {
+        for threads in [1, 2] {
+            let throughput = run(&*unsynced, operation, threads, workload, window)?;
+            measurements.push(Measurement::new(format!("{name}, threads: {threads}"), "/s", throughput));
         }
     }
-    Ok(())
+    unsynced.flush()?;
+    drop(unsynced);
+    let throughput = run(&*open(true)?, &update, 64, workload, window)?;
+    measurements.push(Measurement::new("durable, threads: 64", "/s", throughput));
+    Ok(measurements)
 }
 
-/// Reads a key, checks its whole value, and returns its version.
-pub fn read_checked(engine: &dyn Embedded, workload: &Workload, number: u64) -> Result<u64, EmbeddedError> {
-    let mut value = Vec::new();
-    let found = engine.get(&workload.key(number), &mut value)?;
-    let version = if found { workload.check_value(number, &value) } else { None };
-    version.ok_or(EmbeddedError::WrongValue(number))
-}
-
-fn read(engine: &dyn Embedded, workload: &Workload, number: u64, value: &mut Vec<u8>) -> Result<(), EmbeddedError> {
-    let found = engine.get(&workload.key(number), value)?;
-    if !found || workload.check_header(number, value).is_none() {
-        return Err(EmbeddedError::WrongValue(number));
+/// Writes every key once, and makes it durable.
+fn load(engine: &dyn Embedded, workload: &Workload) -> Result<()> {
+    let pair = |number| {
+        let mut value = Vec::new();
+        workload.append_value(number, 0, &mut value);
+        (workload.key(number), value)
+    };
+    for start in (0..workload.keys()).step_by(LOAD_BATCH as usize) {
+        engine.put_many(&(start..workload.keys().min(start + LOAD_BATCH)).map(pair).collect::<Vec<_>>())?;
     }
-    Ok(())
+    Ok(engine.flush()?)
 }
 
-/// Carries out `plan`.
-pub fn run(engine: &dyn Embedded, workload: &Workload, plan: &Plan) -> Result<Outcome, EmbeddedError> {
-    let start = Instant::now();
-    let outcomes: Vec<_> = thread::scope(|scope| {
-        let threads: Vec<_> = (0..plan.threads)
-            .map(|index| scope.spawn(move || run_thread(engine, workload, plan, index, start)))
-            .collect();
-        threads.into_iter().map(|thread| thread.join().expect("a measuring thread panicked")).collect()
-    });
-    let mut whole = Outcome { operations: 0, elapsed: Duration::ZERO, latencies: plan.timed.then(Latencies::new) };
-    for outcome in outcomes {
-        let outcome = outcome?;
-        whole.operations += outcome.operations;
-        whole.elapsed = whole.elapsed.max(outcome.elapsed);
-        if let (Some(whole), Some(part)) = (&mut whole.latencies, &outcome.latencies) {
-            whole.merge(part);
-        }
-    }
-    Ok(whole)
-}
+/// An operation on the key with a given number, with a buffer for the value.
+type Operation<'a> = &'a (dyn Fn(&dyn Embedded, u64, &mut Vec<u8>) -> Result<()> + Sync);
 
-fn run_thread(
+/// Repeats `operation` on random keys in each thread, and returns the operations per second.
+fn run(
     engine: &dyn Embedded,
+    operation: Operation<'_>,
+    threads: u64,
     workload: &Workload,
-    plan: &Plan,
-    index: u64,
-    start: Instant,
-) -> Result<Outcome, EmbeddedError> {
-    let deadline = start + plan.duration;
-    let mut picker = Picker::new(Pick::Uniform, workload, plan.stretch.wrapping_mul(1024) + index);
-    let mut version = (plan.stretch << 40) + index;
-    let mut value = Vec::with_capacity(workload.value_bytes());
-    let mut latencies = plan.timed.then(Latencies::new);
-    let mut operations = 0;
-    let mut before = Instant::now();
-    while let Some(number) = picker.next_number() {
-        match plan.operation {
-            Operation::Read => read(engine, workload, number, &mut value)?,
-            Operation::Update => {
-                value.clear();
-                workload.append_value(number, version, &mut value);
-                version += plan.threads;
-                engine.put(&workload.key(number), &value)?;
+    window: Duration,
+) -> Result<f64> {
+    let start = Instant::now();
+    let run_thread = |index| {
+        let (mut picker, mut value, mut count) = (Picker::uniform(workload, 100 * threads + index), Vec::new(), 0);
+        while start.elapsed() < window {
+            for number in std::iter::from_fn(|| picker.next_number()).take(OPERATIONS_PER_CLOCK_READ) {
+                operation(engine, number, &mut value)?;
             }
+            count += OPERATIONS_PER_CLOCK_READ;
         }
-        operations += 1;
-        if let Some(latencies) = &mut latencies {
-            let now = Instant::now();
-            latencies.record(now - before, 1);
-            before = now;
-        } else if operations % OPERATIONS_PER_LOOK == 0 {
-            before = Instant::now();
-        } else {
-            continue;
-        }
-        if before >= deadline {
-            break;
-        }
-    }
-    Ok(Outcome { operations, elapsed: start.elapsed(), latencies })
+        Result::Ok(count)
+    };
+    let count = thread::scope(|scope| {
+        let running: Vec<_> = (0..threads).map(|index| scope.spawn(move || run_thread(index))).collect();
+        running.into_iter().map(|thread| thread.join().expect("a benchmark thread panicked")).sum::<Result<usize>>()
+    })?;
+    Ok(count as f64 / start.elapsed().as_secs_f64())
 }

@@ -1,5 +1,5 @@
-//! The parts of etcd's gRPC interface that the benchmarks need: puts, transactions of puts, linearizable reads, status
-//! and membership.
+//! The parts of etcd's gRPC interface that the benchmarks need: puts, transactions of puts, linearizable reads
+//! and status.
 //!
 //! The messages use the field numbers of etcd's `api/etcdserverpb/rpc.proto`. Unused fields are omitted, which protocol
 //! buffers allow in both directions. A test checks the encoded bytes.
@@ -18,16 +18,13 @@ use tonic_prost::ProstCodec;
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
-const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
-const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
-const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// A call failed.
 #[derive(Debug, Error)]
 pub enum EtcdError {
     /// The async runtime could not be created.
-    #[error("no runtime: {0}")]
+    #[error("cannot create the async runtime: {0}")]
     Runtime(#[from] std::io::Error),
     /// The connection could not be established.
     #[error("connection: {0}")]
@@ -45,7 +42,7 @@ impl From<Status> for EtcdError {
 
 impl EtcdError {
     /// Returns whether a retry may succeed: the leader is missing or changed, or the server is down or overloaded.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Runtime(_) => false,
             Self::Connection(_) => true,
@@ -110,53 +107,12 @@ struct StatusResponse {
     header: Option<ResponseHeader>,
     #[prost(uint64, tag = "4")]
     leader: u64,
-    #[prost(uint64, tag = "7")]
-    applied: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct ResponseHeader {
     #[prost(uint64, tag = "2")]
     member: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct MemberListResponse {
-    #[prost(message, repeated, tag = "2")]
-    members: Vec<Member>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Member {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(string, repeated, tag = "3")]
-    peer_urls: Vec<String>,
-    #[prost(string, repeated, tag = "4")]
-    client_urls: Vec<String>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct MemberRemoveRequest {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct MemberAddRequest {
-    #[prost(string, repeated, tag = "1")]
-    peer_urls: Vec<String>,
-}
-
-/// The status that a member reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemberStatus {
-    /// There is a leader, and it is this member.
-    pub is_leader: bool,
-    /// This member knows a leader.
-    pub has_leader: bool,
-    /// Position up to which it has executed the log.
-    pub applied: u64,
 }
 
 /// A connection; clones share it.
@@ -166,7 +122,7 @@ pub struct EtcdClient {
 }
 
 impl EtcdClient {
-    /// Connects; calls fail after `timeout`.
+    /// Connects to `address`. Calls fail after `timeout`.
     pub async fn connect(address: SocketAddr, timeout: Duration) -> Result<Self, EtcdError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
         let channel = endpoint.connect_timeout(timeout).timeout(timeout).tcp_nodelay(true).connect().await?;
@@ -183,8 +139,7 @@ impl EtcdClient {
         Ok(self.grpc.unary(Request::new(request), PathAndQuery::from_static(method), codec).await?.into_inner())
     }
 
-    /// Writes keys with these numbers and versions: one by a put, several by one transaction, which must not
-    /// have the same key twice.
+    /// Writes the keys with these numbers and versions. Several keys go into one transaction, and must be distinct.
     pub async fn write(&mut self, workload: &Workload, writes: &[(u64, u64)]) -> Result<(), EtcdError> {
         let put = |&(number, version): &(u64, u64)| {
             let mut value = Vec::with_capacity(workload.value_bytes());
@@ -206,17 +161,14 @@ impl EtcdClient {
         Ok(response.pairs.into_iter().next().map(|pair| pair.value))
     }
 
-    /// Queries the member's status.
-    pub async fn status(&mut self) -> Result<MemberStatus, EtcdError> {
+    /// Returns whether this member is the leader.
+    pub async fn is_leader(&mut self) -> Result<bool, EtcdError> {
         let response: StatusResponse = self.call(STATUS, StatusRequest {}).await?;
-        let member = response.header.map(|header| header.member).unwrap_or_default();
-        let has_leader = response.leader != 0;
-        let is_leader = has_leader && response.leader == member;
-        Ok(MemberStatus { is_leader, has_leader, applied: response.applied })
+        Ok(response.header.is_some_and(|header| header.member == response.leader))
     }
 }
 
-/// A connection for single requests, from code that isn't asynchronous.
+/// A blocking client for single requests.
 #[derive(Debug)]
 pub struct BlockingClient {
     // Dropped first: its connection belongs to the runtime.
@@ -225,7 +177,7 @@ pub struct BlockingClient {
 }
 
 impl BlockingClient {
-    /// Connects; calls fail after `timeout`.
+    /// Connects to `address`. Calls fail after `timeout`.
     pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self, EtcdError> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let client = runtime.block_on(EtcdClient::connect(address, timeout))?;
@@ -242,21 +194,9 @@ impl BlockingClient {
         self.runtime.block_on(self.client.write(workload, writes))
     }
 
-    /// Removes the member with this client address, and adds an empty member in its place.
-    pub fn replace_member(&mut self, address: SocketAddr) -> Result<(), EtcdError> {
-        self.runtime.block_on(async {
-            let list: MemberListResponse = self.client.call(MEMBER_LIST, ()).await?;
-            let url = format!("http://{address}");
-            let found = list.members.into_iter().find(|member| member.client_urls.contains(&url));
-            let Member { id, peer_urls, .. } = found.ok_or_else(|| Status::not_found(url))?;
-            self.client.call::<_, ()>(MEMBER_REMOVE, MemberRemoveRequest { id }).await?;
-            self.client.call(MEMBER_ADD, MemberAddRequest { peer_urls }).await
-        })
-    }
-
-    /// See [`EtcdClient::status`].
-    pub fn status(&mut self) -> Result<MemberStatus, EtcdError> {
-        self.runtime.block_on(self.client.status())
+    /// See [`EtcdClient::is_leader`].
+    pub fn is_leader(&mut self) -> Result<bool, EtcdError> {
+        self.runtime.block_on(self.client.is_leader())
     }
 }
 
@@ -266,23 +206,23 @@ mod tests {
     use prost::Message;
 
     #[test]
-    fn messages_have_the_numbers_of_the_interface() {
+    fn messages_use_etcds_field_numbers() {
         let put = PutRequest { key: b"k".to_vec(), value: b"v".to_vec() };
         assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x01v");
         let transaction = TxnRequest { success: vec![RequestOp { put: Some(put) }] };
         assert_eq!(transaction.encode_to_vec(), b"\x12\x08\x12\x06\x0a\x01k\x12\x01v");
-        // header {member 7}, an unknown field 2 ("3.4"), leader 7, applied 9
+        // header {member 7}, an unknown field 2 ("3.4"), leader 7, an unknown field 7
         let status = StatusResponse::decode(&b"\x0a\x02\x10\x07\x12\x033.4\x20\x07\x38\x09"[..]).unwrap();
-        assert_eq!((status.leader, status.applied, status.header.unwrap().member), (7, 9, 7));
+        assert_eq!((status.leader, status.header.unwrap().member), (7, 7));
         // header {}, one pair {key "k", value "v"}, count 1
         let range = RangeResponse::decode(&b"\x0a\x00\x12\x06\x0a\x01k\x2a\x01v\x20\x01"[..]).unwrap();
         assert_eq!(range.pairs, [KeyValue { value: b"v".to_vec() }]);
     }
 
     #[test]
-    fn only_what_can_pass_is_tried_again() {
-        assert!(EtcdError::from(Status::new(Code::Unavailable, "etcdserver: leader changed")).is_passing());
-        assert!(EtcdError::from(Status::new(Code::Unknown, "transport error")).is_passing());
-        assert!(!EtcdError::from(Status::new(Code::InvalidArgument, "duplicate key")).is_passing());
+    fn only_transient_errors_are_retried() {
+        assert!(EtcdError::from(Status::new(Code::Unavailable, "etcdserver: leader changed")).is_transient());
+        assert!(EtcdError::from(Status::new(Code::Unknown, "transport error")).is_transient());
+        assert!(!EtcdError::from(Status::new(Code::InvalidArgument, "duplicate key")).is_transient());
     }
 }

@@ -4,7 +4,7 @@ use hdrhistogram::Histogram;
 use std::time::Duration;
 
 /// Longer latencies are clamped to this.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_LATENCY: Duration = Duration::from_secs(600);
 
 /// Latencies of many requests.
 #[derive(Debug, Clone)]
@@ -21,8 +21,8 @@ impl Default for Latencies {
 impl Latencies {
     /// Creates an empty histogram.
     pub fn new() -> Self {
-        let nanoseconds = Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3);
-        Self { nanoseconds: nanoseconds.expect("1 < LONGEST and 3 digits are valid bounds") }
+        let nanoseconds = Histogram::new_with_bounds(1, MAX_LATENCY.as_nanos() as u64, 3);
+        Self { nanoseconds: nanoseconds.expect("1 < MAX_LATENCY and 3 digits are valid bounds") }
     }
 
     /// Adds `count` requests that took `latency`.
@@ -31,17 +31,12 @@ impl Latencies {
         self.nanoseconds.saturating_record_n(nanoseconds.max(1), count);
     }
 
-    /// Adds all of `other`.
-    pub fn merge(&mut self, other: &Self) {
-        self.nanoseconds.add(&other.nanoseconds).expect("both have the same bounds");
-    }
-
-    /// How many were recorded.
+    /// Returns the number of recorded requests.
     pub fn count(&self) -> u64 {
         self.nanoseconds.len()
     }
 
-    /// The latency that a share of `quantile` (0 to 1) of the requests didn't exceed.
+    /// Returns the latency at `quantile`, from 0 to 1.
     pub fn quantile(&self, quantile: f64) -> Duration {
         Duration::from_nanos(self.nanoseconds.value_at_quantile(quantile))
     }
@@ -57,14 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_survive_a_merge() {
-        let (mut low, mut high) = (Latencies::new(), Latencies::new());
-        (1..=50).for_each(|ms| low.record(Duration::from_millis(ms), 1));
-        (51..=100).for_each(|ms| high.record(Duration::from_millis(ms), 1));
-        low.merge(&high);
-        assert_eq!(low.count(), 100);
-        assert!((low.quantile(0.5).as_secs_f64() / 0.050 - 1.0).abs() < 0.002);
-        assert!((low.max().as_secs_f64() / 0.100 - 1.0).abs() < 0.002);
+    fn quantiles_are_precise() {
+        let mut latencies = Latencies::new();
+        (1..=100).for_each(|ms| latencies.record(Duration::from_millis(ms), 1));
+        assert_eq!(latencies.count(), 100);
+        assert!((latencies.quantile(0.5).as_secs_f64() / 0.050 - 1.0).abs() < 0.002);
+        assert!((latencies.max().as_secs_f64() / 0.100 - 1.0).abs() < 0.002);
     }
 
     #[test]
@@ -73,6 +66,6 @@ mod tests {
         latencies.record(Duration::ZERO, 1);
         latencies.record(Duration::from_secs(10_000), 1);
         assert_eq!(latencies.count(), 2);
-        assert!(latencies.max() >= LONGEST);
+        assert!(latencies.max() >= MAX_LATENCY);
     }
 }

@@ -1,38 +1,30 @@
-//! Benchmarks of Skink against Redis and etcd over TCP, and against sled, redb, fjall, LMDB and RocksDB as embedded
-//! engines.
+//! Benchmarks of Skink and of the systems that it is compared with. `benches/README.md` explains how to run them.
 //!
-//! | module | what it holds |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`workload`] | keys, values and pickers: what is written and read, the same for every contender |
-//! | [`resp`] | requests and replies of the Redis protocol, and a small blocking client |
-//! | [`load`] | the closed-loop load generator over TCP |
-//! | `etcd` | etcd's gRPC interface (feature `etcd`) |
-//! | [`cluster`] | contenders with one or more replicas, and their scenarios |
-//! | [`embedded`] | the load generator for an engine inside this process |
-//! | [`peers`] | the contenders: one file each |
-//! | [`histogram`] | latencies |
-//! | [`report`] | interleaved rounds, medians, ratios, goals, tables |
-//! | [`plot`] | curves as SVG and CSV |
-//! | [`figures`] | memory, disk and written bytes, read from the kernel |
-//! | [`schedule`] | schedulers: what they cost, and what they let run side by side |
-//! | [`cli`] | arguments that the subcommands share |
-//! | [`child`] | embedded engines in a process of their own, for restarts and memory |
-//!
-//! Two rules hold everywhere. Contenders take turns within one run, because a machine's performance drifts by tens of
-//! percent within hours. And every loop is bounded by a count, a duration or a deadline.
+//! | [`report`] | Runs the suite and writes the measurement pages |
+//! | [`suite`] | The sections of the suite: which scenarios run on which contenders |
+//! | [`scenario`] | Experiments on servers: throughput, failover, restart and recovery |
+//! | [`parallelizers`], [`embedded`] | Experiments within this process |
+//! | [`cluster`] | Starts, kills and queries server processes |
+//! | [`load`], [`workload`], [`histogram`] | The load generator, its keys and values, and its latencies |
+//! | [`resp`], `etcd` | Clients for the Redis protocol and for etcd (feature `etcd`) |
+//! | [`results`], [`machine`] | Measured values, and the machine that they come from |
 
-pub mod child;
-pub mod cli;
 pub mod cluster;
 pub mod embedded;
 #[cfg(feature = "etcd")]
 pub mod etcd;
-pub mod figures;
 pub mod histogram;
 pub mod load;
-pub mod peers;
-pub mod plot;
+pub mod machine;
+pub mod parallelizers;
 pub mod report;
 pub mod resp;
-pub mod schedule;
+pub mod results;
+pub mod scenario;
+pub mod suite;
 pub mod workload;
+
+/// The result of a benchmark step. Errors are only ever printed, so their types are erased.
+pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -2,18 +2,13 @@
 //! batch, either immediately or, with a rate, when it is due. With a rate, latency counts from the due time, so that a
 //! stalled server cannot reduce the number of slow samples.
 //!
-//! Client and server share the machine's few cores, so the generator must be cheap: one or a few threads over epoll,
+//! Client and server share the machine's few cores, so the generator must be cheap: one thread over epoll,
 //! one write per batch, and one clock read per batch and per socket read. As in redis-benchmark, the latency of every
 //! request in a batch counts from when the batch was sent.
 //!
-//! ```text
-//!  run ── worker thread ──┬── connection: idle → batch sent → all replies in → next batch … → finished
-//!      ── worker thread … └── connection
-//! ```
-//!
 //! A run ends after a count or a duration, or when it is stopped. It waits for batches in flight, so every request sent
 //! is either answered and counted, or fails the run. If servers are killed during the run, a lost connection can
-//! instead end the run or fail over to the next server: see [`OnLoss`]. Only loopback addresses are accepted, because
+//! instead fail over to the next server: see [`OnError`]. Only loopback addresses are accepted, because
 //! the generator saturates its target.
 
 mod connection;
@@ -26,11 +21,10 @@ pub use timeline::Timeline;
 
 use crate::histogram::Latencies;
 use crate::resp::Malformed;
-use crate::workload::{Pick, Workload};
+use crate::workload::{Picker, Workload};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
@@ -63,14 +57,14 @@ pub enum LoadError {
     Stalled(Duration),
 }
 
-/// Which keys are touched, in which order.
+/// The distribution of the keys.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Keys {
-    /// Every key once, in the order of their numbers; bounds the run by itself.
+    /// Every key once, in order. The run then ends.
     EachOnce,
-    /// Drawn at random.
-    Random(Pick),
-    /// Drawn uniformly from the lower half until [`Control::move_on`]. After that, drawn from the lower half with this
+    /// Drawn uniformly.
+    Uniform,
+    /// Drawn uniformly from the lower half until [`Control::switch_halves`]. After that, drawn from the lower half with this
     /// probability, and otherwise from the upper half.
     Halves(f64),
 }
@@ -88,109 +82,96 @@ pub enum Wait {
 
 /// How a run handles a connection that fails or closes, or a request that is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnLoss {
+pub enum OnError {
     /// The run fails.
     Fail,
-    /// The run ends, unless a request was refused. For scenarios that kill the server.
-    End,
     /// The client pauses for a few milliseconds and continues at the next address with a new request. Requests in
     /// flight count as neither answered nor failed. Transient errors are handled in the same way.
     Retry,
 }
 
-/// What to send, and for how long.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// Where the servers listen; connections are spread over them.
+    /// Server addresses. The connections are spread over them.
     pub addresses: Vec<SocketAddr>,
-    /// Connections, spread over the threads.
+    /// Number of connections.
     pub connections: usize,
     /// Requests per batch.
     pub pipeline: usize,
-    /// Keys per write. With more than one, the write is an `MSET`, without `WAIT`.
-    pub keys_of_write: usize,
-    /// Worker threads.
-    pub threads: usize,
     /// Share of requests that read, 0 to 1; the others write.
     pub read_share: f64,
-    /// Which keys.
+    /// The distribution of the keys.
     pub keys: Keys,
     /// Ends the run after this many requests.
     pub count: Option<u64>,
     /// Ends the run after this time.
     pub duration: Option<Duration>,
     /// The run fails after this long without any reply.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// When a write counts as complete.
     pub wait: Wait,
     /// How a lost connection is handled.
-    pub on_loss: OnLoss,
-    /// With [`OnLoss::Retry`], a batch that is incomplete after this time is abandoned as if the connection were lost.
-    pub give_up_after: Option<Duration>,
-    /// Number of the first version that is written.
+    pub on_error: OnError,
+    /// With [`OnError::Retry`], a batch that is incomplete after this time is abandoned as if the connection were lost.
+    pub request_timeout: Option<Duration>,
+    /// The version of the first write. It also seeds the choice of keys.
     pub first_version: u64,
     /// Requests per second over all connections, or `None` for no limit.
     pub rate: Option<f64>,
 }
 
 impl Load {
-    /// Creates an unbounded load of uniform updates, with one request at a time on one connection and one thread.
+    /// Creates an unbounded load of uniform updates, with one request at a time on one connection.
     pub fn updates(address: SocketAddr) -> Self {
         Self {
             addresses: vec![address],
             connections: 1,
             pipeline: 1,
-            keys_of_write: 1,
-            threads: 1,
             read_share: 0.0,
-            keys: Keys::Random(Pick::Uniform),
+            keys: Keys::Uniform,
             count: None,
             duration: None,
-            patience: Duration::from_secs(60),
+            timeout: Duration::from_secs(60),
             wait: Wait::Never,
-            on_loss: OnLoss::Fail,
-            give_up_after: None,
+            on_error: OnError::Fail,
+            request_timeout: None,
             first_version: 1,
             rate: None,
         }
     }
 
-    /// Writes every key once, quickly.
+    /// Creates a pipelined load that writes every key once.
     pub fn fill(address: SocketAddr) -> Self {
         Self { connections: 16, pipeline: 64, keys: Keys::EachOnce, first_version: 0, ..Self::updates(address) }
     }
 
-    /// With its connections spread over these servers.
+    /// Spreads the connections over these servers.
     pub fn over(self, addresses: Vec<SocketAddr>) -> Self {
         Self { addresses, ..self }
     }
 
-    /// With this many connections.
+    /// Sets the number of connections.
     pub fn connections(self, connections: usize) -> Self {
         Self { connections, ..self }
     }
 
-    /// With this many requests per batch.
+    /// Sets the number of requests per batch.
     pub fn pipeline(self, pipeline: usize) -> Self {
         Self { pipeline, ..self }
     }
 
-    /// With this share of reads.
+    /// Sets the share of reads.
     pub fn read_share(self, read_share: f64) -> Self {
         Self { read_share, ..self }
     }
 
-    /// With versions starting here, to distinguish several runs against one server.
-    pub fn first_version(self, first_version: u64) -> Self {
-        Self { first_version, ..self }
-    }
-
-    /// Bounded by time.
+    /// Ends the run after `duration`.
     pub fn duration(self, duration: Duration) -> Self {
         Self { duration: Some(duration), ..self }
     }
 
-    /// With this many requests per second over all connections.
+    /// Limits the requests per second over all connections.
     pub fn rate(self, rate: f64) -> Self {
         Self { rate: Some(rate), ..self }
     }
@@ -201,9 +182,17 @@ impl Load {
         self.rate.map(|rate| Duration::from_secs_f64(1.0 / batches(rate.max(1.0))))
     }
 
-    /// Bounded by count.
+    /// Ends the run after `count` requests.
     pub fn count(self, count: u64) -> Self {
         Self { count: Some(count), ..self }
+    }
+
+    /// Returns the sequence of key numbers.
+    fn picker(&self, workload: &Workload) -> Picker {
+        match self.keys {
+            Keys::EachOnce => Picker::Sequence(0..workload.keys()),
+            Keys::Uniform | Keys::Halves(_) => Picker::uniform(workload, self.first_version),
+        }
     }
 
     /// Checks that the load is bounded, has clients, and targets this machine.
@@ -212,7 +201,7 @@ impl Load {
             return Err(LoadError::NotLoopback(*foreign));
         }
         let is_bounded = self.count.is_some() || self.duration.is_some() || self.keys == Keys::EachOnce;
-        let is_empty = self.connections == 0 || self.pipeline == 0 || self.threads == 0 || self.addresses.is_empty();
+        let is_empty = self.connections == 0 || self.pipeline == 0 || self.addresses.is_empty();
         if is_bounded && !is_empty { Ok(()) } else { Err(LoadError::Unbounded) }
     }
 }
@@ -221,8 +210,8 @@ impl Load {
 #[derive(Debug, Default)]
 pub struct Control {
     stop: AtomicBool,
-    hurries: AtomicBool,
-    has_moved_on: AtomicBool,
+    is_unlimited: AtomicBool,
+    has_switched: AtomicBool,
     answered: AtomicU64,
 }
 
@@ -232,22 +221,22 @@ impl Control {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Turns the rate limit off (`true`) or back on (`false`).
-    pub fn hurry(&self, is_on: bool) {
-        self.hurries.store(is_on, Ordering::Relaxed);
+    /// Suspends or restores the rate limit.
+    pub fn set_unlimited(&self, is_unlimited: bool) {
+        self.is_unlimited.store(is_unlimited, Ordering::Relaxed);
     }
 
-    /// See [`Keys::Halves`].
-    pub fn move_on(&self) {
-        self.has_moved_on.store(true, Ordering::Relaxed);
+    /// Starts the second phase of [`Keys::Halves`].
+    pub fn switch_halves(&self) {
+        self.has_switched.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the run was told to end.
+    /// Returns whether the run was stopped.
     pub fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Requests that were answered so far.
+    /// Returns the number of requests answered so far.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
     }
@@ -270,9 +259,9 @@ pub struct Outcome {
     pub missing: u64,
     /// Latency of every answered request.
     pub latencies: Latencies,
-    /// Counts and longest latencies by time of the reply.
+    /// Replies over time.
     pub timeline: Timeline,
-    /// Connections that were lost or refused; more than one only with [`OnLoss::Retry`].
+    /// Connections that were lost or refused, with [`OnError::Retry`].
     pub lost: u64,
     /// For a paced load, the replies in order of arrival: time since the start, latency and count.
     pub samples: Vec<(Duration, Duration, u64)>,
@@ -299,20 +288,20 @@ impl Outcome {
         within.sort_unstable();
         let mut left = (within.iter().map(|(_, replies)| replies).sum::<u64>() as f64 * share) as u64;
         let found = within.iter().find(|(_, replies)| {
-            let is_it = left < *replies;
+            let is_reached = left < *replies;
             left = left.saturating_sub(*replies);
-            is_it
+            is_reached
         });
         found.or(within.last()).map_or(Duration::ZERO, |(latency, _)| *latency)
     }
 
-    /// Adds the replies of a batch that was sent at `sent` and came at `now`.
+    /// Adds the replies of a batch that was sent at `sent` and answered at `now`.
     fn record(&mut self, sent: Instant, now: Instant, replies: u64, missing: u64) {
         let latency = now.saturating_duration_since(sent);
         self.requests += replies;
         self.missing += missing;
         self.latencies.record(latency, replies);
-        self.timeline.record(now.saturating_duration_since(self.start), latency, replies);
+        self.timeline.record(now.saturating_duration_since(self.start), replies);
     }
 
     /// Returns the answered requests per second.
@@ -329,26 +318,5 @@ pub fn run(load: &Load, workload: &Workload) -> Result<Outcome, LoadError> {
 /// Runs `load` until its end or until `control` stops it.
 pub fn run_until(load: &Load, workload: &Workload, control: &Control) -> Result<Outcome, LoadError> {
     load.check()?;
-    let threads = load.threads.min(load.connections);
-    let workers = (0..threads)
-        .map(|index| worker::Worker::connect(load, workload, index, threads))
-        .collect::<Result<Vec<_>, _>>()?;
-    let start = Instant::now();
-    let outcomes: Vec<_> = thread::scope(|scope| {
-        let running: Vec<_> =
-            workers.into_iter().map(|worker| scope.spawn(move || worker.run(start, control))).collect();
-        running.into_iter().map(|thread| thread.join().expect("a load worker panicked")).collect()
-    });
-    let mut whole = Outcome::new(start);
-    for outcome in outcomes {
-        let outcome = outcome?;
-        whole.elapsed = whole.elapsed.max(outcome.elapsed);
-        whole.requests += outcome.requests;
-        whole.missing += outcome.missing;
-        whole.latencies.merge(&outcome.latencies);
-        whole.timeline.merge(&outcome.timeline);
-        whole.lost += outcome.lost;
-        whole.samples.extend(outcome.samples);
-    }
-    Ok(whole)
+    worker::Worker::connect(load, workload)?.run(control)
 }

@@ -6,14 +6,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use thiserror::Error;
 
-/// Longest bulk string that is accepted, as in Redis.
-const LONGEST_BULK_BYTES: i64 = 512 << 20;
-/// Longest line before it counts as garbage.
-const LONGEST_LINE_BYTES: usize = 64 << 10;
+/// Maximum length of a bulk string, as in Redis.
+const MAX_BULK_BYTES: i64 = 512 << 20;
+/// Maximum length of a line.
+const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// The peer sent bytes that no reply starts with, or a length out of bounds.
+/// The server sent an unknown reply type or an invalid length.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[error("not a reply of the Redis protocol: {0}")]
+#[error("malformed reply: {0}")]
 pub struct Malformed(pub String);
 
 /// A reply without nesting.
@@ -48,15 +48,15 @@ pub fn append_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The reply at the start of `input` and its length; `None` if it isn't complete yet.
+/// Parses the reply at the start of `input`. Returns it with its length, or `None` if it is incomplete.
 pub fn parse_reply(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
     let Some((kind, rest)) = input.split_first() else { return Ok(None) };
     if !b"+-:$_".contains(kind) {
         return Err(Malformed(format!("starts with byte {kind:#04x}")));
     }
-    let Some(end) = rest.windows(2).take(LONGEST_LINE_BYTES).position(|pair| pair == b"\r\n") else {
-        let garbage = rest.len() > LONGEST_LINE_BYTES;
-        return if garbage { Err(Malformed("a line without end".into())) } else { Ok(None) };
+    let Some(end) = rest.windows(2).take(MAX_LINE_BYTES).position(|pair| pair == b"\r\n") else {
+        let garbage = rest.len() > MAX_LINE_BYTES;
+        return if garbage { Err(Malformed("unterminated line".into())) } else { Ok(None) };
     };
     let line = &rest[..end];
     let after_line = 1 + end + 2;
@@ -70,13 +70,13 @@ pub fn parse_reply(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed
             if length == -1 {
                 return Ok(Some((Reply::Null, after_line)));
             }
-            if !(0..=LONGEST_BULK_BYTES).contains(&length) {
+            if !(0..=MAX_BULK_BYTES).contains(&length) {
                 return Err(Malformed(format!("a bulk string of {length} bytes")));
             }
             let end = after_line + length as usize;
             let Some(terminator) = input.get(end..end + 2) else { return Ok(None) };
             if terminator != b"\r\n" {
-                return Err(Malformed("a bulk string without its end".into()));
+                return Err(Malformed("unterminated bulk string".into()));
             }
             return Ok(Some((Reply::Bulk(&input[after_line..end]), end + 2)));
         }
@@ -91,7 +91,7 @@ fn parse_integer(line: &[u8]) -> Result<i64, Malformed> {
         .ok_or_else(|| Malformed(format!("not an integer: {}", String::from_utf8_lossy(line))))
 }
 
-/// One connection, one request at a time.
+/// A blocking client that sends one request at a time.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
@@ -100,7 +100,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects; requests fail when no reply came within `timeout`.
+    /// Connects to `address`. Requests fail after `timeout`.
     pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, timeout)?;
         stream.set_nodelay(true)?;
@@ -164,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_refused() {
+    fn malformed_replies_are_rejected() {
         for bytes in [&b"hello\r\n"[..], b"$-2\r\n", b"$x\r\n", b"$99999999999\r\n", b"$1\r\nabc", b":\r\n"] {
             assert!(parse_reply(bytes).is_err(), "{:?}", String::from_utf8_lossy(bytes));
         }
-        assert!(parse_reply(&vec![b'+'; LONGEST_LINE_BYTES + 2]).is_err());
+        assert!(parse_reply(&vec![b'+'; MAX_LINE_BYTES + 2]).is_err());
     }
 }

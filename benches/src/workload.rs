@@ -1,10 +1,10 @@
 //! The workload: numbered keys, incompressible values that can be checked, and pickers of key numbers.
 //!
 //! Everything derives from one seed, so that every contender sees the same keys and two runs with the same seed
-//! see the same sequence. A key is the bijective scramble of its number: keys are unique, and neither loaded nor
-//! ranked by popularity in key order, which would favour trees.
+//! see the same sequence. A key is the bijective scramble of its number: keys are unique, and are not loaded in
+//! key order, which would favour trees.
 //!
-//! | offset in the value | bytes | what |
+//! | offset in the value | bytes | content |
 //! | --- | --- | --- |
 //! | 0 | 8 | number of the key, little endian |
 //! | 8 | 8 | version: which write of the key this is, chosen by the writer |
@@ -78,7 +78,7 @@ impl Workload {
         Self { keys, value_bytes, seed, pool }
     }
 
-    /// How many keys there are; their numbers are `0..keys`.
+    /// Returns the number of keys, which are numbered `0..keys`.
     pub fn keys(&self) -> u64 {
         self.keys
     }
@@ -88,12 +88,7 @@ impl Workload {
         self.value_bytes
     }
 
-    /// The seed that pickers of this run derive theirs from.
-    pub fn seed(&self) -> u64 {
-        self.seed
-    }
-
-    /// Keys and values together, in bytes: what a contender has to hold at least.
+    /// Returns the total size of the keys and values, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.keys * (KEY_BYTES + self.value_bytes) as u64
     }
@@ -120,7 +115,7 @@ impl Workload {
         out.extend_from_slice(self.body(number, version));
     }
 
-    /// The version in `value`, if it is a whole and unaltered value of key `number`.
+    /// Returns the version in `value`, if it is an intact value of key `number`.
     pub fn check_value(&self, number: u64, value: &[u8]) -> Option<u64> {
         let version = self.check_header(number, value)?;
         (value.get(VALUE_HEADER_BYTES..)? == self.body(number, version)).then_some(version)
@@ -135,80 +130,28 @@ impl Workload {
     }
 }
 
-/// How key numbers are chosen.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Pick {
-    /// All keys are equally likely.
-    Uniform,
-    /// Zipf's law with this exponent, which lies in `(0, 1)`: 0.99 is customary.
-    Zipf(f64),
-}
-
 /// A sequence of key numbers.
 #[derive(Debug, Clone)]
 pub enum Picker {
-    /// Each number of the range once, in order: for loading.
+    /// Each number of the range once, in order.
     Sequence(Range<u64>),
-    /// Uniform below the bound, without end.
+    /// An endless uniform sequence below the bound.
     Uniform(Random, u64),
-    /// Zipf, without end.
-    Zipf(Random, Zipf),
 }
 
 impl Picker {
-    /// Creates a picker over the keys of `workload`. `stream` distinguishes the pickers of a run's threads.
-    pub fn new(pick: Pick, workload: &Workload, stream: u64) -> Self {
-        let random = Random::new(scramble(workload.seed().wrapping_add(stream.wrapping_mul(0x5851_f42d_4c95_7f2d))));
-        match pick {
-            Pick::Uniform => Self::Uniform(random, workload.keys()),
-            Pick::Zipf(exponent) => Self::Zipf(random, Zipf::new(workload.keys(), exponent)),
-        }
+    /// Creates a uniform picker over the keys of `workload`. Different streams give different sequences.
+    pub fn uniform(workload: &Workload, stream: u64) -> Self {
+        let seed = scramble(workload.seed.wrapping_add(stream.wrapping_mul(0x5851_f42d_4c95_7f2d)));
+        Self::Uniform(Random::new(seed), workload.keys)
     }
 
-    /// The next key number; `None` when a sequence is at its end.
+    /// Returns the next key number, or `None` at the end of a sequence.
     pub fn next_number(&mut self) -> Option<u64> {
         match self {
             Self::Sequence(range) => range.next(),
             Self::Uniform(random, keys) => Some(random.below(*keys)),
-            Self::Zipf(random, zipf) => Some(zipf.pick(random)),
         }
-    }
-}
-
-/// Zipf-distributed ranks by the closed form of Gray et al. ("Quickly generating billion-record synthetic
-/// databases", SIGMOD 1994), which YCSB uses as well: exact for the two most popular ranks, close for the others.
-#[derive(Debug, Clone)]
-pub struct Zipf {
-    keys: u64,
-    zeta: f64,
-    second: f64,
-    alpha: f64,
-    eta: f64,
-}
-
-impl Zipf {
-    /// # Panics
-    /// If `exponent` isn't in `(0, 1)`, where the closed form holds.
-    pub fn new(keys: u64, exponent: f64) -> Self {
-        assert!(exponent > 0.0 && exponent < 1.0, "the exponent lies in (0, 1), not {exponent}");
-        let zeta: f64 = (1..=keys).map(|rank| (rank as f64).powf(-exponent)).sum();
-        let second = 0.5f64.powf(exponent);
-        let eta = (1.0 - (2.0 / keys as f64).powf(1.0 - exponent)) / (1.0 - (1.0 + second) / zeta);
-        Self { keys, zeta, second, alpha: 1.0 / (1.0 - exponent), eta }
-    }
-
-    /// A rank; 0 is the most popular.
-    pub fn pick(&self, random: &mut Random) -> u64 {
-        let unit = random.unit();
-        let scaled = unit * self.zeta;
-        if scaled < 1.0 {
-            return 0;
-        }
-        if scaled < 1.0 + self.second {
-            return 1.min(self.keys - 1);
-        }
-        let rank = self.keys as f64 * (self.eta * unit - self.eta + 1.0).powf(self.alpha);
-        (rank as u64).min(self.keys - 1)
     }
 }
 
@@ -257,39 +200,18 @@ mod tests {
         let mut counts = [0f64; 256];
         all.iter().for_each(|byte| counts[usize::from(*byte)] += 1.0);
         let entropy: f64 = counts.iter().map(|count| count / all.len() as f64).map(|share| -share * share.log2()).sum();
-        assert!(entropy > 7.9, "{entropy} bits a byte");
+        assert!(entropy > 7.9, "{entropy} bits per byte");
     }
 
     #[test]
     fn uniform_picks_every_key_and_repeats_with_its_seed() {
         let workload = Workload::new(100, 64, 3);
         let take = |stream| {
-            let mut picker = Picker::new(Pick::Uniform, &workload, stream);
+            let mut picker = Picker::uniform(&workload, stream);
             (0..5000).map(|_| picker.next_number().unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(take(1), take(1));
         assert_ne!(take(1), take(2));
         assert_eq!(take(1).into_iter().collect::<HashSet<_>>().len(), 100);
-    }
-
-    #[test]
-    fn zipf_prefers_low_ranks_by_the_law() {
-        let workload = Workload::new(1000, 64, 3);
-        let mut picker = Picker::new(Pick::Zipf(0.99), &workload, 0);
-        let mut counts = vec![0u32; 1000];
-        for _ in 0..200_000 {
-            counts[picker.next_number().unwrap() as usize] += 1;
-        }
-        let first_to_second = f64::from(counts[0]) / f64::from(counts[1]);
-        assert!((1.8..2.2).contains(&first_to_second), "2^0.99 = 1.99, measured {first_to_second}");
-        let first_to_hundredth = f64::from(counts[0]) / f64::from(counts[99]);
-        assert!((50.0..150.0).contains(&first_to_hundredth), "100^0.99 = 95, measured {first_to_hundredth}");
-    }
-
-    #[test]
-    fn zipf_over_one_key_stays_inside() {
-        let mut random = Random::new(1);
-        let zipf = Zipf::new(1, 0.5);
-        assert!((0..100).all(|_| zipf.pick(&mut random) == 0));
     }
 }

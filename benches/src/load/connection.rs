@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 /// `WAIT 1` with a timeout of 10 s. That far exceeds any latency, so reaching it counts as a refusal.
 const WAIT_REQUEST: &[u8] = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$5\r\n10000\r\n";
 
-/// What a request's reply must be.
+/// The expected reply to a request.
 #[derive(Debug, Clone, Copy)]
 enum Expected {
     Written,
     /// A write that counts only once the following WAIT is answered.
-    WrittenHere,
+    WrittenLocally,
     /// The number of replicas that have the writes before it.
     Replicated {
         writes: u64,
@@ -29,7 +29,7 @@ enum Expected {
 /// The result of one socket read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Progress {
-    /// Requests that were answered; those that WAIT answers count with its reply.
+    /// Answered requests. A write that is followed by WAIT counts when WAIT is answered.
     pub replies: u64,
     /// Reads among them that found no value.
     pub missing: u64,
@@ -43,10 +43,10 @@ pub(super) struct Connection {
     /// Bytes of the batch, of which the first `written` are sent.
     out: Vec<u8>,
     written: usize,
-    /// Start of a reply whose end hasn't come yet.
+    /// The start of an incomplete reply.
     partial: Vec<u8>,
     expected: VecDeque<Expected>,
-    /// Writes since the last WAIT, if there is to be one.
+    /// Writes that the next WAIT covers.
     unreplicated: u64,
     batch_sent: Instant,
     set_prefix: Vec<u8>,
@@ -89,24 +89,11 @@ impl Connection {
             self.expected.push_back(Expected::Written);
             return;
         }
-        self.expected.push_back(Expected::WrittenHere);
+        self.expected.push_back(Expected::WrittenLocally);
         self.unreplicated += 1;
         if wait == Wait::AfterEach {
             self.append_wait();
         }
-    }
-
-    pub fn append_mset(&mut self, workload: &Workload, numbers: &[u64], version: u64) {
-        resp::append_length(&mut self.out, b'*', 1 + 2 * numbers.len());
-        self.out.extend_from_slice(b"$4\r\nMSET\r\n");
-        for number in numbers {
-            resp::append_length(&mut self.out, b'$', KEY_BYTES);
-            self.out.extend_from_slice(&workload.key(*number));
-            self.out.extend_from_slice(&self.value_prefix);
-            workload.append_value(*number, version, &mut self.out);
-            self.out.extend_from_slice(b"\r\n");
-        }
-        self.expected.push_back(Expected::Written);
     }
 
     /// Appends a WAIT, so that the preceding writes count once a replica has them. Does nothing if there are none.
@@ -141,7 +128,7 @@ impl Connection {
         self.continue_sending()
     }
 
-    /// Sends more of the batch. True when all of it is sent.
+    /// Sends more of the batch. Returns true if everything was sent.
     pub fn continue_sending(&mut self) -> io::Result<bool> {
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]) {
@@ -157,7 +144,7 @@ impl Connection {
         Ok(true)
     }
 
-    /// Reads once and takes the replies. `chunk` is scratch space that all connections share.
+    /// Reads from the socket once and checks the replies. `chunk` is scratch space that all connections share.
     pub fn receive(&mut self, workload: &Workload, chunk: &mut [u8]) -> Result<Progress, LoadError> {
         let mut progress = Progress::default();
         let read = match self.stream.read(chunk) {
@@ -183,7 +170,7 @@ impl Connection {
     }
 }
 
-/// Takes whole replies from the start of `input` and returns their length.
+/// Checks the complete replies at the start of `input`, and returns their length in bytes.
 fn take_replies(
     input: &[u8],
     expected: &mut VecDeque<Expected>,
@@ -195,7 +182,7 @@ fn take_replies(
         consumed += length;
         progress.replies += match (expected.pop_front(), reply) {
             (Some(Expected::Written), Reply::Simple(_)) => 1,
-            (Some(Expected::WrittenHere), Reply::Simple(_)) => 0,
+            (Some(Expected::WrittenLocally), Reply::Simple(_)) => 0,
             (Some(Expected::Replicated { .. }), Reply::Integer(0)) => {
                 return Err(LoadError::Refused("WAIT: no replica has the write".to_owned()));
             }

@@ -4,7 +4,7 @@
 //! A batch is one put, one transaction of several puts, or one read. Several clients share each HTTP/2 connection,
 //! which costs etcd less than one connection per client.
 
-use super::{Control, Keys, Load, LoadError, OnLoss, Outcome};
+use super::{Control, Keys, Load, LoadError, OnError, Outcome};
 use crate::etcd::{EtcdClient, EtcdError};
 use crate::workload::{Picker, Random, Workload};
 use futures_util::StreamExt;
@@ -12,11 +12,10 @@ use futures_util::stream::FuturesUnordered;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
-use tokio::time::timeout;
 
 /// Clients per connection. This gives 1.5 to 2.2 times the update throughput of one connection per client, and about
 /// the same as 64 clients per connection.
-const CLIENTS_A_CONNECTION: usize = 8;
+const CLIENTS_PER_CONNECTION: usize = 8;
 /// How long a refused client waits before it retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
@@ -44,14 +43,13 @@ struct Shared<'a> {
 
 /// A client's next request.
 enum Batch {
-    /// Numbers and versions.
+    /// Key numbers and versions.
     Writes(Vec<(u64, u64)>),
-    /// A number.
+    /// A key number.
     Read(u64),
 }
 
-/// Runs `load` until it ends or `control` stops it. Its `threads` and `wait` are ignored: one thread can saturate etcd,
-/// and a put is acknowledged only when a majority has it.
+/// Runs `load` until it ends or `control` stops it. `Wait` and `Keys::Halves` have no effect.
 pub fn run_until(load: &Load, workload: &Workload, control: &Control) -> Result<Outcome, LoadError> {
     load.check()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -61,10 +59,10 @@ pub fn run_until(load: &Load, workload: &Workload, control: &Control) -> Result<
 async fn drive(load: &Load, workload: &Workload, control: &Control) -> Result<Outcome, LoadError> {
     // Give every server a connection if there are enough clients.
     let servers = load.addresses.len();
-    let connections = load.connections.div_ceil(CLIENTS_A_CONNECTION).max(servers.min(load.connections));
+    let connections = load.connections.div_ceil(CLIENTS_PER_CONNECTION).max(servers.min(load.connections));
     let mut clients = Vec::new();
     for index in 0..connections {
-        clients.push(EtcdClient::connect(load.addresses[index % servers], load.patience).await?);
+        clients.push(EtcdClient::connect(load.addresses[index % servers], load.timeout).await?);
     }
     let start = Instant::now();
     let shared = RefCell::new(Shared::new(load, workload, control, start));
@@ -111,8 +109,8 @@ async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], numbe
             Batch::Writes(writes) => writes.len() as u64,
             Batch::Read(_) => 1,
         };
-        let limit = load.give_up_after.filter(|_| load.on_loss == OnLoss::Retry);
-        let answer = timeout(limit.unwrap_or(load.patience), async {
+        let limit = load.request_timeout.filter(|_| load.on_error == OnError::Retry);
+        let answer = tokio::time::timeout(limit.unwrap_or(load.timeout), async {
             match &batch {
                 Batch::Writes(writes) => client.write(workload, writes).await.map(|()| None),
                 Batch::Read(number) => client.read(&workload.key(*number)).await.map(Some),
@@ -120,9 +118,9 @@ async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], numbe
         });
         let Ok(result) = answer.await else {
             if limit.is_none() {
-                return Err(LoadError::Stalled(load.patience));
+                return Err(LoadError::Stalled(load.timeout));
             }
-            at = go_on(shared, clients.len(), at).await;
+            at = fail_over(shared, clients.len(), at).await;
             client = clients[at].clone();
             continue;
         };
@@ -133,9 +131,9 @@ async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], numbe
             }
             (Ok(Some(None)), _) => shared.borrow_mut().answered(sent, requests, 1),
             (Ok(_), _) => shared.borrow_mut().answered(sent, requests, 0),
-            (Err(error), _) if load.on_loss == OnLoss::Fail || !error.is_passing() => return Err(error.into()),
+            (Err(error), _) if load.on_error == OnError::Fail || !error.is_transient() => return Err(error.into()),
             (Err(_), _) => {
-                at = go_on(shared, clients.len(), at).await;
+                at = fail_over(shared, clients.len(), at).await;
                 client = clients[at].clone();
             }
         }
@@ -143,8 +141,8 @@ async fn closed_loop(shared: &RefCell<Shared<'_>>, clients: &[EtcdClient], numbe
 }
 
 /// Returns the connection to use after a request failed on connection `at`: the next one, which goes to another server.
-async fn go_on(shared: &RefCell<Shared<'_>>, connections: usize, at: usize) -> usize {
-    shared.borrow_mut().lost();
+async fn fail_over(shared: &RefCell<Shared<'_>>, connections: usize, at: usize) -> usize {
+    shared.borrow_mut().outcome.lost += 1;
     tokio::time::sleep(RETRY_PAUSE).await;
     (at + 1) % connections
 }
@@ -155,12 +153,7 @@ impl<'a> Shared<'a> {
             load,
             workload,
             control,
-            picker: match load.keys {
-                Keys::EachOnce => Picker::Sequence(0..workload.keys()),
-                // This generator never switches to the upper half.
-                Keys::Halves(_) => Picker::Uniform(Random::new(load.first_version), workload.keys().div_ceil(2)),
-                Keys::Random(pick) => Picker::new(pick, workload, load.first_version.wrapping_mul(1024)),
-            },
+            picker: load.picker(workload),
             reads: Random::new(0x7265_6164),
             remaining: load.count,
             next_version: load.first_version,
@@ -215,11 +208,5 @@ impl<'a> Shared<'a> {
         if self.load.rate.is_some() {
             self.outcome.samples.push((now - self.outcome.start, now - sent, requests));
         }
-    }
-
-    fn lost(&mut self) {
-        self.outcome.lost += 1;
-        // Checked before the next batch.
-        self.is_over |= self.load.on_loss == OnLoss::End;
     }
 }

@@ -1,14 +1,14 @@
-//! One thread of the generator: its connections, its epoll, its share of the keys and of the count.
+//! The load generator for the Redis protocol: one thread that drives all connections with epoll.
 //!
 //! ```text
-//!  connected ── batch sent ── replies in ── next batch …
-//!      ▲  └── lost, refused or given up ── waits for its turn in `retries` ──┐      (with OnLoss::Retry)
-//!      └──────────── at the next address ◄──────────────────────────────────┘
+//!  connected --> batch sent --> all replies received --> next batch
+//!      ^             |
+//!      +-- next server <-- pause <-- connection lost, transient error or timeout (with OnError::Retry)
 //! ```
 
 use super::connection::Connection;
-use super::{Control, Keys, Load, LoadError, OnLoss, Outcome, Wait};
-use crate::workload::{Pick, Picker, Random, Workload};
+use super::{Control, Keys, Load, LoadError, OnError, Outcome, Wait};
+use crate::workload::{Picker, Random, Workload};
 use rustix::buffer::spare_capacity;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
@@ -27,9 +27,9 @@ const TICK: Duration = Duration::from_millis(50);
 /// How long a disconnected or refused client waits before it retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// How late a batch may be before the client skips batches.
-const LONGEST_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 /// Codes of transient errors: the server is not the leader, has no leader, is not ready, or is overloaded.
-const PASSING_REFUSALS: [&str; 7] =
+const TRANSIENT_ERRORS: [&str; 7] =
     ["READONLY", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "NOREPLICAS", "UNCERTAIN"];
 
 pub(super) struct Worker<'a> {
@@ -42,18 +42,18 @@ pub(super) struct Worker<'a> {
     /// Clients whose next batch is not yet due.
     paced: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The time of the last check for overdue replies.
-    last_look: Instant,
+    last_timeout_check: Instant,
     picker: Picker,
-    reads: Random,
+    random: Random,
     remaining: Option<u64>,
     next_version: u64,
     version_step: u64,
     /// The latest settings from [`Control`].
-    hurries: bool,
-    has_moved_on: bool,
+    is_unlimited: bool,
+    has_switched: bool,
 }
 
-/// One closed loop.
+/// One closed-loop client.
 struct Client {
     /// Index of its server.
     at: usize,
@@ -64,23 +64,11 @@ struct Client {
 }
 
 impl<'a> Worker<'a> {
-    /// Worker `index` of `workers`, with its connections established.
-    pub fn connect(load: &'a Load, workload: &'a Workload, index: usize, workers: usize) -> Result<Self, LoadError> {
-        let (index_u64, workers_u64) = (index as u64, workers as u64);
-        let share_of = |total: u64| total / workers_u64 + u64::from(index_u64 < total % workers_u64);
+    /// Opens all connections.
+    pub fn connect(load: &'a Load, workload: &'a Workload) -> Result<Self, LoadError> {
         let epoll = epoll::create(CreateFlags::CLOEXEC).map_err(io::Error::from)?;
-        let clients = (0..share_of(load.connections as u64) as usize)
-            .map(|slot| Client { at: (index + slot * workers) % load.addresses.len(), connection: None, due: None })
-            .collect();
-        let picker = match load.keys {
-            Keys::EachOnce => {
-                let start = index_u64 * workload.keys() / workers_u64;
-                Picker::Sequence(start..(index_u64 + 1) * workload.keys() / workers_u64)
-            }
-            Keys::Halves(_) => Picker::new(Pick::Uniform, workload, load.first_version.wrapping_mul(1024) + index_u64),
-            Keys::Random(pick) => Picker::new(pick, workload, load.first_version.wrapping_mul(1024) + index_u64),
-        };
-        let once = load.keys == Keys::EachOnce;
+        let client = |slot| Client { at: slot % load.addresses.len(), connection: None, due: None };
+        let clients = (0..load.connections).map(client).collect();
         let mut worker = Self {
             load,
             workload,
@@ -88,15 +76,15 @@ impl<'a> Worker<'a> {
             clients,
             retries: VecDeque::new(),
             paced: BinaryHeap::new(),
-            last_look: Instant::now(),
-            picker,
-            reads: Random::new(index_u64 ^ 0x7265_6164),
-            remaining: load.count.map(share_of),
-            // Workers interleave their versions. Keys that are written once all get the same version.
-            next_version: if once { load.first_version } else { load.first_version + index_u64 },
-            hurries: false,
-            has_moved_on: false,
-            version_step: if once { 0 } else { workers_u64 },
+            last_timeout_check: Instant::now(),
+            picker: load.picker(workload),
+            random: Random::new(0x7265_6164),
+            remaining: load.count,
+            next_version: load.first_version,
+            is_unlimited: false,
+            has_switched: false,
+            // Keys that are written once all get the same version.
+            version_step: u64::from(load.keys != Keys::EachOnce),
         };
         for slot in 0..worker.clients.len() {
             worker.connect_client(slot)?;
@@ -107,13 +95,14 @@ impl<'a> Worker<'a> {
     fn connect_client(&mut self, slot: usize) -> io::Result<()> {
         let client = &mut self.clients[slot];
         let address: SocketAddr = self.load.addresses[client.at];
-        let connection = Connection::connect(address, self.workload.value_bytes(), self.load.patience)?;
+        let connection = Connection::connect(address, self.workload.value_bytes(), self.load.timeout)?;
         epoll::add(&self.epoll, connection.stream(), EventData::new_u64(slot as u64), EventFlags::IN)?;
         client.connection = Some(connection);
         Ok(())
     }
 
-    pub fn run(mut self, start: Instant, control: &Control) -> Result<Outcome, LoadError> {
+    pub fn run(mut self, control: &Control) -> Result<Outcome, LoadError> {
+        let start = Instant::now();
         let deadline = self.load.duration.map(|duration| start + duration);
         let ended = |now: Instant| deadline.is_some_and(|deadline| now >= deadline) || control.is_stopped();
         let mut outcome = Outcome::new(start);
@@ -127,74 +116,63 @@ impl<'a> Worker<'a> {
         // Clients that have requests in flight or will retry.
         let mut busy = 0usize;
         for slot in 0..self.clients.len() {
-            match self.start_batch(slot) {
-                Ok(is_sent) => busy += usize::from(is_sent),
-                Err(error) => busy += usize::from(self.lost(slot, error.into(), &mut outcome)?),
-            }
+            busy += usize::from(self.send_or_retry(slot, &mut outcome)?);
         }
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut events: Vec<Event> = Vec::with_capacity(self.clients.len().max(1));
         let mut last_reply = Instant::now();
-        while busy > 0 && !self.is_cut_short(&outcome) {
-            self.hurries = control.hurries.load(Ordering::Relaxed);
-            self.has_moved_on = control.has_moved_on.load(Ordering::Relaxed);
+        while busy > 0 {
+            self.is_unlimited = control.is_unlimited.load(Ordering::Relaxed);
+            self.has_switched = control.has_switched.load(Ordering::Relaxed);
             events.clear();
             match epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&self.sleep())) {
                 Ok(_) => {}
                 Err(error) if io::Error::from(error).kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(io::Error::from(error).into()),
             }
-            if events.is_empty() && last_reply.elapsed() > self.load.patience {
-                return Err(LoadError::Stalled(self.load.patience));
+            if events.is_empty() && last_reply.elapsed() > self.load.timeout {
+                return Err(LoadError::Stalled(self.load.timeout));
             }
             for event in &events {
                 let (flags, data) = (event.flags, event.data);
                 let slot = data.u64() as usize;
-                let goes_on = match self.step(slot, flags, &mut chunk, &mut outcome, &mut last_reply, control) {
+                let continues = match self.step(slot, flags, &mut chunk, &mut outcome, &mut last_reply, control) {
                     Ok(false) => true,
                     Ok(true) if ended(last_reply) => false,
-                    Ok(true) => match self.start_batch(slot) {
-                        Ok(is_sent) => is_sent,
-                        Err(error) => self.lost(slot, error.into(), &mut outcome)?,
-                    },
-                    Err(error) => self.lost(slot, error, &mut outcome)?,
+                    Ok(true) => self.send_or_retry(slot, &mut outcome)?,
+                    Err(error) => self.lost(slot, error, &mut outcome).map(|()| true)?,
                 };
-                if !goes_on {
+                if !continues {
                     // Close the connection, so that a finished client produces no more events.
                     self.clients[slot].connection = None;
                     busy -= 1;
                 }
-                if self.is_cut_short(&outcome) {
-                    break;
-                }
             }
-            self.give_up(&mut outcome)?;
+            self.check_timeouts(&mut outcome)?;
             busy -= self.retry(ended(Instant::now()), &mut outcome)?;
-            busy -= self.take_turns(ended(Instant::now()), &mut outcome)?;
+            busy -= self.send_due(ended(Instant::now()), &mut outcome)?;
         }
         outcome.elapsed = last_reply.saturating_duration_since(start);
         Ok(outcome)
     }
 
-    fn is_cut_short(&self, outcome: &Outcome) -> bool {
-        self.load.on_loss == OnLoss::End && outcome.lost > 0
-    }
-
     /// How long to wait for events.
     fn sleep(&self) -> Timespec {
         let until_retry = self.retries.front().map(|(at, _)| at.saturating_duration_since(Instant::now()));
-        let until_turn = self.paced.peek().map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()));
-        let sleep = until_retry.into_iter().chain(until_turn).fold(TICK, Duration::min);
+        let until_due = self.paced.peek().map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()));
+        let sleep = until_retry.into_iter().chain(until_due).fold(TICK, Duration::min);
         Timespec { tv_sec: 0, tv_nsec: i64::from(sleep.subsec_nanos()) }
     }
 
     /// Disconnects clients whose replies are overdue. Checks once per tick, which is precise enough.
-    fn give_up(&mut self, outcome: &mut Outcome) -> Result<(), LoadError> {
-        let Some(limit) = self.load.give_up_after.filter(|_| self.load.on_loss == OnLoss::Retry) else { return Ok(()) };
-        if self.last_look.elapsed() < TICK {
+    fn check_timeouts(&mut self, outcome: &mut Outcome) -> Result<(), LoadError> {
+        let Some(limit) = self.load.request_timeout.filter(|_| self.load.on_error == OnError::Retry) else {
+            return Ok(());
+        };
+        if self.last_timeout_check.elapsed() < TICK {
             return Ok(());
         }
-        self.last_look = Instant::now();
+        self.last_timeout_check = Instant::now();
         for slot in 0..self.clients.len() {
             let connection = self.clients[slot].connection.as_ref();
             if connection.is_some_and(|it| !it.is_idle() && it.batch_sent().elapsed() > limit) {
@@ -213,17 +191,16 @@ impl<'a> Worker<'a> {
         let now = Instant::now();
         while let Some((_, slot)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
             self.clients[slot].at = (self.clients[slot].at + 1) % self.load.addresses.len();
-            let goes_on = match self.connect_client(slot).and_then(|()| self.start_batch(slot)) {
-                Ok(is_sent) => is_sent,
+            match self.connect_client(slot) {
+                Ok(()) => finished += usize::from(!self.send_or_retry(slot, outcome)?),
                 Err(error) => self.lost(slot, error.into(), outcome)?,
-            };
-            finished += usize::from(!goes_on);
+            }
         }
         Ok(finished)
     }
 
     /// Sends the batches that are due, or ends all waiting clients. Returns how many ended.
-    fn take_turns(&mut self, ended: bool, outcome: &mut Outcome) -> Result<usize, LoadError> {
+    fn send_due(&mut self, ended: bool, outcome: &mut Outcome) -> Result<usize, LoadError> {
         let mut finished = 0;
         while let Some(Reverse((at, _))) = self.paced.peek() {
             if !ended && *at > Instant::now() {
@@ -235,30 +212,26 @@ impl<'a> Worker<'a> {
                 finished += 1;
                 continue;
             }
-            let goes_on = match self.start_batch(slot) {
-                Ok(is_sent) => is_sent,
-                Err(error) => self.lost(slot, error.into(), outcome)?,
-            };
-            finished += usize::from(!goes_on);
+            finished += usize::from(!self.send_or_retry(slot, outcome)?);
         }
         Ok(finished)
     }
 
     /// Returns when a client's next batch is due, as `Err` if that is in the future. A client that falls far behind
     /// skips batches.
-    fn turn(&mut self, slot: usize) -> Result<Option<Instant>, Instant> {
+    fn next_due(&mut self, slot: usize) -> Result<Option<Instant>, Instant> {
         let (Some(interval), Some(due)) = (self.load.interval(), self.clients[slot].due) else { return Ok(None) };
         let now = Instant::now();
-        let due = if self.hurries { now } else { due };
+        let due = if self.is_unlimited { now } else { due };
         if due > now {
             return Err(due);
         }
-        let due = due.max(now.checked_sub(LONGEST_DELAY).unwrap_or(now));
+        let due = due.max(now.checked_sub(MAX_DELAY).unwrap_or(now));
         self.clients[slot].due = Some(due + interval);
         Ok(Some(due))
     }
 
-    /// Handles one event. True when the client's batch is complete.
+    /// Handles one event. Returns true if the client's batch is complete.
     fn step(
         &mut self,
         slot: usize,
@@ -293,9 +266,9 @@ impl<'a> Worker<'a> {
         Ok(connection.is_idle())
     }
 
-    /// Sends the next batch of a client. False when nothing is left to send.
+    /// Sends the next batch of a client. Returns false if nothing is left to send.
     fn start_batch(&mut self, slot: usize) -> io::Result<bool> {
-        let due = match self.turn(slot) {
+        let due = match self.next_due(slot) {
             Ok(due) => due,
             Err(at) => {
                 self.paced.push(Reverse((at, slot)));
@@ -310,20 +283,15 @@ impl<'a> Worker<'a> {
             let Some(number) = self.picker.next_number() else { break };
             let number = match self.load.keys {
                 Keys::Halves(dependency) => {
-                    self.workload.in_half(number, self.has_moved_on && self.reads.unit() >= dependency)
+                    self.workload.in_half(number, self.has_switched && self.random.unit() >= dependency)
                 }
                 _ => number,
             };
             self.remaining = self.remaining.map(|remaining| remaining - 1);
-            let reads =
-                self.load.read_share >= 1.0 || (self.load.read_share > 0.0 && self.reads.unit() < self.load.read_share);
+            let reads = self.load.read_share >= 1.0
+                || (self.load.read_share > 0.0 && self.random.unit() < self.load.read_share);
             if reads {
                 connection.append_get(self.workload, number);
-            } else if self.load.keys_of_write > 1 {
-                let more = std::iter::from_fn(|| self.picker.next_number());
-                let numbers: Vec<u64> = [number].into_iter().chain(more).take(self.load.keys_of_write).collect();
-                connection.append_mset(self.workload, &numbers, self.next_version);
-                self.next_version += self.version_step;
             } else {
                 connection.append_set(self.workload, number, self.next_version, self.load.wait);
                 self.next_version += self.version_step;
@@ -341,26 +309,27 @@ impl<'a> Worker<'a> {
         Ok(true)
     }
 
-    /// Handles a failed connection or a refused request. Returns true if the client will retry.
-    fn lost(&mut self, slot: usize, error: LoadError, outcome: &mut Outcome) -> Result<bool, LoadError> {
-        let is_passing = match &error {
+    /// Handles a failed connection or a refused request: schedules a retry, or fails the run.
+    fn lost(&mut self, slot: usize, error: LoadError, outcome: &mut Outcome) -> Result<(), LoadError> {
+        let is_transient = match &error {
             LoadError::Io(_) => true,
-            LoadError::Refused(text) => {
-                self.load.on_loss == OnLoss::Retry && PASSING_REFUSALS.iter().any(|refusal| text.starts_with(refusal))
-            }
+            LoadError::Refused(text) => TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code)),
             _ => false,
         };
-        if !is_passing || self.load.on_loss == OnLoss::Fail {
+        if !is_transient || self.load.on_error == OnError::Fail {
             return Err(error);
         }
         outcome.lost += 1;
         // Closing the connection removes it from epoll and discards any replies in flight.
         self.clients[slot].connection = None;
         self.paced.retain(|Reverse((_, waiting))| *waiting != slot);
-        if self.load.on_loss == OnLoss::Retry {
-            self.retries.push_back((Instant::now() + RETRY_PAUSE, slot));
-        }
-        Ok(self.load.on_loss == OnLoss::Retry)
+        self.retries.push_back((Instant::now() + RETRY_PAUSE, slot));
+        Ok(())
+    }
+
+    /// Sends a client's next batch, or schedules a retry. Returns false if the client has finished.
+    fn send_or_retry(&mut self, slot: usize, outcome: &mut Outcome) -> Result<bool, LoadError> {
+        self.start_batch(slot).or_else(|error| self.lost(slot, error.into(), outcome).map(|()| true))
     }
 }
 

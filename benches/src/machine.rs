@@ -1,0 +1,86 @@
+//! Describes the machine, and reads its CPU usage from the kernel.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Describes the processor, the memory and the kernel.
+pub fn describe() -> String {
+    let field = |path: &str, name: &str| {
+        let text = fs::read_to_string(path).ok()?;
+        text.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(':')?.1.trim().to_owned()))
+    };
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
+    let kib = field("/proc/meminfo", "MemTotal").and_then(|text| text.trim_end_matches(" kB").parse::<f64>().ok());
+    let gib = kib.unwrap_or_default() / f64::from(1 << 20);
+    let kernel = output("uname", &["-r"]).unwrap_or_default();
+    format!("{cores} cores ({model}), {gib:.0} GiB of memory, Linux {}", kernel.split('-').next().unwrap_or_default())
+}
+
+/// Runs a program, and returns its output if it succeeds.
+pub fn output(program: impl AsRef<OsStr>, arguments: &[&str]) -> Option<String> {
+    let output = Command::new(program).args(arguments).output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// The machine's CPU time since boot, in ticks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CpuTime {
+    total: u64,
+    /// Idle time, excluding I/O wait.
+    idle: u64,
+    /// Time that the hypervisor withheld from this virtual machine.
+    stolen: u64,
+}
+
+impl CpuTime {
+    /// Reads the counters. They are zero if the kernel does not provide them.
+    pub fn now() -> Self {
+        fs::read_to_string("/proc/stat").ok().and_then(|stat| Self::parse(&stat)).unwrap_or_default()
+    }
+
+    /// The first line has user, nice, system, idle, iowait, irq, softirq and steal time; see proc_stat(5).
+    fn parse(stat: &str) -> Option<Self> {
+        let ticks = stat.lines().next()?.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().ok());
+        let ticks: Vec<u64> = ticks.collect::<Option<_>>()?;
+        Some(Self { total: ticks.iter().sum(), idle: *ticks.get(3)?, stolen: *ticks.get(7)? })
+    }
+
+    /// Returns the percentage of CPU time that the hypervisor has withheld since this sample.
+    pub fn stolen_percent(self) -> u64 {
+        self.percent(|time| time.stolen)
+    }
+
+    fn percent(self, counter: fn(Self) -> u64) -> u64 {
+        let now = Self::now();
+        100 * counter(now).saturating_sub(counter(self)) / now.total.saturating_sub(self.total).max(1)
+    }
+}
+
+/// Waits up to `limit` for the machine to be mostly idle, so that one contender's background work does not slow the
+/// next one.
+pub fn wait_until_idle(limit: Duration) {
+    let start = Instant::now();
+    while start.elapsed() < limit {
+        let before = CpuTime::now();
+        thread::sleep(limit / 10);
+        if before.percent(|time| time.idle) >= 75 {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CpuTime;
+
+    #[test]
+    fn guest_time_is_not_counted_twice() {
+        let time = CpuTime::parse("cpu  10 1 20 300 4 0 5 60 7 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n");
+        assert_eq!(time, Some(CpuTime { total: 400, idle: 300, stolen: 60 }));
+        assert_eq!(CpuTime::parse("cpu 1 2 3 4"), None);
+    }
+}

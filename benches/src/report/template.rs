@@ -1,0 +1,122 @@
+//! Fills in the placeholders of a template.
+//!
+//! | Placeholder | Replaced by |
+//! | --- | --- |
+//! | `{{fact NAME}}` | A fact about the run. If sections differ in it, all its values. |
+//! | `{{cells SECTION METRIC CONTENDER...}}` | One table cell per contender, with the median and the range. `-` is an empty cell. |
+//! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best median in bold. |
+//! | `{{warnings SECTION...}}` | A warning for each section that had failures or ran on a busy host. |
+
+use super::Sections;
+use crate::Result;
+use crate::results::{Results, Series};
+use std::collections::BTreeSet;
+
+const MISSING: &str = "not measured";
+/// If the hypervisor withholds this percentage of the CPU time or more, the figures are noticeably distorted.
+const NOISY_PERCENT: u64 = 5;
+
+/// Replaces all placeholders.
+pub(super) fn render(template: &str, sections: &Sections) -> Result<String> {
+    let mut parts = template.split("{{");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (placeholder, rest) = part.split_once("}}").ok_or("unterminated placeholder")?;
+        text += &expand(placeholder, sections)?;
+        text += rest;
+    }
+    Ok(text)
+}
+
+fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
+    let section = |name: &str| sections.get(name).ok_or_else(|| format!("unknown section {name}"));
+    match placeholder.split_whitespace().collect::<Vec<_>>()[..] {
+        ["fact", name] => {
+            let values: BTreeSet<&str> = sections.values().filter_map(|results| results.fact(name)).collect();
+            Ok(if values.is_empty() { format!("({MISSING})") } else { Vec::from_iter(values).join(" and ") })
+        }
+        [kind @ ("cells" | "ranked"), name, metric, ref contenders @ ..] => {
+            let results = section(name)?;
+            let row: Vec<Option<&Series>> = contenders.iter().map(|contender| results.get(contender, metric)).collect();
+            let is_complete = results.fact("commit").is_some() && results.fact("failures").is_none();
+            // Every row includes Skink, which is never skipped.
+            if is_complete && row.iter().all(Option::is_none) {
+                return Err(format!("no results for {{{{{placeholder}}}}}").into());
+            }
+            Ok(cells(contenders, &row, kind == "ranked"))
+        }
+        ["warnings", ref names @ ..] => names.iter().map(|name| Ok(warnings(name, section(name)?))).collect(),
+        _ => Err(format!("invalid placeholder {{{{{placeholder}}}}}").into()),
+    }
+}
+
+fn cells(contenders: &[&str], row: &[Option<&Series>], is_ranked: bool) -> String {
+    let measured = || row.iter().flatten();
+    let best =
+        measured().max_by(|a, b| a.score().total_cmp(&b.score())).filter(|_| is_ranked && measured().count() > 1);
+    let cell = |(contender, series): (&&str, &Option<&Series>)| match series {
+        // Medians that look the same are tied.
+        Some(series) if best.is_some_and(|best| best.median_text() == series.median_text()) => format!("**{series}**"),
+        Some(series) => series.to_string(),
+        None if *contender == "-" => String::new(),
+        None => MISSING.to_owned(),
+    };
+    contenders.iter().zip(row).map(cell).collect::<Vec<_>>().join(" | ")
+}
+
+fn warnings(name: &str, results: &Results) -> String {
+    let stolen = results.fact("stolen-percent").and_then(|text| text.parse::<u64>().ok());
+    let noise =
+        stolen.filter(|it| *it >= NOISY_PERCENT).map(|it| format!("the hypervisor withheld {it}% of the CPU time"));
+    let warnings = results.fact("failures").map(str::to_owned).into_iter().chain(noise);
+    warnings.map(|warning| format!("\n\n**Warning:** in the {name} section, {warning}.")).collect()
+}
+
+/// Replaces the text between the markers of a region.
+pub(super) fn replace_region(document: &str, name: &str, text: &str) -> Result<String> {
+    let (start, end) = (format!("<!-- report:{name} -->\n"), format!("<!-- /report:{name} -->"));
+    let parts = document.split_once(&start).and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
+    let (before, after) = parts.ok_or_else(|| format!("README.md has no region {name}"))?;
+    Ok(format!("{before}{start}\n{text}\n{end}{after}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sections() -> Sections {
+        let server =
+            "commit\tabc\nskink\tset\t/s\t2000\nvalkey\tset\t/s\t3000\nskink\tp99\tms\t2\nvalkey\tp99\tms\t3\n";
+        let cluster = "commit\tdef\nfailures\tmeasurements failed for etcd\n";
+        [("server", server), ("cluster", cluster)]
+            .map(|(name, text)| (name.into(), Results::decode(text).unwrap()))
+            .into()
+    }
+
+    #[test]
+    fn best_median_is_bold_and_missing_peers_are_marked() {
+        let row = |template| render(template, &sections()).unwrap();
+        assert_eq!(row("{{ranked server set skink valkey kvrocks}}"), "2.0k/s | **3.0k/s** | not measured");
+        assert_eq!(row("{{ranked server p99 skink - valkey}}"), "**2.0 ms** |  | 3.0 ms");
+    }
+
+    #[test]
+    fn mixed_commits_and_failures_are_disclosed() {
+        let text = render("{{fact commit}}.{{warnings server cluster}}", &sections()).unwrap();
+        assert_eq!(text, "abc and def.\n\n**Warning:** in the cluster section, measurements failed for etcd.");
+    }
+
+    #[test]
+    fn misspelled_placeholders_are_errors() {
+        for template in ["{{cells server sett skink}}", "{{cells serve set skink}}", "{{sum}}", "{{fact commit"] {
+            assert!(render(template, &sections()).is_err(), "{template}");
+        }
+    }
+
+    #[test]
+    fn only_the_region_is_replaced() {
+        let document = |text: &str| format!("a\n<!-- report:x -->\n{text}<!-- /report:x -->\nb\n");
+        assert_eq!(replace_region(&document("old\n"), "x", "new\n").unwrap(), document("\nnew\n\n"));
+        assert!(replace_region(&document(""), "y", "").is_err());
+    }
+}

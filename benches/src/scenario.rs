@@ -1,0 +1,115 @@
+//! Experiments on a running cluster. Each leaves the cluster ready for the next.
+
+pub mod recovery;
+
+use crate::Result;
+use crate::cluster::Cluster;
+use crate::load::{Load, OnError};
+use crate::machine::wait_until_idle;
+use crate::results::Measurement;
+use std::thread;
+use std::time::Duration;
+
+const CLIENTS: usize = 64;
+/// Writes per second around a restart. Every contender can sustain this rate.
+const RESTART_RATE: f64 = 1000.0;
+/// After this long without a reply, a client fails over. Otherwise the failover scenario would measure etcd's timeout
+/// of 7 s for requests that were forwarded to the dead leader, although new requests succeed from the election on.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A closed-loop load on a healthy cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Traffic {
+    /// The prefix of the metrics' names.
+    name: &'static str,
+    clients: usize,
+    pipeline: usize,
+    read_share: f64,
+}
+
+/// Writes in pipelines, or for etcd in transactions.
+pub const PIPELINED: Traffic = Traffic { name: "pipeline", clients: CLIENTS, pipeline: 50, read_share: 0.0 };
+/// All kinds of traffic. The pipelined load is last, because it leaves the most background work.
+pub const TRAFFIC: [Traffic; 4] = [
+    Traffic { name: "set-1", clients: 1, pipeline: 1, read_share: 0.0 },
+    Traffic { name: "get", clients: CLIENTS, pipeline: 1, read_share: 1.0 },
+    Traffic { name: "set", clients: CLIENTS, pipeline: 1, read_share: 0.0 },
+    PIPELINED,
+];
+
+/// Measures throughput and latency for one window of each kind of traffic.
+pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) -> Result<Vec<Measurement>> {
+    let mut measurements = Vec::new();
+    for Traffic { name, clients, pipeline, read_share } in traffic.iter().copied() {
+        // The first client connects to the leader.
+        let mut addresses = cluster.addresses(None);
+        addresses.rotate_left(cluster.leader()?);
+        let load = cluster.updates(addresses).connections(clients).pipeline(pipeline).read_share(read_share);
+        let warm_up = Load { first_version: cluster.new_version(), ..load.clone() };
+        wait_until_idle(window);
+        cluster.run(&warm_up.duration(window / 10))?;
+        let outcome = cluster.run(&load.duration(window))?;
+        if outcome.missing > 0 {
+            return Err(format!("{} reads found no value", outcome.missing).into());
+        }
+        measurements.extend([
+            Measurement::new(name, "/s", outcome.throughput()),
+            Measurement::time(format!("{name}-p50"), outcome.latencies.quantile(0.5)),
+            Measurement::time(format!("{name}-p99"), outcome.latencies.quantile(0.99)),
+        ]);
+    }
+    Ok(measurements)
+}
+
+/// Kills the leader under load, and measures the longest time in which no client gets a write acknowledged.
+pub fn failover(cluster: &mut Cluster, window: Duration) -> Result<Measurement> {
+    let load = cluster.updates(cluster.addresses(None)).connections(CLIENTS);
+    let load = Load { on_error: OnError::Retry, request_timeout: Some(REQUEST_TIMEOUT), ..load };
+    let (outcome, (killed_at, leader)) = cluster.under_load(&load, |cluster, control| {
+        thread::sleep(window / 2);
+        let leader = cluster.leader()?;
+        let killed_at = std::time::Instant::now();
+        cluster.kill(leader);
+        // Replies may have been in flight, so writes count as resumed only after the election.
+        cluster.leader()?;
+        let resumed = control.answered() + 10 * CLIENTS as u64;
+        cluster.wait_for("writes to resume", |_| control.answered() > resumed)?;
+        thread::sleep(window / 2);
+        Ok((killed_at, leader))
+    })?;
+    cluster.restart(leader)?;
+    cluster.wait_until_ready()?;
+    let gap = outcome.timeline.longest_gap(killed_at.saturating_duration_since(outcome.start)..outcome.elapsed);
+    Ok(Measurement::time("failover", gap))
+}
+
+/// Kills a follower or a standalone server under a light load, and restarts it. A follower misses `time` of that load.
+/// Measures when the server first returns the latest write, and when it is up to date.
+pub fn restart(cluster: &mut Cluster, time: Duration) -> Result<Vec<Measurement>> {
+    let (leader, victim) = (cluster.leader()?, cluster.follower()?);
+    let (workload, version, is_standalone) = (cluster.workload(), cluster.new_version(), leader == victim);
+    // The load does not write this key, so a stale replica cannot return it correctly.
+    let probe = workload.keys();
+    let load = cluster.updates(cluster.addresses((!is_standalone).then_some(victim)));
+    let load = Load { on_error: OnError::Retry, ..load.connections(CLIENTS).rate(RESTART_RATE) };
+    wait_until_idle(time);
+    let (_, measurements) = cluster.under_load(&load, |cluster, control| {
+        if !is_standalone {
+            cluster.kill(victim);
+        }
+        thread::sleep(time);
+        cluster.endpoint(leader).write(&workload, probe, version)?;
+        if is_standalone {
+            // Clients that keep reconnecting would slow the restart.
+            control.stop();
+            cluster.kill(victim);
+        }
+        let (start, endpoint) = (cluster.restart(victim)?, cluster.endpoint(victim));
+        cluster.wait_for("a correct reply", |_| endpoint.read(&workload, probe).is_ok_and(|it| it == Some(version)))?;
+        let first_reply = Measurement::time("first-reply", start.elapsed());
+        cluster.wait_for("the server to catch up", |_| endpoint.is_up_to_date(&workload))?;
+        Ok(vec![first_reply, Measurement::time("up-to-date", start.elapsed())])
+    })?;
+    cluster.wait_until_ready()?;
+    Ok(measurements)
+}

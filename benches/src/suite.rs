@@ -263,10 +263,10 @@ impl<'a> Run<'a> {
     fn recovery(&mut self) {
         let settings = self.settings;
         // Each run gets a new cluster that takes no automatic checkpoint, which would discard the log to be replayed.
-        let start = |mode: &str, loses_disk: bool| {
+        let start = |mode: &str| {
             let mut options = format!("--recovery {mode} --checkpoint-log-mb 2048");
-            // Larger WAL files make that more certain. An empty replica, however, needs the first file to be discarded.
-            if !loses_disk {
+            // A checkpoint is also due when batch headers fill an eighth of a WAL file.
+            if settings.missed() > 600_000 {
                 options += " --log-file-mb 256";
             }
             if mode == "classic" {
@@ -274,11 +274,10 @@ impl<'a> Run<'a> {
             }
             settings.start(settings.contender(mode, System::Skink, 3).options(options))
         };
-        let rate =
-            match start("handoff", false).and_then(|mut cluster| recovery::peak(&mut cluster, 2 * settings.missed())) {
-                Ok(peak) => LOAD_SHARE * peak,
-                Err(error) => return self.results.add_failure("peak", &error),
-            };
+        let rate = match start("handoff").and_then(|mut cluster| recovery::peak(&mut cluster, 2 * settings.missed())) {
+            Ok(peak) => LOAD_SHARE * peak,
+            Err(error) => return self.results.add_failure("peak", &error),
+        };
         self.results.add("load", Measurement::new("rate", "/s", rate));
         let variants = [("0", 0.0, false), ("5", 0.05, false), ("empty", 0.05, true)];
         let mut cases = Vec::new();
@@ -290,7 +289,7 @@ impl<'a> Run<'a> {
         }
         let mut timelines: BTreeMap<&str, Vec<Vec<Sample>>> = BTreeMap::new();
         self.rounds(cases, |(mode, variant, outage)| {
-            let recovery = recovery::measure(&mut start(mode, outage.loses_disk)?, *outage)?;
+            let recovery = recovery::measure(&mut start(mode)?, *outage)?;
             if *variant == "5" {
                 timelines.entry(mode).or_default().push(recovery.samples);
             }

@@ -246,7 +246,7 @@ impl<'a> Claim<'a> {
         }
         // On a network file system, an open file keeps a directory entry after it is unlinked.
         drop(self.file);
-        self.files.iter().rev().try_for_each(|file| crate::files::remove_gently(self.disk, file))?;
+        self.files.iter().rev().try_for_each(|file| crate::files::remove_incrementally(self.disk, file))?;
         self.disk.remove_folder(self.folder).map_err(Fault::io("removing", self.folder))
     }
 }

@@ -211,7 +211,7 @@ impl Checkpoints {
         self.store.layout().remove_flushed(disk)?;
         // Files replaced before the cut can be unlinked, because retained checkpoints have their own hard links.
         for path in self.store.layout().take_garbage(replaced) {
-            files::remove_gently(disk, &path)?;
+            files::remove_incrementally(disk, &path)?;
             between()?;
         }
         if let Some(oldest) = retention.retained().iter().map(|checkpoint| checkpoint.log_position).min() {

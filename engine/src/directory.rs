@@ -358,7 +358,7 @@ impl Directory {
                 _ if name == "images" || name == "catalog" => {}
                 Ok(_) => {
                     return Err(refused(format!(
-                        "{} is a link or a file, and must be a folder; move the real folder to this place",
+                        "{} is a link or a file, and must be a folder; replace it with the folder itself",
                         folder.display()
                     )));
                 }

@@ -103,7 +103,7 @@ impl DiskSpace {
 
     pub(crate) fn free_bytes(&self) -> Result<u64, Fault> {
         let root = self.data.directory.root();
-        self.data.disk().free_bytes(root).map_err(Fault::io("asking for free space at", root))
+        self.data.disk().free_bytes(root).map_err(Fault::io("checking free space at", root))
     }
 
     /// Checks that a WAL file can be preallocated without using the space reserved for accepted writes.
@@ -112,7 +112,7 @@ impl DiskSpace {
     /// Fails if the disk is nearly full.
     pub(crate) fn check_disk_space_for_log_file(&self) -> Result<(), Fault> {
         let needed = self.disk_space_reserve() + self.store.backup_backed_bytes() + self.data.format.log_file_len;
-        self.check_free(needed, "making log files in")
+        self.check_free(needed, "creating WAL files in")
     }
 
     /// Returns the reserve in bytes: a quarter of a WAL file, at least 4 MiB. Reserving a growth step for every active
@@ -131,7 +131,8 @@ impl DiskSpace {
         self.free_bytes().is_ok_and(|free| free >= live_bytes + self.disk_space_reserve() / 2)
     }
 
-    /// Holds end one log file before writes would be refused, or when a checkpoint from another replica does not fit.
+    /// Returns whether holds must end: free space is within one WAL file of the level at which writes are refused, or a
+    /// donor's checkpoint does not fit.
     pub(crate) fn is_too_full_for_holds(&self) -> bool {
         !self.has_room_for(self.data.format.log_file_len) || self.space_wanted.load(Ordering::Relaxed) > 0
     }
@@ -161,7 +162,7 @@ impl DiskSpace {
         }
         let spare = self.store.place().spares.lock().pop();
         match spare {
-            Some(spare) => files::remove_gently(self.data.disk(), &spare).map(|()| true),
+            Some(spare) => files::remove_incrementally(self.data.disk(), &spare).map(|()| true),
             None => self.data.log_files.remove_spare(),
         }
     }

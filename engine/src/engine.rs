@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The engine starts no threads. The caller runs [`Engine::execute`] on any number of threads, [`Engine::cut`] when no
-//! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::go_on`] on a single
+//! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::step`] on a single
 //! background thread. A replica that is far behind fetches a donor's checkpoint: the donor calls
 //! [`Engine::newest_checkpoint`], and the receiver calls [`Engine::begin_incoming`] and [`Engine::install`].
 //!
@@ -46,7 +46,7 @@ pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, Spa
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::store::{Among, Found, PinnedCut, Version};
 pub use crate::transfer::{CheckedIncoming, Incoming};
-pub use crate::writeback::{Behind, DiskIs};
+pub use crate::writeback::{DiskLoad, WriteBehindStatus};
 pub use open::Opened;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
@@ -227,8 +227,8 @@ impl Engine {
     }
 
     /// Returns the mean installation time of the installed segments.
-    pub fn usual_installation(&self) -> Duration {
-        self.store.usual_installation()
+    pub fn mean_installation_time(&self) -> Duration {
+        self.store.mean_installation_time()
     }
 
     /// Verifies a segment's record checksums, up to its current length, and its totals (S3). Holds no lock while
@@ -275,8 +275,8 @@ impl Engine {
     }
 
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
-    pub fn begins_at(&self, instance: Instance) {
-        self.store.begins_at(instance);
+    pub fn note_state_replaced(&self, instance: Instance) {
+        self.store.note_state_replaced(instance);
     }
 
     /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
@@ -331,8 +331,8 @@ impl Engine {
     }
 
     /// Disables the writeback throttle for all later checkpoints. Used at shutdown.
-    pub fn hurry(&self) {
-        self.writeback.hurry();
+    pub fn disable_writeback_throttle(&self) {
+        self.writeback.disable_throttle();
     }
 
     // Checkpoints
@@ -451,12 +451,12 @@ impl Engine {
     /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
     /// bytes copied, so that the caller can throttle.
     pub fn maintain(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
-        self.maintain_with(DiskIs::Free, pause)
+        self.maintain_with(DiskLoad::Idle, pause)
     }
 
     /// Like [`Engine::maintain`], but takes the disk's load into account.
-    pub fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
-        self.maintenance.maintain_with(disk_is, pause)
+    pub fn maintain_with(&self, disk_load: DiskLoad, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.maintenance.maintain_with(disk_load, pause)
     }
 
     /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
@@ -487,8 +487,8 @@ impl WriteBehind {
     }
 
     /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue. A fault is fatal.
-    pub fn go_on(&mut self, engine: &Engine) -> Result<Behind, Fault> {
-        self.0.go_on(&engine.writeback)
+    pub fn step(&mut self, engine: &Engine) -> Result<WriteBehindStatus, Fault> {
+        self.0.step(&engine.writeback)
     }
 }
 

@@ -78,7 +78,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Takes an exclusive inter-process lock, held until the returned guard is dropped. Fails with `WouldBlock` if
     /// another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
-    /// Keeps other processes from taking that lock, without creating or writing anything; `WouldBlock` if one of them holds it.
+    /// Keeps other processes from taking that lock, without creating or writing anything; `WouldBlock` if one of them
+    /// holds it.
     fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.lock(path)
     }
@@ -132,8 +133,8 @@ pub trait DiskFile: Send + Sync {
     /// Sets the file's length. Shrinking fails with `ResourceBusy` if this process has the file mapped under any name,
     /// because reading the truncated part would kill the process. Growing adds a hole, which takes no disk space.
     fn truncate(&self, len: u64) -> io::Result<()>;
-    /// Frees the disk space of a range, which then reads as zeros; the length stays. `ResourceBusy` if this process has the
-    /// file mapped, `Unsupported` if the file system has no holes.
+    /// Frees the disk space of a range, which then reads as zeros; the length stays. `ResourceBusy` if this process has
+    /// the file mapped, `Unsupported` if the file system has no holes.
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()>;
     /// Maps the file for appending. `tail` is the end of its data, and it may grow to `capacity` bytes.
     fn map_append(self: Arc<Self>, capacity: u64, tail: u64) -> io::Result<Appender>;

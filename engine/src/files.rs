@@ -79,7 +79,7 @@ pub(crate) fn all_at_once(disk: &dyn Disk, jobs: &[Job<'_>]) -> Result<(), Fault
 ///
 /// # Errors
 /// Fails on an IO error. A missing file is not an error.
-pub fn remove_gently(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
+pub fn remove_incrementally(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
     let attempt = || -> io::Result<()> {
         let metadata = disk.metadata(path)?;
         if metadata.links == 1 && metadata.len > REMOVE_STEP {
@@ -191,7 +191,7 @@ pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_
         result => result.map_err(Fault::io("listing", folder))?,
     };
     for name in names {
-        remove_gently(disk, &folder.join(name))?;
+        remove_incrementally(disk, &folder.join(name))?;
         between()?;
     }
     disk.remove_folder(folder).map_err(Fault::io("removing", folder))
@@ -236,7 +236,7 @@ pub(crate) fn allocate_copy(file: &dyn DiskFile, len: u64, path: &Path) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use super::{REMOVE_STEP, SyncGroup, free_tail, remove_gently};
+    use super::{REMOVE_STEP, SyncGroup, free_tail, remove_incrementally};
     use crate::env::sim::SimDisk;
     use crate::env::{Disk, Open, RealDisk};
     use std::path::Path;
@@ -261,8 +261,8 @@ mod tests {
         let reader = file.map_append(len, len).unwrap().reader();
         assert!(!free_tail(disk, &path, 4096).unwrap());
         disk.hard_link(&path, &folder.join("other")).unwrap();
-        remove_gently(disk, &path).unwrap();
-        remove_gently(disk, &folder.join("other")).unwrap();
+        remove_incrementally(disk, &path).unwrap();
+        remove_incrementally(disk, &folder.join("other")).unwrap();
         assert_eq!(reader.get(len - 4, 4), Some(&b"last"[..]));
         assert!(disk.list(folder).unwrap().is_empty());
     }

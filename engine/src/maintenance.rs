@@ -12,15 +12,15 @@ use crate::disk_space::DiskSpace;
 use crate::error::Fault;
 use crate::segment::{Kind, Reading, SegmentCut};
 use crate::store::{self, Store};
-use crate::writeback::DiskIs;
+use crate::writeback::DiskLoad;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The dead fraction of a segment file, in eighths, that triggers compaction. `DEAD_EIGHTHS_DEFERRED` applies while the
-/// disk is in use, and during a long-lived pin or catch-up, when compaction frees nothing. `FULL` applies on a full
-/// disk and to a file near its maximum length.
+/// disk is in use, and during a long-lived pin or catch-up, when compaction frees nothing. `DEAD_EIGHTHS_FULL` applies
+/// on a full disk and to a file near its maximum length.
 const DEAD_EIGHTHS: u64 = 4;
 const DEAD_EIGHTHS_DEFERRED: u64 = 6;
 const DEAD_EIGHTHS_FULL: u64 = 1;
@@ -71,7 +71,7 @@ impl Maintenance {
     /// On a full disk, retry later. After corruption, the segment is skipped for five minutes or until it has grown by
     /// a quarter, by when the corrupt record may be dead; a segment still to be copied from a backup is not skipped.
     /// Any other fault is fatal.
-    pub(crate) fn maintain_with(&self, disk_is: DiskIs, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+    pub(crate) fn maintain_with(&self, disk_load: DiskLoad, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.store.drop_retired();
         // Finish an on-demand restore before compacting: its checkpoint needs each segment's current file.
         if self.backups.restore_next_segment()? {
@@ -93,25 +93,25 @@ impl Maintenance {
             });
             (progress.next_segment, progress.damaged.iter().map(|(index, ..)| *index).collect::<Vec<_>>())
         };
-        let deadest = self.deadest_if_due(disk_is, &damaged);
+        let deadest = self.next_compaction(disk_load, &damaged);
         for step in 0..self.store.segments().len() {
             let index = (start + step) % self.store.segments().len();
             let segment = &self.store.segments()[index];
             let Some(guard) = segment.lock_installed().filter(|_| !damaged.contains(&index)) else { continue };
             let installed = guard.installed();
             let may_compact = !self.store.is_adopting();
-            let is_deferred = self.store.has_lasting_pin() || !is_full && disk_is == DiskIs::Behind;
+            let is_deferred = self.store.has_lasting_pin() || !is_full && disk_load == DiskLoad::Overloaded;
             let eighths = match is_deferred {
                 _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
                 true => DEAD_EIGHTHS_DEFERRED,
                 false if is_full => DEAD_EIGHTHS_FULL,
-                false if disk_is == DiskIs::Free => DEAD_EIGHTHS,
+                false if disk_load == DiskLoad::Idle => DEAD_EIGHTHS,
                 false => DEAD_EIGHTHS_DEFERRED,
             };
             let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
-            let hinders = segment.hinders_ranges() && installed.dead_bytes() > 0;
-            let has_time = matches!(disk_is, DiskIs::Free | DiskIs::Shared);
-            let is_early = !is_deferred && (is_next || has_time && (guard.is_rewritten() || hinders));
+            let slows_range_reads = segment.slows_range_reads() && installed.dead_bytes() > 0;
+            let has_time = matches!(disk_load, DiskLoad::Idle | DiskLoad::Shared);
+            let is_early = !is_deferred && (is_next || has_time && (guard.is_rewritten() || slows_range_reads));
             let wants = is_early || installed.wants_compaction(eighths);
             let compaction = may_compact && wants;
             // A compaction that runs out of space has only starved other writers. Images, too, can wait on a full disk.
@@ -149,15 +149,15 @@ impl Maintenance {
     /// whole state at once. To stagger compactions, the total dead bytes are held at the level that results when `n`
     /// files reach that point one after another: `(n + 1) / 2n` of the live bytes. Under client load the limit rises,
     /// up to the live size, so that compaction takes less disk bandwidth from clients.
-    fn deadest_if_due(&self, disk_is: DiskIs, damaged: &[usize]) -> Option<usize> {
+    fn next_compaction(&self, disk_load: DiskLoad, damaged: &[usize]) -> Option<usize> {
         let cuts = self.store.segment_cuts();
         let dead = |cut: &SegmentCut| cut.length.saturating_sub(cut.totals.live_bytes);
         let live = cuts.iter().map(|cut| cut.totals.live_bytes).sum::<u64>();
         let in_turn = (live + live / cuts.len() as u64) / 2;
-        let allowed = match disk_is {
-            DiskIs::Free => in_turn,
-            DiskIs::Shared => in_turn.midpoint(live),
-            DiskIs::Busy | DiskIs::Behind => live,
+        let allowed = match disk_load {
+            DiskLoad::Idle => in_turn,
+            DiskLoad::Shared => in_turn.midpoint(live),
+            DiskLoad::Busy | DiskLoad::Overloaded => live,
         };
         let sound = || (0..cuts.len()).filter(|index| !damaged.contains(index));
         let is_due = sound().map(|index| dead(&cuts[index])).sum::<u64>() > allowed;
@@ -250,8 +250,8 @@ impl BackgroundWork for Maintenance {
         Ok(())
     }
 
-    fn use_pause(&self, disk_is: DiskIs) -> Result<bool, Fault> {
-        match self.maintain_with(disk_is, &|_| ()) {
+    fn use_pause(&self, disk_load: DiskLoad) -> Result<bool, Fault> {
+        match self.maintain_with(disk_load, &|_| ()) {
             Err(fault) if fault.is_transient() => Ok(false),
             // The checkpoint does not depend on the compaction.
             Err(fault @ Fault::Corrupt { .. }) => {

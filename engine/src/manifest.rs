@@ -80,8 +80,8 @@ pub struct Manifest {
     pub segments: Vec<SegmentCut>,
     /// Opaque consensus state of at most [`MAX_ORDERING_LEN`] bytes. Empty for a standalone replica.
     pub ordering: Vec<u8>,
-    /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may hold other
-    /// images under the same names, left by another data directory; they would index the wrong records.
+    /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may
+    /// hold other images under the same names, left by another data directory; they would index the wrong records.
     pub images: BTreeSet<SegmentId>,
 }
 

@@ -77,7 +77,7 @@ pub fn decode_version<'b, T: DeserializeOwned>(
             "it has format version {found}, this program reads version {version}: use the program that wrote it"
         ));
     }
-    let fields = postcard::from_bytes(body).map_err(|error| format!("its header can't be decoded: {error}"))?;
+    let fields = postcard::from_bytes(body).map_err(|error| format!("its header cannot be decoded: {error}"))?;
     Ok((fields, padding))
 }
 
@@ -89,10 +89,10 @@ fn open<'b>(magic: &[u8; 8], bytes: &'b [u8]) -> Result<(u32, &'b [u8], &'b [u8]
         return Err(format!("it does not start with {name:?}: not a file of this kind, or overwritten"));
     }
     let (Some(version), Some(len)) = (word(8), word(12)) else {
-        return Err("it is cut off within its header".into());
+        return Err("its header is truncated".into());
     };
     let end = BODY + len as usize;
-    let body = bytes.get(BODY..end).ok_or("it is cut off within its header, or the length there is damaged")?;
+    let body = bytes.get(BODY..end).ok_or("its header is truncated, or its length field is damaged")?;
     if word(end) != Some(crc32fast::hash(&bytes[..end])) {
         return Err("the checksum of its header does not match".into());
     }

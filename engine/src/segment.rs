@@ -247,7 +247,7 @@ impl Segment {
 
     /// Returns whether range reads have spent more time skipping tombstones than compaction would take. In a queue
     /// workload, every read of the first key skips all deleted keys, however few bytes they occupy.
-    pub fn hinders_ranges(&self) -> bool {
+    pub fn slows_range_reads(&self) -> bool {
         let worth = self.live_bytes.load(Ordering::Relaxed) / BYTES_FOR_A_TOMBSTONE;
         self.tombstones_passed.load(Ordering::Relaxed) > worth.max(FEW_TOMBSTONES)
     }

@@ -148,7 +148,7 @@ impl Store {
     }
 
     /// Returns the mean installation time of the installed segments.
-    pub(crate) fn usual_installation(&self) -> Duration {
+    pub(crate) fn mean_installation_time(&self) -> Duration {
         let times = self.segments.iter().filter_map(Segment::installation);
         let (sum, count) = times.fold((Duration::ZERO, 0), |(sum, count), took| (sum + took, count + 1));
         sum / count.max(1)

@@ -10,8 +10,8 @@ mod write_behind;
 
 pub(crate) use disk_cache::{DiskCache, MAX_UNFLUSHED};
 pub(crate) use throttle::{WRITEBACK_STEP, WalLoad, WritebackThrottle};
-pub use write_behind::Behind;
 pub(crate) use write_behind::Pacer;
+pub use write_behind::WriteBehindStatus;
 
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
@@ -32,15 +32,15 @@ const MAX_STEPS: usize = 16;
 
 /// How much disk bandwidth is available for compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DiskIs {
+pub enum DiskLoad {
     /// The disk is idle.
-    Free,
+    Idle,
     /// There is spare bandwidth, but many clients wait for the disk. Compaction tolerates 50% more dead data.
     Shared,
     /// Writeback is pending. Compaction tolerates half of all data being dead.
     Busy,
     /// Writeback is falling behind. A file is not compacted until three quarters of it are dead.
-    Behind,
+    Overloaded,
 }
 
 /// Write-behind state shared by [`Pacer`] and by checkpoints, which run on the same thread.
@@ -83,7 +83,7 @@ impl Writeback {
     }
 
     /// Disables the writeback throttle for all later checkpoints. Used at shutdown.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn disable_throttle(&self) {
         self.is_unthrottled.store(true, Ordering::Relaxed);
     }
 
@@ -150,21 +150,21 @@ impl Writeback {
 
     /// Writes overdue bytes during a checkpoint, which occupies the write-behind thread. Skips them if a shutdown or a
     /// full disk is waiting for the checkpoint.
-    pub(crate) fn keep_up(&self, throttle: &mut WritebackThrottle) -> Result<DiskIs, Fault> {
+    pub(crate) fn keep_up(&self, throttle: &mut WritebackThrottle) -> Result<DiskLoad, Fault> {
         while self.urgency() == Urgency::Overdue {
             let is_awaited = self.is_unthrottled() || self.space.is_disk_full();
             if is_awaited || !throttle.write_overdue(|| self.write_step(OVERDUE_STEP))? {
-                return Ok(DiskIs::Behind);
+                return Ok(DiskLoad::Overloaded);
             }
         }
-        Ok(DiskIs::Busy)
+        Ok(DiskLoad::Busy)
     }
 
     /// Pauses a checkpoint's writeback if the WAL is owed a pause. See [`WritebackThrottle::pause`].
     pub(crate) fn pause_for_wal(
         &self,
         throttle: &mut WritebackThrottle,
-        maintain: impl FnOnce(DiskIs) -> Result<bool, Fault>,
+        maintain: impl FnOnce(DiskLoad) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
         throttle.pause(|throttle| self.keep_up(throttle), maintain)
     }

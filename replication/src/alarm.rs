@@ -5,7 +5,8 @@
 //!                                                 '--> metrics, INFO, SHOW ALARMS, the other replicas
 //! ```
 //!
-//! Alarms are local to a process and are not stored: after a restart, each is raised again when its condition is detected.
+//! Alarms are local to a process and are not stored: after a restart, each is raised again when its condition is
+//! detected.
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -100,7 +101,8 @@ impl Alarm {
         }
     }
 
-    /// How long the condition must be absent before the alarm is cleared. Measurements that hover around a threshold would flood the log.
+    /// How long the condition must be absent before the alarm is cleared. Measurements that hover around a threshold
+    /// would flood the log.
     fn hold_time(self) -> Duration {
         match self {
             Alarm::LowDisk | Alarm::ClockAhead | Alarm::ConnectionLimit => Duration::from_secs(1),

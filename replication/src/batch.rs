@@ -102,9 +102,9 @@ impl BatchEncoder {
     }
 }
 
-/// Why a payload can't be decoded.
+/// Why a payload cannot be decoded.
 #[derive(Debug, Error)]
-#[error("a payload can't be decoded: {0}")]
+#[error("a payload cannot be decoded: {0}")]
 pub struct PayloadError(String);
 
 /// Decodes a payload. Values share the payload's buffer unless the payload is compressed.

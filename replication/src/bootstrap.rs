@@ -163,7 +163,7 @@ macro_rules! coded {
                 match postcard::take_from_bytes(body) {
                     Ok((value, [])) => Ok(value),
                     Ok((_, rest)) => Err(format!("{} bytes follow {}", rest.len(), $what)),
-                    Err(error) => Err(format!("{} can't be decoded: {error}", $what)),
+                    Err(error) => Err(format!("{} cannot be decoded: {error}", $what)),
                 }
             }
         })*

@@ -57,7 +57,7 @@ pub(crate) struct Checkpoints {
     unreached: u64,
     /// Cuts that are being made durable.
     in_flight: usize,
-    /// Bytes of ordering frames that those cuts will allow to be trimmed.
+    /// Bytes of ordering frames that the cuts in flight will allow to be trimmed.
     cut_frame_bytes: u64,
     /// Whether the last finished checkpoint failed.
     has_failed: bool,
@@ -183,9 +183,9 @@ impl Checkpoints {
             Some(why) => {
                 self.fail_waiters(&format!("{why}: no checkpoint was ordered within {ms} ms; free some space"))
             }
-            None if core.is_full() => {
-                self.refuse(&format!("this replica's disk is full, and still was after {ms} ms; free some space"))
-            }
+            None if core.is_full() => self.refuse(&format!(
+                "this replica's disk is full, and no space was freed within {ms} ms; free some space"
+            )),
             None => self.refuse(&format!("no majority of the replicas answered within {ms} ms; try again later")),
         }
     }
@@ -263,8 +263,8 @@ impl Checkpoints {
         }
     }
 
-    /// Takes a checkpoint unless one is in progress. The leader requests a cluster-wide one, unless its disk is full and
-    /// a marker may not fit in its WAL.
+    /// Takes a checkpoint unless one is in progress. The leader requests a cluster-wide one, unless its disk is full
+    /// and a marker may not fit in its WAL.
     pub(crate) fn take_soon(&mut self, core: &mut Core, gate: ProposalGate) {
         if !core.ordering.leads() || core.cx.engine.is_disk_full() {
             self.cut_between_markers(core);
@@ -392,7 +392,7 @@ impl Checkpoints {
         self.save_due = Some(core.cx.now + core.cx.options.handoff.cut_after);
     }
 
-    /// Takes that cut if it is due and no checkpoint has covered the received state meanwhile.
+    /// Takes the cut that saves a hand-off, if it is due and no checkpoint has covered the received state meanwhile.
     pub(crate) fn save_received_state(&mut self, core: &mut Core) {
         if self.may_cut_locally(core)
             && self.save_due.take_if(|due| core.cx.now >= *due).is_some()

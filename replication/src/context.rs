@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Maximum size in bytes of a payload sent on the control channel, where it shares a socket write with its header.
 pub(crate) const SMALL_PAYLOAD: usize = 16 << 10;
 
-/// The surroundings of a node's components, and their only way to affect the outside world.
+/// The state that a node's components share. They produce all their outputs through it.
 pub(crate) struct Context {
     pub(crate) id: ReplicaId,
     /// Identifies this data directory; changes when the disk is replaced.

@@ -18,7 +18,7 @@ use skink_engine::position::Instance;
 /// Maximum backlog of decided batches at a replica that counts as up to date.
 pub(crate) const SMALL_BACKLOG: u64 = 1024;
 
-/// The components that every write passes through, and the questions that only they together can answer.
+/// The components that every write passes through, with the queries that span several of them.
 pub(crate) struct Core {
     pub(crate) cx: Context,
     pub(crate) ordering: Ordering,
@@ -45,7 +45,7 @@ impl Core {
         &self.cx.peers.statuses
     }
 
-    /// Returns the last executed instance that a peer has reported.
+    /// Returns the last instance executed in order.
     pub(crate) fn executed(&self) -> Instance {
         self.execution.executed()
     }

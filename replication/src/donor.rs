@@ -38,7 +38,7 @@ pub(crate) struct Source<'a> {
     pub(crate) core: &'a mut Core,
     pub(crate) checkpoints: &'a mut Checkpoints,
     pub(crate) recovery: &'a Recovery,
-    /// Is told about corruption in the data that is served.
+    /// Receives reports of corruption in the data that is served.
     pub(crate) health: &'a mut Health,
     pub(crate) throttle: &'a mut RecoveryThrottle,
 }

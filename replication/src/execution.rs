@@ -70,7 +70,8 @@ pub(crate) struct Execution {
     read_guard: Arc<()>,
     /// The last instance in the WAL at startup.
     wal_end: Instance,
-    /// The split point between old and new commands: the last instance decided when this replica rejoined, once known.
+    /// The split point between old and new commands (`j` in the paper's Algorithm 1): the last instance decided when
+    /// this replica rejoined, once known.
     split: Option<Instance>,
     totals: Totals,
     read_ahead: Option<ReadAhead>,
@@ -147,8 +148,8 @@ impl Execution {
         if self.has_next() { self.delivered() } else { self.executed() }
     }
 
-    /// Like [`Node::time_ms`], but also covers commands that may have been executed out of order or by a donor. Reads
-    /// must not use an earlier time, or they would find keys that had expired for such a command.
+    /// Returns the latest time of any executed command, including those executed out of order or by a donor. Reads must
+    /// not use an earlier time, or they would find keys that had expired for such a command.
     pub(crate) fn read_time_ms(&self) -> u64 {
         self.progress.time_ms.max(self.ahead_ms)
     }
@@ -282,7 +283,7 @@ impl Execution {
         (self.progress, self.last_out_of_order, self.blocked_by) = (progress, Instance::ZERO, None);
     }
 
-    // ---- pace ----
+    // ---- time slices and lag thresholds ----
 
     pub(crate) fn are_installed(&self) -> bool {
         self.are_installed

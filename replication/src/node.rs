@@ -123,7 +123,8 @@ impl Node {
             recovery.resume_handoff(&mut core, &mut checkpoints, checkpoint);
         }
         // A restored state can be sent to peers only after a new cut has added the consensus state. If the membership
-        // has changed since, this cut would wrongly mark the earlier log as finished; the stop sign triggers one instead.
+        // has changed since, this cut would wrongly mark the earlier log as finished; the stop sign triggers one
+        // instead.
         if is_restored && !core.paxos().is_standalone() && core.executed() >= core.configuration().start() {
             checkpoints.cut_locally(&mut core);
         }
@@ -339,7 +340,7 @@ impl Node {
     /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to
     /// that peer are not repeated yet.
     pub fn on_long_message(&mut self, peer: ReplicaId) {
-        self.recovery.hears(peer, self.core.cx.now);
+        self.recovery.on_long_message(peer, self.core.cx.now);
     }
 
     /// Sends this replica's active alarms to the peers that do not have them yet.
@@ -433,8 +434,8 @@ impl Node {
         if !cx.peers.clocks.are_compared() {
             ordering.compare_clocks(cx, gate);
         }
-        // A leader that lacks decided entries was partitioned, and the peers have moved on. It learns that before it sees
-        // their ballot, which it would otherwise pre-empt.
+        // A leader that lacks decided entries was partitioned, and the peers have moved on. It learns that before it
+        // sees their ballot, which it would otherwise pre-empt.
         if ordering.leads() && status.decided > ordering.paxos.accepted() {
             self.fell_behind();
         }
@@ -463,7 +464,7 @@ impl Node {
         }
     }
 
-    /// Sends headers to the leader. If no leader is known they are dropped, and proposed again later.
+    /// Proposes a local batch. During a hand-off, also requests its keys from the donor.
     fn propose(&mut self, proxy: u16, batch: LocalBatch, reply: Option<BatchReply>) {
         self.recovery.prefetch_batch(&self.core.cx, &batch.commands);
         let gate = self.gate();

@@ -261,8 +261,8 @@ impl Ordering {
         Ok(true)
     }
 
-    /// Requests a missing payload from a peer, unless it is probably in flight. With `postpones_old`, payloads that only
-    /// a replay needs are not requested yet.
+    /// Requests a missing payload from a peer, unless it is probably in flight. With `postpones_old`, payloads that
+    /// only a replay needs are not requested yet.
     pub(crate) fn fetch_payload(
         &mut self,
         cx: &mut Context,

@@ -6,8 +6,8 @@
 //! output of a restore, not used yet ------------------------------------------ identical copy -----> the same new cluster
 //! ```
 //!
-//! The old cluster may have handed out revisions that the source knows nothing about. The new one therefore continues a whole
-//! [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
+//! The old cluster may have handed out revisions that the source knows nothing about. The new one therefore continues a
+//! whole [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
 
 mod clock;
 mod survivor;
@@ -29,8 +29,9 @@ use std::sync::Arc;
 use survivor::Survivor;
 use thiserror::Error;
 
-/// Instances that a restore skips. At 10,000 batches a second the old cluster needs 4.6 days to use as many. A revision is the instance
-/// times 2^16, so revisions stay below 2^53, which any JSON parser holds exactly, for 2^37 / (4 * 10^9) = 34 steps.
+/// Instances that a restore skips. At 10,000 batches a second the old cluster needs 4.6 days to use as many. A revision
+/// is the instance times 2^16, so revisions stay below 2^53, which any JSON parser holds exactly, for 2^37 / (4 * 10^9)
+/// = 34 steps.
 pub const REVISION_STEP: u64 = 4_000_000_000;
 
 /// How much of the source is restored.
@@ -53,7 +54,8 @@ pub struct Request<'a> {
     pub target: &'a Path,
     /// How much of the source.
     pub scope: Scope,
-    /// By how many [steps](REVISION_STEP) revisions advance. The default is one, or none for a copy of another restore's output.
+    /// By how many [steps](REVISION_STEP) revisions advance. The default is one, or none for a copy of another
+    /// restore's output.
     pub revision_steps: Option<NonZeroU32>,
     /// Whether to reset the ordered time.
     pub clock_reset: Option<ClockReset>,
@@ -81,7 +83,7 @@ pub struct Report {
 /// Why nothing was restored.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The source or the target can't be used.
+    /// The source or the target cannot be used.
     #[error(transparent)]
     Failed(#[from] Fault),
     /// The same, and the partial copy could not be erased.
@@ -185,7 +187,7 @@ fn not_a_data_directory(source: &Path) -> Fault {
     ))
 }
 
-/// Whether a data directory holds writes after an instance. A log that can't be read may hold some.
+/// Whether a data directory holds writes after an instance. A log that cannot be read may hold some.
 fn has_writes_after(environment: &Environment, directory: &Directory, instance: Instance) -> bool {
     let Ok(log) = DependencyLogReport::read(environment, directory.root()) else { return true };
     log.checkpoint > instance || log.batches.iter().any(|batch| batch.touched != Touched::Nothing)
@@ -196,7 +198,7 @@ fn advance(last: Instance, steps: u32) -> Result<Instance, Fault> {
     let instance = REVISION_STEP.checked_mul(steps.into()).and_then(|distance| last.get().checked_add(distance));
     instance.filter(|instance| *instance <= Instance::MAX.get() - REVISION_STEP).and_then(Instance::new).ok_or_else(|| {
         Fault::Refused(format!(
-            "revisions can't advance by {steps} step(s) from instance {last} without overflowing; use a smaller --revision-steps, or copy \
+            "revisions cannot advance by {steps} step(s) from instance {last} without overflowing; use a smaller --revision-steps, or copy \
              the keys to a new cluster"
         ))
     })

@@ -264,7 +264,7 @@ impl Replica {
     /// empty directory blocks until it knows which cluster it belongs to.
     ///
     /// # Errors
-    /// The directory can't be used.
+    /// The directory cannot be used.
     pub fn start(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
         Self::start_on(environment, root, options).map_err(|fault| match fault {
             Fault::Full { action, path, source } => Fault::Refused(format!(

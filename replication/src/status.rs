@@ -145,8 +145,9 @@ impl ClusterStatus {
     }
 }
 
-/// The instance after which a replica's backlog is counted. An empty replica gets everything up to the `start` of its membership as one snapshot,
-/// which counts as one batch: most of those instances may be a restore's revision step, and were never batches.
+/// The instance after which a replica's backlog is counted. An empty replica gets everything up to the `start` of its
+/// membership as one snapshot, which counts as one batch: most of those instances may be a restore's revision step, and
+/// were never batches.
 pub(crate) fn backlog_start(executed: Instance, start: Instance) -> Instance {
     match executed {
         Instance::ZERO => Instance::new(start.get().saturating_sub(1)).unwrap_or_default(),

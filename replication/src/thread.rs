@@ -8,8 +8,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     run: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<T>, Fault> {
-    std::thread::Builder::new()
-        .name(name.into())
-        .spawn(run)
-        .map_err(|error| Fault::Refused(format!("a thread can't be started: {error}; raise the process' limits")))
+    std::thread::Builder::new().name(name.into()).spawn(run).map_err(|error| {
+        Fault::Refused(format!("a thread cannot be started: {error}; raise the process's thread limit"))
+    })
 }

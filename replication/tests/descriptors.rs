@@ -51,7 +51,7 @@ fn listener_backs_off_without_descriptors() {
     }
     until(
         &mut transports,
-        |event| matches!(event, TransportEvent::Warning { peer: None, text } if text.contains("can't be accepted")),
+        |event| matches!(event, TransportEvent::Warning { peer: None, text } if text.contains("cannot be accepted")),
     );
     let started = Instant::now();
     let (mut polls, mut events) = (0, Vec::new());

@@ -42,7 +42,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
 
-/// How often commands waiting for a slot check whether the batches ahead of them are parked.
+/// How often commands waiting for a batch slot check whether the batches in flight are parked behind old commands.
 const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Maximum number of commands in a batch.
 const MAX_BATCH_COMMANDS: usize = 16_384;

@@ -37,11 +37,11 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 /// Why a server could not be started.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The data directory can't be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Data(#[from] Fault),
-    /// The address can't be listened on.
-    #[error("can't listen on {address}: {source}; {}", hint(.source))]
+    /// The address cannot be listened on.
+    #[error("cannot listen on {address}: {source}; {}", hint(.source))]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -53,22 +53,22 @@ pub enum StartError {
         "{0} is reachable from other machines, but no client passwords are set: configure a password file, or listen on 127.0.0.1 or [::1]"
     )]
     NotLoopback(SocketAddr),
-    /// Passwords of clients can't be used.
+    /// Passwords of clients cannot be used.
     #[error(transparent)]
     Password(#[from] PasswordError),
-    /// The certificate can't be used.
+    /// The certificate cannot be used.
     #[error(transparent)]
     Certificate(#[from] Box<CertificateError>),
-    /// The metrics address can't be listened on.
-    #[error("can't listen on {address} for metrics: {source}")]
+    /// The metrics address cannot be listened on.
+    #[error("cannot listen on {address} for metrics: {source}")]
     Metrics {
         /// The address.
         address: SocketAddr,
         /// The underlying error.
         source: io::Error,
     },
-    /// A thread can't be started.
-    #[error("a thread can't be started: {0}")]
+    /// A thread cannot be started.
+    #[error("a thread cannot be started: {0}")]
     Thread(io::Error),
 }
 
@@ -125,7 +125,7 @@ impl Reloader {
 /// Starts a server. When it returns, clients can connect.
 ///
 /// # Errors
-/// The address or the data directory can't be used.
+/// The address or the data directory cannot be used.
 pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let started = Instant::now();
     let passwords = config.password_file.clone().map(Passwords::open).transpose()?;
@@ -232,7 +232,7 @@ fn accept(
             }
             Err(error) => {
                 // Usually too many open files; back off so that other connections can close.
-                tracing::warn!(%error, "can't accept a connection");
+                tracing::warn!(%error, "cannot accept a connection");
                 std::thread::sleep(std::time::Duration::from_millis(50));
             }
         }

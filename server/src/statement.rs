@@ -169,7 +169,8 @@ impl ShowTopic {
     }
 }
 
-/// Parses statements, separated by `;`. [`Statement::Begin`] and [`Statement::Commit`] stay as they are: see [`group`](fn@group).
+/// Parses statements, separated by `;`. [`Statement::Begin`] and [`Statement::Commit`] stay as they are: see
+/// [`group`](fn@group).
 ///
 /// # Errors
 /// Returns the first error, with its position.
@@ -178,7 +179,8 @@ pub fn parse(text: &[u8], limits: Limits) -> Result<Vec<Statement>, StatementErr
     Ok(located.into_iter().map(|located| located.statement).collect())
 }
 
-/// Parses a whole text, in which every `BEGIN` has its `COMMIT` or `ROLLBACK`: [`parse`] and [`group`](fn@group) in one.
+/// Parses a whole text, in which every `BEGIN` has its `COMMIT` or `ROLLBACK`: [`parse`] and [`group`](fn@group) in
+/// one.
 ///
 /// # Errors
 /// Returns the first error, with its position.

@@ -142,14 +142,16 @@ pub struct RestoreArguments {
     /// and drop the rest
     #[arg(long, requires = "force_new_cluster")]
     pub accept_data_loss: bool,
-    /// Advance revisions by N steps of 4,000,000,000 batches, so that stale conditional writes fail. Use 2 when you restore a backup for the
-    /// second time, 3 for the third, and the same N for all replicas [default: 1]
+    /// Advance revisions by N steps of 4,000,000,000 batches, so that stale conditional writes fail. Use 2 when you
+    /// restore a backup for the second time, 3 for the third, and the same N for all replicas [default: 1]
     #[arg(long, value_name = "N")]
     pub revision_steps: Option<NonZeroU32>,
-    /// Repair the effects of a clock that was ahead: drop expired keys, reset the ordered time, and report the surviving deadlines
+    /// Repair the effects of a clock that was ahead: drop expired keys, reset the ordered time, and report the
+    /// surviving deadlines
     #[arg(long)]
     pub reset_clock: bool,
-    /// Move the surviving deadlines by SECONDS (negative: earlier). Without a value, move them back by as much as the old clock was ahead
+    /// Move the surviving deadlines by SECONDS (negative: earlier). Without a value, move them back by as much as the
+    /// old clock was ahead
     #[arg(long, value_name = "SECONDS", requires = "reset_clock", allow_negative_numbers = true)]
     pub shift_deadlines: Option<Option<i64>>,
 }

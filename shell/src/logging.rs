@@ -5,8 +5,8 @@
 //!                                       '-- full: the line is dropped and counted; the count is logged once stderr drains
 //! ```
 //!
-//! `tracing_appender::non_blocking` does not fit: it bounds lines rather than bytes, cannot flush except by shutting down, and reports
-//! a failed shutdown on stdout, which may be the same blocked pipe.
+//! `tracing_appender::non_blocking` does not fit: it bounds lines rather than bytes, cannot flush except by shutting
+//! down, and reports a failed shutdown on stdout, which may be the same blocked pipe.
 
 use crate::settings::LogLevel;
 use parking_lot::{Condvar, Mutex};
@@ -156,7 +156,8 @@ pub fn subscribe(level: Option<LogLevel>, writer: impl for<'a> MakeWriter<'a> + 
         .try_init();
 }
 
-/// Sends panic messages through the queue. The default hook would block on stderr, and the failed replica would never stop.
+/// Sends panic messages through the queue. The default hook would block on stderr, and the failed replica would never
+/// stop.
 pub fn capture_panics(queue: &Arc<LogQueue>) {
     let queue = Arc::clone(queue);
     std::panic::set_hook(Box::new(move |panic| {
@@ -172,7 +173,8 @@ pub fn capture_panics(queue: &Arc<LogQueue>) {
     }));
 }
 
-/// Writes a line to stdout. If stdout is blocked, this returns after [`FLUSH_TIMEOUT`] and the line follows when it drains.
+/// Writes a line to stdout. If stdout is blocked, this returns after [`FLUSH_TIMEOUT`] and the line follows when it
+/// drains.
 pub fn print_line(line: String) {
     let (done, finished) = mpsc::channel::<()>();
     let write = move || {

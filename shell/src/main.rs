@@ -36,7 +36,8 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let command = Cli::parse().command;
-    // By default SIGXFSZ kills a process whose file reaches the size limit. With a handler the write fails, and the error names the limit.
+    // By default SIGXFSZ kills a process whose file reaches the size limit. With a handler the write fails, and the
+    // error names the limit.
     if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default()) {
         return report::conclude(Err(error));
     }

@@ -1,7 +1,7 @@
-//! Keeps offline commands from leaving a data directory that the service's user can't use.
+//! Keeps offline commands from leaving a data directory that the service's user cannot use.
 //!
-//! The engine gives whatever root creates to the owner of the enclosing folder. This module covers the rest: other users, a target that does not
-//! exist yet, and a backup that the server has to read later.
+//! The engine gives whatever root creates to the owner of the enclosing folder. This module covers the rest: other
+//! users, a target that does not exist yet, and a backup that the server has to read later.
 
 use rustix::fs::{Gid, Uid};
 use rustix::process::geteuid;
@@ -43,10 +43,11 @@ impl Drop for PreparedTarget<'_> {
     }
 }
 
-/// When root restores to a new folder that would belong to root, creates it for the owner of the source, as `cp -a` would.
+/// When root restores to a new folder that would belong to root, creates it for the owner of the source, as `cp -a`
+/// would.
 ///
 /// # Errors
-/// The folder can't be created.
+/// The folder cannot be created.
 pub fn prepare_target<'a>(source: &Path, target: &'a Path) -> Result<PreparedTarget<'a>, Fault> {
     let is_new = geteuid().is_root() && fs::symlink_metadata(target).is_err() && future_owner(target).is_none();
     let Some(owner) = fs::metadata(source).ok().filter(|source| is_new && source.uid() != 0) else {
@@ -72,10 +73,11 @@ fn future_owner(path: &Path) -> Option<Metadata> {
     path.ancestors().find_map(|folder| fs::metadata(folder).ok()).filter(|folder| folder.uid() != 0)
 }
 
-/// When root restores on demand for another user, checks that this user can read the backup: the server does not start otherwise.
+/// When root restores on demand for another user, checks that this user can read the backup: the server does not start
+/// otherwise.
 ///
 /// # Errors
-/// That user can't read it.
+/// That user cannot read it.
 pub fn check_owner_can_read(data: &Path, backup: &Path) -> Result<(), Fault> {
     let Some(owner) = future_owner(data).filter(|_| geteuid().is_root()) else { return Ok(()) };
     let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));

@@ -97,15 +97,16 @@ pub fn ask(client: &mut Client) -> Result<Vec<ReplicaRow>, ReplicasError> {
 fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
     let Reply::Array(rows) = reply else { return Err(ReplicasError::Garbled("rows")) };
     let mut rows = rows.iter().map(cells);
-    let names = rows.next().flatten().ok_or(ReplicasError::Garbled("names of columns"))?;
+    let names = rows.next().flatten().ok_or(ReplicasError::Garbled("column names"))?;
     let column = |name: &'static str| names.iter().position(|found| found == name).ok_or(ReplicasError::Garbled(name));
     let (replica, role, state) = (column("replica")?, column("role")?, column("state")?);
     let (decided, executed, durable) = (column("decided")?, column("executed")?, column("durable")?);
     let (checkpoint, lag) = (column("checkpoint")?, column("lag")?);
     let row = |cells: Option<Vec<String>>| {
-        let cells = cells.ok_or(ReplicasError::Garbled("texts in its rows"))?;
+        let cells = cells.ok_or(ReplicasError::Garbled("text cells"))?;
         let text = |at: usize| cells.get(at).cloned().ok_or(ReplicasError::Garbled("cell for each column"));
-        let number = |at: usize| text(at)?.parse().map_err(|_| ReplicasError::Garbled("number where one should be"));
+        let number =
+            |at: usize| text(at)?.parse().map_err(|_| ReplicasError::Garbled("valid number in a numeric column"));
         Ok(ReplicaRow {
             replica: number(replica)?,
             role: text(role)?,
@@ -182,11 +183,11 @@ pub(crate) mod tests {
         let names = "replica role state decided executed durable checkpoint lag";
         for (reply, missing) in [
             (Reply::Null, "rows"),
-            (Reply::Array(vec![]), "names of columns"),
-            (Reply::Array(vec![Reply::Integer(1)]), "names of columns"),
+            (Reply::Array(vec![]), "column names"),
+            (Reply::Array(vec![Reply::Integer(1)]), "column names"),
             (table(&["replica role state executed checkpoint"]), "decided"),
             (table(&[names, "1 leader serving 1 1 1 1"]), "cell for each column"),
-            (table(&[names, "one leader serving 1 1 1 1 1"]), "number where one should be"),
+            (table(&[names, "one leader serving 1 1 1 1 1"]), "valid number in a numeric column"),
             (Reply::Array(vec![Reply::Array(vec![Reply::Bulk(b"replica".to_vec())]), Reply::Null]), "role"),
         ] {
             let found = rows(&reply);

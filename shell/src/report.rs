@@ -57,7 +57,7 @@ mod tests {
 
     #[derive(Debug, Error)]
     enum Failure {
-        #[error("can't open the door")]
+        #[error("cannot open the door")]
         Door(#[source] Box<Failure>),
         #[error("turning the key: {0}")]
         Key(#[source] io::Error),
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn each_cause_is_printed_once() {
         let key = Failure::Key(io::Error::other("it is rusty"));
-        let expected = "error: can't open the door\n  because: turning the key: it is rusty\n";
+        let expected = "error: cannot open the door\n  because: turning the key: it is rusty\n";
         assert_eq!(text("error", &Failure::Door(Box::new(key))), expected);
     }
 }

@@ -32,7 +32,7 @@ pub enum RestoreError {
         source: Error,
     },
     /// The restore failed and could not erase its partial copy.
-    #[error("restoring {backup} stopped half-way; run the command again, or remove {data}")]
+    #[error("restoring {backup} did not finish; run the command again, or remove {data}")]
     HalfRestored {
         /// The source.
         backup: String,
@@ -123,7 +123,7 @@ fn check_target(environment: &Environment, source: &Path, target: &Path) -> Resu
     if is_source || Directory::holds(environment.disk.as_ref(), target) {
         let shown = target.display();
         return Err(Fault::Refused(format!(
-            "{shown} is the source, or lies inside a data directory; name a folder elsewhere"
+            "{shown} is the source, or lies inside a data directory; choose another folder"
         )));
     }
     Ok(())

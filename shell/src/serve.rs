@@ -6,7 +6,8 @@
 //!                                           -> a fault: exit 3, or re-exec in the same process
 //! ```
 //!
-//! No thread of the server writes to stdout or stderr itself ([`crate::logging`]), so every way out of the process flushes the log first.
+//! No thread of the server writes to stdout or stderr itself ([`crate::logging`]), so every way out of the process
+//! flushes the log first.
 
 mod signals;
 

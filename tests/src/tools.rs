@@ -39,7 +39,7 @@ pub fn output(program: &str, arguments: &[&str], input: &str) -> Output {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .unwrap_or_else(|error| panic!("{program} can't be run: {error}"));
+        .unwrap_or_else(|error| panic!("{program} cannot be run: {error}"));
     std::thread::scope(|scope| {
         // Write from a thread, so that long input cannot deadlock. Ignore errors: the program may exit early.
         if let Some(mut stdin) = child.stdin.take() {

@@ -183,6 +183,6 @@ pub(super) fn copy_image(
         }
         result => return result.map(drop),
     };
-    files::remove_gently(disk, to)?;
+    files::remove_incrementally(disk, to)?;
     Err(damage)
 }

@@ -20,7 +20,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest hold; longer timeouts are cut to this.
+/// The maximum duration of a hold; longer timeouts are capped.
 pub const MAX_HOLD: Duration = Duration::from_secs(24 * 3600);
 /// The most checkpoints that are held at a time.
 const MAX_HOLDS: usize = 64;
@@ -54,7 +54,7 @@ impl Holds {
         self.holds.contains_key(&instance)
     }
 
-    /// Takes over the folder of a checkpoint that is no longer kept. Returns `false` if it is not held.
+    /// Takes over the folder of a checkpoint that is no longer retained. Returns `false` if it is not held.
     pub(super) fn detach(&mut self, instance: Instance, folder: &Arc<CheckpointFolder>) -> bool {
         self.holds.get_mut(&instance).map(|hold| hold.detached = Some(Arc::clone(folder))).is_some()
     }

@@ -54,7 +54,7 @@ impl Checkpoints {
             self.remove_files(&manifest);
             return Err(fault);
         }
-        self.store.begins_at(manifest.instance);
+        self.store.note_state_replaced(manifest.instance);
         // Otherwise an image being built could be removed after it is written but before it is mapped.
         let no_new_image = self.images.suspend();
         let replaced = self.store.reset_to(&manifest, &folder);
@@ -88,7 +88,7 @@ impl Checkpoints {
     /// Removes the moved segment files. Best effort: they are also removed after the next startup.
     fn remove_files(&self, manifest: &Manifest) {
         for (id, cut) in manifest.files() {
-            let _ = files::remove_gently(self.data.disk(), &self.store.place().segment_path(id, cut.generation));
+            let _ = files::remove_incrementally(self.data.disk(), &self.store.place().segment_path(id, cut.generation));
         }
     }
 }

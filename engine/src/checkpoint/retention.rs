@@ -285,7 +285,7 @@ impl Retention {
             self.to_remove = disk.list(&folder).unwrap_or_default().iter().map(|name| folder.join(name)).collect();
         }
         match self.to_remove.pop() {
-            Some(file) => files::remove_gently(disk, &file)?,
+            Some(file) => files::remove_incrementally(disk, &file)?,
             None => {
                 files::remove_folder(disk, &folder)?;
                 self.retired.remove(at);
@@ -337,7 +337,7 @@ impl Retention {
         }
         // While other holds remain, the file may list these too: their deadlines have passed.
         if self.holds.is_empty() {
-            files::remove_gently(self.data.disk(), &self.data.directory.holds_file())?;
+            files::remove_incrementally(self.data.disk(), &self.data.directory.holds_file())?;
         }
         // Otherwise the folders are removed step by step in the background.
         if matches!(reason, Release::LowDisk) { self.remove_retired(NO_JOB) } else { Ok(()) }

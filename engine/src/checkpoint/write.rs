@@ -9,7 +9,7 @@ use crate::key::{Generation, SegmentId};
 use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Place, SegmentCut};
-use crate::writeback::{DiskIs, WRITEBACK_STEP, WritebackThrottle};
+use crate::writeback::{DiskLoad, WRITEBACK_STEP, WritebackThrottle};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -71,7 +71,7 @@ pub(crate) trait BackgroundWork {
     fn finish_restore(&self) -> Result<(), Fault>;
 
     /// Performs one unit of maintenance while writeback is paused, and returns whether there was any.
-    fn use_pause(&self, disk_is: DiskIs) -> Result<bool, Fault>;
+    fn use_pause(&self, disk_load: DiskLoad) -> Result<bool, Fault>;
 }
 
 impl Checkpoints {
@@ -186,7 +186,7 @@ impl Checkpoints {
             if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
                 throttle.write(|| group.sync())?;
                 synced = clock.elapsed();
-                self.writeback.pause_for_wal(throttle, |disk_is| work.use_pause(disk_is))?;
+                self.writeback.pause_for_wal(throttle, |disk_load| work.use_pause(disk_load))?;
             }
         }
         group.sync()?;
@@ -209,7 +209,7 @@ impl Checkpoints {
         work: &dyn BackgroundWork,
     ) -> Result<(), Fault> {
         let path = self.store.place().segment_path(id, generation);
-        let end = file.len().map_err(Fault::io("asking for the length of", &path))?;
+        let end = file.len().map_err(Fault::io("reading the length of", &path))?;
         // If the segment is compacted meanwhile, the tail of this file is deallocated.
         let is_hole = |at| {
             self.store.segments()[id.index()].cut().generation != generation
@@ -236,7 +236,7 @@ impl Checkpoints {
             }
             throttle.write(|| self.writeback.disk_cache().write_back(file, &path, at, len))?;
             at += len;
-            self.writeback.pause_for_wal(throttle, |disk_is| work.use_pause(disk_is))?;
+            self.writeback.pause_for_wal(throttle, |disk_load| work.use_pause(disk_load))?;
         }
         Ok(())
     }

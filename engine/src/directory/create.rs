@@ -109,11 +109,11 @@ pub(super) fn create(
 pub(crate) fn check_log_file_len(log_file_len: u64, max_value_len: u32) -> Result<(), Fault> {
     let refuse = |what: String| Err(Fault::Refused(what));
     if !log_file_len.is_multiple_of(BLOCK as u64) || log_file_len < 8 * BLOCK as u64 {
-        return refuse("the length of log files must be a multiple of 4096, at least 32768".into());
+        return refuse("the WAL file length must be a multiple of 4096 and at least 32768".into());
     }
     if u64::from(max_value_len) + LOG_FILE_SPARE > log_file_len {
         return refuse(format!(
-            "values of up to {} MiB don't fit WAL files of {} MiB with 80 KiB to spare: increase --log-file-mb or \
+            "values of up to {} MiB do not fit WAL files of {} MiB with 80 KiB to spare: increase --log-file-mb or \
              decrease --max-value-mb",
             max_value_len >> 20,
             log_file_len >> 20

@@ -6,7 +6,7 @@
 //! | the copy was made | what happens |
 //! | --- | --- |
 //! | while no server ran | whichever directory is opened first gets files of its own ([`unshare`]) |
-//! | under a running server | the server goes on writing, and marks the copy as unusable ([`disown_linked_copies`]) |
+//! | under a running server | the server keeps writing, and marks the copy as unusable ([`disown_linked_copies`]) |
 
 use super::{Directory, Format, LINKED_IN_USE, OpenDirectory};
 use crate::env::{Disk, Environment, Open};
@@ -32,7 +32,7 @@ pub(super) fn unshare(environment: &Environment, directory: &Directory, format: 
     let mut shared = written_in_place(disk, directory)?;
     shared.retain(|names| names.iter().any(|name| is_linked(disk, name)));
     let bytes: u64 = shared.iter().filter_map(|names| disk.metadata(&names[0]).ok()).map(|file| file.len).sum();
-    let free = disk.free_bytes(root).map_err(Fault::io("asking for free space at", root))?;
+    let free = disk.free_bytes(root).map_err(Fault::io("checking free space at", root))?;
     if free < bytes {
         return Err(Fault::Refused(format!(
             "{} shares its files with a hard-link copy and needs {} MiB for files of its own, but only {} MiB are free; \
@@ -55,8 +55,8 @@ pub(super) fn unshare(environment: &Environment, directory: &Directory, format: 
     directory.write_format(environment, format)
 }
 
-/// The log files, and the segment files of every checkpoint that a start could continue from. Spare log files are left
-/// out: the log does not reuse a linked one.
+/// Returns the WAL files, and the segment files of every checkpoint that startup could load. Spare WAL files are
+/// omitted, because the WAL does not reuse a linked one.
 fn written_in_place(disk: &dyn Disk, directory: &Directory) -> Result<Vec<Names>, Fault> {
     let list = |folder: &Path| disk.list(folder).map_err(Fault::io("listing", folder));
     let mut segments: BTreeMap<String, Names> = BTreeMap::new();
@@ -73,7 +73,7 @@ fn written_in_place(disk: &dyn Disk, directory: &Directory) -> Result<Vec<Names>
 }
 
 fn replace_with_copy(disk: &dyn Disk, names: &[PathBuf], temporary: &Path) -> Result<(), Fault> {
-    files::remove_gently(disk, temporary)?;
+    files::remove_incrementally(disk, temporary)?;
     files::copy(disk, &files::open(disk, names[0].clone())?, temporary)?;
     for (number, name) in names.iter().enumerate() {
         if number > 0 {

@@ -144,7 +144,7 @@ impl RestoreSource {
     /// Builds a data directory at `root`, which must be absent, empty or half restored.
     ///
     /// # Errors
-    /// The target can't be used; a segment is corrupt; the rewrite fails; an interrupt; IO errors.
+    /// Fails if the target is unusable, a segment is corrupt or the rewrite fails, on an interrupt, or on an IO error.
     pub fn restore(
         &self,
         root: &Path,
@@ -184,7 +184,7 @@ impl RestoreSource {
         // A server needs space for the next WAL file as well.
         let log_files = if is_on_demand { 2 } else { 1 };
         check_disk_space(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
-        // The old cluster's members and ballots mean nothing to the new one.
+        // The old cluster's members and ballots do not apply to the new one.
         let mut manifest = Manifest { ordering: Vec::new(), ..self.manifest.clone() };
         let rewrite = match lineage {
             Lineage::Sibling => None,
@@ -254,7 +254,7 @@ impl Engine {
 fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     let (engine, opened) = Engine::load(data.place(), data, None, None)?;
     let engine = Arc::new(engine);
-    engine.hurry();
+    engine.disable_writeback_throttle();
     let (time_ms, proxies) = rewrite(&engine)?;
     engine.refresh_images(UNINDEXED_TAIL)?;
     let cut = engine.cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());
@@ -295,7 +295,7 @@ fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Faul
 
 /// Checks the estimated space up front, so that a restore does not run out of it hours later.
 fn check_disk_space(environment: &Environment, root: &Path, manifest: &Manifest, log_len: u64) -> Result<(), Fault> {
-    let free = environment.disk.free_bytes(root).map_err(Fault::io("asking for free space at", root))?;
+    let free = environment.disk.free_bytes(root).map_err(Fault::io("checking free space at", root))?;
     let needed = manifest.files().map(|(_, cut)| backup_backed_len(&cut)).sum::<u64>() + log_len;
     if free < needed {
         let shown = root.display();

@@ -49,7 +49,7 @@ pub(crate) fn checkpoints(engine: &Engine) -> &Checkpoints {
 
 /// Pauses writeback as a checkpoint does.
 pub(crate) fn pause_for_wal(engine: &Engine, throttle: &mut WritebackThrottle) -> Result<(), Fault> {
-    engine.writeback.pause_for_wal(throttle, |disk_is| engine.maintenance.use_pause(disk_is))
+    engine.writeback.pause_for_wal(throttle, |disk_load| engine.maintenance.use_pause(disk_load))
 }
 
 /// Opens an engine whose segment files hold at most 1 MiB.

@@ -1,7 +1,8 @@
 //! Limits of the process that concern segment files, and the accounting that keeps their mappings within those limits.
 //!
-//! A failed heap allocation aborts the process, so segment mappings must never use up the address space or the mapping count. They get
-//! half of `RLIMIT_AS` and a third of `vm.max_map_count`. Running out of that budget is a transient error, handled like a full disk.
+//! A failed heap allocation aborts the process, so segment mappings must never use up the address space or the mapping
+//! count. They get half of `RLIMIT_AS` and a third of `vm.max_map_count`. Running out of that budget is a transient
+//! error, handled like a full disk.
 
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
@@ -56,8 +57,8 @@ impl Limits {
         (len + len / 2).max(share).next_multiple_of(64 << 10).min(capacity)
     }
 
-    /// Whether writes may be accepted when the segment files have `len` bytes in all. Their mappings then take half of the budget,
-    /// which leaves the rest for compaction and for pinned generations.
+    /// Whether writes may be accepted when the segment files have `len` bytes in all. Their mappings then take half of
+    /// the budget, which leaves the rest for compaction and for pinned generations.
     pub(crate) fn check_growth(self, len: u64) -> io::Result<()> {
         if len <= self.mapping_budget() / 3 { Ok(()) } else { Err(self.exhausted()) }
     }

@@ -13,7 +13,8 @@
 //! A file that outgrows its mapping is remapped at another address. Earlier mappings refer to the same pages and are
 //! kept until no reader can hold a slice of them.
 //!
-//! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS (`docs/guide/disaster-recovery.md`).
+//! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS
+//! (`docs/guide/disaster-recovery.md`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
 use super::limits::Reservation;
@@ -541,7 +542,7 @@ impl SharedMemory {
     pub(super) fn read(&self, offset: usize, into: &mut [u8]) {
         assert!(offset + into.len() <= self.map.len(), "inside the simulated file");
         // SAFETY: the range was just checked; the source is always initialised; regions of the mapping and
-        // of `into` don't overlap, as `into` is an exclusive borrow of other memory.
+        // of `into` do not overlap, as `into` is an exclusive borrow of other memory.
         unsafe { std::ptr::copy_nonoverlapping(self.map.as_mut_ptr().add(offset), into.as_mut_ptr(), into.len()) }
     }
 

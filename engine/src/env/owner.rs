@@ -1,7 +1,8 @@
-//! Creates files and folders so that a command run as root leaves nothing that the service's user can't write.
+//! Creates files and folders so that a command run as root leaves nothing that the service's user cannot write.
 //!
-//! What root creates in another user's folder is given to that user. That user controls the folder and may plant links in it, so ownership
-//! changes only through the descriptor of something that was just created, and the parent is looked up only once.
+//! What root creates in another user's folder is given to that user. That user controls the folder and may plant links
+//! in it, so ownership changes only through the descriptor of something that was just created, and the parent is looked
+//! up only once.
 
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
@@ -11,7 +12,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-/// The data is not for every user of the machine, but a backup tool may be in the server's group.
+/// Denies access to other users, but allows the server's group to read, for backup tools.
 const FOLDER_MODE: u32 = 0o750;
 
 /// Creates a file for reading and writing; fails with `AlreadyExists` if the name is taken.

@@ -103,7 +103,7 @@ impl Disk for RealDisk {
     fn at_once(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         thread::scope(|scope| {
             for number in 1..count {
-                // The system may have no more threads.
+                // Spawning fails if the process has reached its thread limit.
                 if thread::Builder::new().name("skink-sync".into()).spawn_scoped(scope, move || job(number)).is_err() {
                     job(number);
                 }

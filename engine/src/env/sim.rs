@@ -10,7 +10,7 @@ mod cache;
 mod clock;
 mod faults;
 mod file;
-pub mod lies;
+pub mod lost_syncs;
 mod names;
 #[cfg(test)]
 mod tests;
@@ -32,7 +32,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Unit in which unsynced writes survive or don't, in bytes.
+/// Unit in which unsynced writes survive or do not, in bytes.
 const SECTOR: usize = 512;
 
 type FileId = u64;

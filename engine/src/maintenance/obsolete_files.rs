@@ -42,7 +42,7 @@ impl ObsoleteFiles {
             }
             return Ok(false);
         };
-        files::remove_gently(environment.disk.as_ref(), &directory.segments().join(name))?;
+        files::remove_incrementally(environment.disk.as_ref(), &directory.segments().join(name))?;
         self.names.pop();
         Ok(true)
     }

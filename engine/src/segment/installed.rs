@@ -251,7 +251,7 @@ impl Installed {
         is_checked: impl FnOnce(&Record<'_>) -> bool,
     ) -> Result<Option<Stored<'_>>, Fault> {
         match self.find(hash, key, 0)? {
-            Some((_, record)) if is_checked(&record) => Ok(record.stored_again()),
+            Some((_, record)) if is_checked(&record) => Ok(record.stored_unverified()),
             Some((_, record)) => self.stored_of(&record),
             None => Ok(None),
         }

@@ -6,7 +6,7 @@
 //! | 4 | 4 | record_len | whole record with padding to 8 bytes |
 //! | 8 | 8 | previous | offset of this key's previous version in the file, 0 for none |
 //! | 16 | 1 | kind | 1 put, 2 tombstone |
-//! | 16 | 1 | kind | 1 put, 2 tombstone |
+//! | 17 | 1 | flags | 0 |
 //! | 18 | 2 | key_len | |
 //! | 20 | 4 | value_len | |
 //! | 24 | 4 | value_crc | CRC-32 over the value |
@@ -262,12 +262,12 @@ impl<'a> Record<'a> {
         if self.head.kind == Kind::Put {
             self.value()?;
         }
-        Ok(self.stored_again())
+        Ok(self.stored_unverified())
     }
 
     /// Like [`Record::stored`], but skips the checksum; for callers that have just verified it.
     #[inline]
-    pub fn stored_again(&self) -> Option<Stored<'a>> {
+    pub fn stored_unverified(&self) -> Option<Stored<'a>> {
         let Head { kind, revision, expires_at_ms, .. } = self.head;
         (kind == Kind::Put).then_some(Stored { value: self.unchecked_value, revision, expires_at_ms })
     }

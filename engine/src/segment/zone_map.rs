@@ -11,7 +11,7 @@
 use crate::position::Instance;
 
 /// Size of a zone, in bytes.
-const STRETCH: u64 = 64 << 10;
+const ZONE_LEN: u64 = 64 << 10;
 
 /// Zone map: for each zone, the highest instance among the records that start in it.
 #[derive(Debug, Default)]
@@ -30,10 +30,10 @@ impl ZoneMap {
     #[inline]
     pub(super) fn note(&mut self, offset: u64, instance: Instance) {
         if self.newest.is_empty() {
-            self.first = offset / STRETCH;
+            self.first = offset / ZONE_LEN;
         }
-        assert!(offset / STRETCH >= self.first, "S1: installed data is never overwritten");
-        let number = (offset / STRETCH - self.first) as usize;
+        assert!(offset / ZONE_LEN >= self.first, "S1: installed data is never overwritten");
+        let number = (offset / ZONE_LEN - self.first) as usize;
         if number >= self.newest.len() {
             self.newest.resize(number + 1, Instance::ZERO);
         }
@@ -44,7 +44,7 @@ impl ZoneMap {
     /// Returns whether the record at `offset` may have been written after `instance`.
     #[inline]
     pub(super) fn may_be_after(&self, offset: u64, instance: Instance) -> bool {
-        let number = (offset / STRETCH).checked_sub(self.first);
+        let number = (offset / ZONE_LEN).checked_sub(self.first);
         number.and_then(|number| self.newest.get(number as usize)).is_some_and(|newest| *newest > instance)
     }
 
@@ -56,14 +56,14 @@ impl ZoneMap {
 
 #[cfg(test)]
 mod tests {
-    use super::{Instance, STRETCH, ZoneMap};
+    use super::{Instance, ZONE_LEN, ZoneMap};
     use proptest::prelude::*;
 
     proptest! {
         #[test]
         fn zone_tracks_its_newest_record(
-            start in 0..5 * STRETCH,
-            notes in proptest::collection::vec((0..6 * STRETCH, 1..50_u64), 0..20),
+            start in 0..5 * ZONE_LEN,
+            notes in proptest::collection::vec((0..6 * ZONE_LEN, 1..50_u64), 0..20),
             since in 0..50_u64,
         ) {
             let at = |number| Instance::new(number).unwrap();
@@ -71,8 +71,8 @@ mod tests {
             let mut zone_map = ZoneMap::default();
             notes.iter().for_each(|(offset, number)| zone_map.note(*offset, at(*number)));
             for stretch in 0..12 {
-                let is_after = notes.iter().any(|(offset, number)| offset / STRETCH == stretch && *number > since);
-                prop_assert_eq!(zone_map.may_be_after(stretch * STRETCH + 8, at(since)), is_after);
+                let is_after = notes.iter().any(|(offset, number)| offset / ZONE_LEN == stretch && *number > since);
+                prop_assert_eq!(zone_map.may_be_after(stretch * ZONE_LEN + 8, at(since)), is_after);
             }
             prop_assert_eq!(zone_map.has_any_after(at(since)), notes.iter().any(|(_, number)| *number > since));
         }

@@ -132,7 +132,7 @@ impl Store {
             [Effect::Flush, after @ ..] => {
                 let room = room_for(locked, after);
                 self.flush(locked, &room)?;
-                self.begins_at(revision.instance());
+                self.note_state_replaced(revision.instance());
                 rest = after;
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
@@ -174,7 +174,7 @@ impl Store {
                 // Do not leave the files of a failed flush on an already full disk.
                 for begun in &new {
                     let path = self.place.segment_path(begun.id(), begun.generation());
-                    crate::files::remove_gently(self.data.disk(), &path)?;
+                    crate::files::remove_incrementally(self.data.disk(), &path)?;
                 }
                 return Err(fault);
             }

@@ -100,8 +100,8 @@ impl Store {
             other => {
                 // The partial output is useless and would waste space on a full disk.
                 let disk = self.data.disk();
-                files::remove_gently(disk, &self.place.segment_path(segment.id(), generation))?;
-                files::remove_gently(disk, &self.place.image_path(segment.id(), generation))?;
+                files::remove_incrementally(disk, &self.place.segment_path(segment.id(), generation))?;
+                files::remove_incrementally(disk, &self.place.image_path(segment.id(), generation))?;
                 other.map(drop)
             }
         }
@@ -132,9 +132,9 @@ impl Store {
         }
         let is_spare = is_unread && self.place.keep_spare(&file).map_err(Fault::io("keeping", &file))?;
         if !is_spare {
-            files::remove_gently(disk, &file)?;
+            files::remove_incrementally(disk, &file)?;
         }
-        files::remove_gently(disk, &image)
+        files::remove_incrementally(disk, &image)
     }
 
     /// Resets every segment to the checkpoint's cut and returns the number of files ever queued as garbage.

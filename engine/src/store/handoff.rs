@@ -237,7 +237,7 @@ impl Store {
     }
 
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
-    pub(crate) fn begins_at(&self, instance: Instance) {
+    pub(crate) fn note_state_replaced(&self, instance: Instance) {
         self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
     }
 

@@ -176,7 +176,7 @@ impl Layout {
         // Take the current list: a flush needs the lock, and new files could keep arriving indefinitely.
         let mut left = std::mem::take(&mut *self.flushed.lock());
         while let Some(path) = left.last() {
-            if let Err(fault) = files::remove_gently(disk, path) {
+            if let Err(fault) = files::remove_incrementally(disk, path) {
                 self.flushed.lock().extend(left);
                 return Err(fault);
             }

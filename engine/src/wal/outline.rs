@@ -85,12 +85,12 @@ impl Outline {
     fn take_file(&mut self, noted: NotedFile, process: u64, boot: Option<u64>, from: LogPosition) {
         let NotedFile { written_in, stepped_over, records: mut rest } = noted;
         if let Some(start) = stepped_over {
-            self.go_on(process, start);
+            self.note_write(process, start);
         }
         while let Some(record) = Record::of(&rest) {
             let Record { start, end, .. } = record;
             let Some(frames) = record.frames() else { break };
-            self.go_on(process, start);
+            self.note_write(process, start);
             if end > from {
                 self.writes.insert(start, NotedWrite { end, frames, process, is_last: true });
             }
@@ -104,7 +104,7 @@ impl Outline {
     }
 
     /// Accounts for another write recorded by `process`.
-    fn go_on(&mut self, process: u64, start: LogPosition) {
+    fn note_write(&mut self, process: u64, start: LogPosition) {
         // A new process resumes at the end it found, so writes that earlier processes recorded from there on never
         // completed.
         if self.newest != Some(process) {

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The backlog limit, in allowances, while the WAL needs the disk's full bandwidth.
 pub(super) const BURST: u64 = 8;
 /// The cool-down after a burst before another one is allowed. Sustained load has short gaps too.
-pub(super) const CALM: Duration = Duration::from_secs(1);
+pub(super) const BURST_COOLDOWN: Duration = Duration::from_secs(1);
 
 /// The load that competes with writeback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Backlog {
         if load == Load::Burst && (self.burst_spent.is_some() || bytes >= BURST * self.allowance) {
             self.spend_burst(now);
         }
-        self.burst_spent.take_if(|spent| bytes <= self.allowance && now >= *spent + CALM);
+        self.burst_spent.take_if(|spent| bytes <= self.allowance && now >= *spent + BURST_COOLDOWN);
         let passed = now.saturating_sub(std::mem::replace(&mut self.looked, now));
         let slack = self.allowance / 2 + segment.min(BURST * self.allowance);
         if load == Load::Adoption || load == Load::Burst && self.burst_spent.is_none() {

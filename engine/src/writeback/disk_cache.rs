@@ -102,7 +102,7 @@ mod tests {
     fn write_behind_flushes_in_steps() {
         let (engine, _, disk) = open(KEYS);
         let mut behind = WriteBehind::new(&engine);
-        while behind.go_on(&engine).unwrap().again_in.is_some() {}
+        while behind.step(&engine).unwrap().again_in.is_some() {}
         assert_is_flushed_in_steps(&disk);
     }
 
@@ -157,7 +157,7 @@ mod tests {
     fn failed_flush_is_fatal() {
         let (engine, _, disk) = open(KEYS);
         disk.set_faults(Faults { syncs_until_failure: Some(0), ..Faults::default() });
-        let fault = WriteBehind::new(&engine).go_on(&engine).unwrap_err();
+        let fault = WriteBehind::new(&engine).step(&engine).unwrap_err();
         assert!(!fault.is_transient() && fault.to_string().contains("syncing"), "{fault}");
     }
 }

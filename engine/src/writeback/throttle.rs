@@ -1,7 +1,7 @@
 //! The writeback throttle. Segment writeback shares the disk with the WAL, whose writes clients wait for, so it
 //! proceeds in small steps and pauses between them.
 
-use super::DiskIs;
+use super::DiskLoad;
 use crate::directory::OpenDirectory;
 use crate::env::Clock;
 use crate::error::Fault;
@@ -95,7 +95,7 @@ pub(crate) struct WritebackThrottle {
     /// When the throttle was created. `late` is the total time by which compaction has overrun the pauses since.
     begun: Duration,
     late: Duration,
-    /// Total time spent writing overdue bytes.
+    /// Total time spent writing overdue bytes, which are those above the backlog's ceiling.
     overdue: Duration,
 }
 
@@ -175,16 +175,16 @@ impl WritebackThrottle {
     /// `maintain` performs one unit of maintenance and returns whether there was any.
     pub(super) fn pause(
         &mut self,
-        keep_up: impl FnOnce(&mut Self) -> Result<DiskIs, Fault>,
-        maintain: impl FnOnce(DiskIs) -> Result<bool, Fault>,
+        keep_up: impl FnOnce(&mut Self) -> Result<DiskLoad, Fault>,
+        maintain: impl FnOnce(DiskLoad) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
         if self.owed < TURN {
             return Ok(());
         }
-        let disk_is = keep_up(self)?;
+        let disk_load = keep_up(self)?;
         let started = self.clock.elapsed();
         let is_in_time = self.late <= started.saturating_sub(self.begun) / LATE_PART;
-        let has_worked = is_in_time && maintain(disk_is)?;
+        let has_worked = is_in_time && maintain(disk_load)?;
         let computed = std::mem::take(&mut self.computed);
         if !has_worked {
             self.owed = self.owed.saturating_sub(computed);

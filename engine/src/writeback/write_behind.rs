@@ -11,7 +11,7 @@
 
 use super::backlog::Urgency;
 use super::throttle::{WRITEBACK_STEP, WalLoad, WritebackThrottle};
-use super::{DiskIs, MAX_STEPS, Writeback};
+use super::{DiskLoad, MAX_STEPS, Writeback};
 use crate::error::Fault;
 use std::time::Duration;
 
@@ -27,11 +27,11 @@ pub(crate) struct Pacer {
 
 /// The result of one round of write-behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Behind {
+pub struct WriteBehindStatus {
     /// The delay before the next call, or `None` if there is nothing left to write.
     pub again_in: Option<Duration>,
     /// The disk load to pass to `Engine::maintain_with`.
-    pub disk_is: DiskIs,
+    pub disk_load: DiskLoad,
 }
 
 impl Pacer {
@@ -46,31 +46,31 @@ impl Pacer {
     ///
     /// # Errors
     /// A failed write is fatal, like a failed sync: the kernel may report it only once.
-    pub(crate) fn go_on(&mut self, writeback: &Writeback) -> Result<Behind, Fault> {
+    pub(crate) fn step(&mut self, writeback: &Writeback) -> Result<WriteBehindStatus, Fault> {
         let clock = &writeback.data.environment.clock;
-        let again = |again_in, disk_is| Ok(Behind { again_in: Some(again_in), disk_is });
+        let again = |again_in, disk_load| Ok(WriteBehindStatus { again_in: Some(again_in), disk_load });
         match writeback.write_overdue()? {
-            Urgency::Deferred => return again(BURST_POLL_INTERVAL, DiskIs::Busy),
-            Urgency::Overdue => return again(Duration::ZERO, DiskIs::Behind),
+            Urgency::Deferred => return again(BURST_POLL_INTERVAL, DiskLoad::Busy),
+            Urgency::Overdue => return again(Duration::ZERO, DiskLoad::Overloaded),
             Urgency::Due => {}
         }
         if let Some(rest) = self.rests_until.checked_sub(clock.elapsed()).filter(|rest| !rest.is_zero()) {
-            return again(rest, DiskIs::Busy);
+            return again(rest, DiskLoad::Busy);
         }
         for _ in 0..MAX_STEPS {
             if !self.throttle.write(|| writeback.write_step(WRITEBACK_STEP))? {
                 // Discard the owed pause: the WAL has the disk anyway, and hours of idle polling would add up to a long
                 // one.
                 self.throttle.take_turn();
-                let disk_is = if writeback.wal_load() == WalLoad::Quiet { DiskIs::Free } else { DiskIs::Shared };
-                return Ok(Behind { again_in: None, disk_is });
+                let disk_load = if writeback.wal_load() == WalLoad::Quiet { DiskLoad::Idle } else { DiskLoad::Shared };
+                return Ok(WriteBehindStatus { again_in: None, disk_load });
             }
             if let Some(turn) = self.throttle.take_turn() {
                 self.rests_until = clock.elapsed() + turn;
-                return again(turn, DiskIs::Busy);
+                return again(turn, DiskLoad::Busy);
             }
         }
-        again(Duration::ZERO, DiskIs::Busy)
+        again(Duration::ZERO, DiskLoad::Busy)
     }
 }
 

@@ -250,8 +250,8 @@ impl HandoffDonor {
         Some(Handoff::Pinned { instance: executed, time_ms, fast_forward: fast_forward().map(Box::new) })
     }
 
-    /// Handles a fault while serving a peer. After corruption, the peer is redirected to another donor, and this replica
-    /// stops once the cluster can do without it. Other faults are propagated.
+    /// Handles a fault while serving a peer. After corruption, the peer is redirected to another donor, and this
+    /// replica stops once the cluster can do without it. Other faults are propagated.
     fn on_fault(&mut self, source: &mut Source<'_>, peer: ReplicaId, fault: Fault) -> Result<(), Fault> {
         let Fault::Corrupt { .. } = fault else { return Err(fault) };
         tracing::error!(%peer, %fault, "cannot serve hand-off: the local state is corrupt");

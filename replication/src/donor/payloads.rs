@@ -80,8 +80,8 @@ impl PayloadDonor {
         }
     }
 
-    /// Sends the payloads that the background readers have finished, then answers queued requests as far as the recovery
-    /// throttle allows in this tick.
+    /// Sends the payloads that the background readers have finished, then answers queued requests as far as the
+    /// recovery throttle allows in this tick.
     pub(crate) fn serve(&mut self, source: &mut Source<'_>) -> Result<(), Fault> {
         for need in [Need::Urgent, Need::Old] {
             for _ in 0..MAX_READ {

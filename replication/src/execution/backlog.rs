@@ -45,7 +45,7 @@ impl Backlog {
         self.entries.get(index)
     }
 
-    /// Returns the last instance in flight. Batches in flight may be executed out of order.
+    /// Returns the instance of the newest entry.
     pub(crate) fn last(&self) -> Option<Instance> {
         self.entries.back().map(|last| last.instance)
     }

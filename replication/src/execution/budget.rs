@@ -23,7 +23,7 @@ const SLOW_COMMAND: Duration = Duration::from_micros(50);
 /// Time slice of a replay with active clients. A request takes several round trips, and each waits for one time slice
 /// of each kind of replay.
 const SHORT_TIME_SLICE: Duration = Duration::from_micros(500);
-/// Commands given to the worker pool at once in such a time slice, because the pool cannot be interrupted.
+/// Commands given to the worker pool at once in a `SHORT_TIME_SLICE`, because the pool cannot be interrupted.
 pub(crate) const BRIEF_COMMANDS: u64 = 128;
 /// A shorter time slice causes no back-off: it may only have waited for a CPU.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);

@@ -284,9 +284,9 @@ impl Execution {
 
     // ---- the worker pool ----
 
-    /// Submits the next batches to the worker pool and waits for them. Returns the payload bytes submitted. Does nothing
-    /// if there is no pool, if the next entry is not for the pool, or during a multi-key read, which must not see the
-    /// intermediate states of parallel execution.
+    /// Submits the next batches to the worker pool and waits for them. Returns the payload bytes submitted. Does
+    /// nothing if there is no pool, if the next entry is not for the pool, or during a multi-key read, which must not
+    /// see the intermediate states of parallel execution.
     pub(crate) fn execute_in_parallel(
         &mut self,
         cx: &mut Context,

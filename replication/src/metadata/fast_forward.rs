@@ -40,7 +40,7 @@ impl FastForward {
             None => Err("the record is empty".into()),
         };
         let fast_forward: FastForward =
-            fast_forward.map_err(|what| format!("cannot decode the hand-off jump record: {what}"))?;
+            fast_forward.map_err(|what| format!("cannot decode the fast-forward record: {what}"))?;
         Ok(Some(fast_forward).filter(|fast_forward| fast_forward.instance > checkpoint))
     }
 

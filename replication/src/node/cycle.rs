@@ -35,8 +35,8 @@ use std::sync::Arc;
 pub enum Step {
     /// Processes the accumulated events: appends to the WAL and emits the messages that need not wait for durability.
     Begin,
-    /// Executes and answers batches that do not depend on this cycle's WAL write. Under load a decision arrives together
-    /// with the next batches, and its clients would otherwise wait for the disk a second time.
+    /// Executes and answers batches that do not depend on this cycle's WAL write. Under load a decision arrives
+    /// together with the next batches, and its clients would otherwise wait for the disk a second time.
     AnswerDecided,
     /// Writes the appended records durably, unless the write can be deferred. Blocks.
     Write,
@@ -128,7 +128,8 @@ impl Node {
             recovery.pull(core);
             return Ok(());
         }
-        // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote first.
+        // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote
+        // first.
         let backlog = core.execution.backlog();
         if backlog.len() > core.execution.burst(&core.cx.options)
             || !backlog.iter().all(is_command_batch)

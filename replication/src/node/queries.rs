@@ -1,4 +1,4 @@
-//! What a runtime can ask a node. Nothing here changes its state.
+//! Read-only queries of a node's state, for its runtime.
 
 use super::Node;
 use crate::batch::WriteError;

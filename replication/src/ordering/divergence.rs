@@ -208,8 +208,9 @@ impl DivergenceDetector {
         due.map(|(peer, conflict)| (*peer, conflict.session)).collect()
     }
 
-    /// Stops the replica for good if a majority of the members contradicts its log. A rolled-back replica may have missed
-    /// membership changes, so a majority of a configuration that one of those peers has moved on to counts as well.
+    /// Stops the replica for good if a majority of the members contradicts its log. A rolled-back replica may have
+    /// missed membership changes, so a majority of a configuration that one of those peers has moved on to counts as
+    /// well.
     pub(crate) fn check_majority(&self, own: &Configuration, engine: &Engine) -> Result<(), Fault> {
         let is_outvoted = |configuration: &Configuration| {
             self.conflicts.keys().filter(|peer| configuration.has_member(**peer)).count() >= configuration.majority()

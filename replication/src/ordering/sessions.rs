@@ -55,8 +55,8 @@ impl Ordering {
         self.held_sessions.len()
     }
 
-    /// Passes a message to Paxos, or holds it with its session. Returns whether Paxos received it while this replica was
-    /// not a voter, so that it may be the message that admits this replica.
+    /// Passes a message to Paxos, or holds it with its session. Returns whether Paxos received it while this replica
+    /// was not a voter, so that it may be the message that admits this replica.
     pub(crate) fn receive(&mut self, peer: ReplicaId, envelope: Envelope) -> bool {
         if let Some(held) = self.held_sessions.get_mut(&peer) {
             held.envelopes.push(envelope);

@@ -169,7 +169,7 @@ impl Ordering {
         engine.retire_unreadable()?;
         // The checkpoint's deduplication window lacks the batches that are only in the WAL.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
-        // Neither has the batches that a lost disk had in flight. The new disk's incarnation exceeds all of those.
+        // Both lack the batches that a lost disk had in flight. The new disk's incarnation exceeds all of those.
         let used = if membership.is_founder { used } else { used.max(incarnation) };
         let paxos = origin.protocol(state);
         // A replica that lost its disk knows which batch ids are used only once it has the state up to its barrier.

@@ -62,7 +62,7 @@ impl Wal {
             frame_bytes: frame_bytes(scan),
             writes_done: 0,
             waited: 0,
-            // The process before may have ended right behind its last write.
+            // The previous process may have stopped before it sealed its last write.
             unsealed: Some(0),
         }
     }

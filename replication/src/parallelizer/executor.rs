@@ -93,7 +93,7 @@ impl Workers {
     /// executes commands in order.
     ///
     /// # Errors
-    /// A thread can't be started.
+    /// A thread cannot be started.
     pub(crate) fn start(
         options: &Options,
         engine: &Arc<Engine>,

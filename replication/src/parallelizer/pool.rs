@@ -202,7 +202,7 @@ impl Pool {
     /// Starts the threads.
     ///
     /// # Errors
-    /// [`Fault::Io`] if a thread can't be started.
+    /// [`Fault::Io`] if a thread cannot be started.
     pub fn start(options: &Options, executor: Arc<dyn Executor + Send + Sync>) -> Result<Pool, Fault> {
         let workers = options.workers.max(1);
         let mut parallelizer = build(options.parallelizer, workers);

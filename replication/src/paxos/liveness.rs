@@ -8,7 +8,7 @@ use super::durability::{CycleNumber, Durability};
 /// Length of a heartbeat round, in ticks, while there is known to be no leader.
 const FAST_ROUND: u64 = 3;
 /// Ticks for which short rounds are used. Normal rounds then resume, in case replies take longer than a short round.
-const HURRY: u64 = 24;
+const FAST_ROUNDS_TICKS: u64 = 24;
 /// Election timeouts between two attempts to pre-empt an unreachable rival.
 const PREEMPT_PAUSE: u64 = 5;
 /// Number of probes from a leader with a lower ballot for which a follower keeps waiting for the candidate it promised
@@ -79,7 +79,7 @@ impl Liveness {
     /// Handles a new connection, which may complete a quorum, by restarting short rounds. A flapping peer must still
     /// leave time for normal rounds.
     pub(super) fn meet(&mut self, ticks: &Ticks) {
-        if self.leaderless >= HURRY + 2 * ticks.election {
+        if self.leaderless >= FAST_ROUNDS_TICKS + 2 * ticks.election {
             self.leaderless = 0;
         }
     }
@@ -114,7 +114,7 @@ impl Liveness {
             self.leaderless = 0;
         } else if is_majority {
             self.leaderless += 1;
-            if self.leaderless <= HURRY {
+            if self.leaderless <= FAST_ROUNDS_TICKS {
                 return ticks.election.div_ceil(FAST_ROUND);
             }
         }
@@ -149,7 +149,7 @@ impl Liveness {
 
 #[cfg(test)]
 mod tests {
-    use super::{HURRY, Liveness, Ticks};
+    use super::{FAST_ROUNDS_TICKS, Liveness, Ticks};
     use crate::paxos::admission::Role;
     use crate::paxos::{Ballot, ReplicaId};
 
@@ -159,19 +159,23 @@ mod tests {
         let role = Role { promise: Ballot::new(1, one), leads: false, accepts: false };
         let mut liveness = Liveness::default();
         let short = |liveness: &mut Liveness, role, is_majority| {
-            (0..10 * HURRY).filter(|_| liveness.pace(role, is_majority, &ticks) > 1).count() as u64
+            (0..10 * FAST_ROUNDS_TICKS).filter(|_| liveness.pace(role, is_majority, &ticks) > 1).count() as u64
         };
         assert_eq!(short(&mut liveness, role, false), 0, "no quorum, so no election");
-        assert_eq!(short(&mut liveness, role, true), HURRY);
+        assert_eq!(short(&mut liveness, role, true), FAST_ROUNDS_TICKS);
         assert_eq!(short(&mut liveness, role, true), 0, "answers may take longer than a short round");
         liveness.meet(&ticks);
-        assert_eq!(short(&mut liveness, role, true), HURRY, "a new peer may complete the quorum");
+        assert_eq!(short(&mut liveness, role, true), FAST_ROUNDS_TICKS, "a new peer may complete the quorum");
         liveness.hear(one, true);
         assert_eq!(short(&mut liveness, role, true), 0);
         liveness.part(one);
         assert_eq!(liveness.pace(role, true, &ticks), 4, "ten election ticks in three real ones");
         liveness.meet(&ticks);
-        assert_eq!(short(&mut liveness, role, true), HURRY - 1, "a flapping session does not extend short rounds");
+        assert_eq!(
+            short(&mut liveness, role, true),
+            FAST_ROUNDS_TICKS - 1,
+            "a flapping session does not extend short rounds"
+        );
         assert_eq!(short(&mut liveness, Role { leads: true, ..role }, true), 0);
     }
 }

@@ -56,7 +56,7 @@ pub enum RecoveryError {
     Uncovered {
         /// The instance before the log's first entry.
         start: Instance,
-        /// The checkpoint.
+        /// The instance of the newest checkpoint.
         checkpoint: Instance,
     },
     /// An instance is out of range for this configuration.
@@ -206,7 +206,7 @@ impl Recovery {
         let mut earlier = Vec::new();
         for ended in ended {
             let mut state = ended.finish(checkpoint.take(), log_start, rules)?;
-            // Everything is decided (rule 15).
+            // The entries of an earlier configuration all count as decided (rule 15).
             state.decided = state.base + state.entries.len() + 1;
             earlier.extend(state.into_delivered());
         }

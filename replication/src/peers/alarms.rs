@@ -17,7 +17,8 @@ impl PeerAlarms {
         self.received.remove(&peer);
     }
 
-    /// Only corruption outlasts the session: a corrupt replica stops itself, and the alarm explains why it is unreachable.
+    /// Only corruption outlasts the session: a corrupt replica stops itself, and the alarm explains why it is
+    /// unreachable.
     pub(crate) fn on_disconnect(&mut self, peer: ReplicaId) {
         if let Some(alarms) = self.received.get_mut(&peer) {
             *alarms = alarms.iter().filter(|alarm| *alarm == Alarm::Corruption).collect();
@@ -28,7 +29,7 @@ impl PeerAlarms {
         self.received.insert(peer, alarms);
     }
 
-    /// Whether `own` is news to the peer. If so, the caller sends it.
+    /// Returns whether `own` differs from what the peer was last told. If so, the caller must send it.
     pub(crate) fn must_send(&mut self, peer: ReplicaId, own: AlarmSet) -> bool {
         self.sent.insert(peer, own).unwrap_or_default() != own
     }

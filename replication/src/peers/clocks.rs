@@ -17,15 +17,18 @@ const TIMEOUT: u64 = 20;
 /// Milliseconds for which a peer's clock must appear set back before that is believed. A delayed message looks the
 /// same.
 const SET_BACK_MS: u64 = 1000;
-/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. Tolerated skew accounts for twice `CLOCK_SKEW_MS` (a
-/// replica goes by a clock near one that is near the majority), and a delayed reading of a peer's clock for once more.
+/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. Tolerated skew accounts for twice
+/// `CLOCK_SKEW_MS` (a replica may follow a clock that is itself skewed from the majority's), and a delayed reading of a
+/// peer's clock for once more.
 pub const MAX_LEAD_MS: u64 = 3 * CLOCK_SKEW_MS;
 
-/// The ordered time and the peers' clocks at one moment. The local clock is read at each use, so that a step takes effect at once.
+/// The ordered time and the peers' clocks at one moment. The local clock is read at each use, so that a step takes
+/// effect at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OrderedTime {
     ordered_ms: u64,
-    /// The smallest lead over the clocks of enough peers to form a majority with this replica; `None` if too few are known.
+    /// The smallest lead over the clocks of enough peers to form a majority with this replica; `None` if too few are
+    /// known.
     lead_with_own_ms: Option<u64>,
     /// The same for a majority without this replica.
     lead_without_own_ms: Option<u64>,
@@ -104,7 +107,7 @@ impl Clocks {
         // A delayed message looks like one from a slow clock.
         let is_sure = |since: &mut u64| theirs > own || elapsed_ms >= *since + SET_BACK_MS;
         if self.skewed.entry(peer).or_insert(Some(elapsed_ms)).take_if(is_sure).is_some() {
-            tracing::warn!(%peer, differ_ms, "the clocks are far apart: let both follow the same time server");
+            tracing::warn!(%peer, differ_ms, "the clocks are far apart: synchronize both with the same time server");
         }
     }
 
@@ -139,7 +142,8 @@ impl Clocks {
     pub(crate) fn ordered_time(&self, executed_ms: u64, majority: usize, elapsed_ms: u64) -> OrderedTime {
         let ordered_ms = executed_ms.max(self.delivered_ms);
         let lead = |origin: i64| ordered_ms.saturating_sub(elapsed_ms.saturating_add_signed(origin));
-        // A reading that looks set back may be a delayed message. It counts at once only where the local clock confirms it.
+        // A reading that looks set back may be a delayed message. It counts at once only where the local clock confirms
+        // it.
         let latest = self.origins.iter().map(|(peer, known)| self.set_back.get(peer).map_or(*known, |(it, _)| *it));
         OrderedTime {
             ordered_ms,
@@ -196,7 +200,7 @@ impl Clocks {
 #[cfg(test)]
 mod tests {
     use super::{CLOCK_SKEW_MS, Clocks, MAX_LEAD_MS, ReplicaId, SET_BACK_MS, TIMEOUT};
-    use crate::node::tests::logged::Logged;
+    use crate::node::tests::log_capture::Logged;
 
     #[test]
     fn skew_warning_is_logged_once_per_episode() {

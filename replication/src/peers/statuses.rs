@@ -35,7 +35,7 @@ pub(crate) struct PeerStatuses {
     has_met_leader: bool,
 }
 
-/// What a tick finds about the reachable members.
+/// The connectivity of this replica at one tick.
 pub(crate) struct Reach {
     pub(crate) has_quorum: bool,
     pub(crate) has_leader: bool,
@@ -64,8 +64,8 @@ impl PeerStatuses {
     ) -> bool {
         self.time = time;
         // If no peer is serving either, this replica is as good as any, and a recovering peer should let it lead.
-        let do_others_go_on = self.leaderless_since.is_some() || self.serving(own, configuration) > 0;
-        let is_leaderless = reach.has_quorum && !reach.has_leader && do_others_go_on;
+        let are_others_serving = self.leaderless_since.is_some() || self.serving(own, configuration) > 0;
+        let is_leaderless = reach.has_quorum && !reach.has_leader && are_others_serving;
         let members = configuration.members();
         let voters = members.iter().filter(|it| if **it == own { reach.is_voter } else { self.has_vote(**it) }).count();
         let is_voteless =

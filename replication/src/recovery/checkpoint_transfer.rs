@@ -127,7 +127,7 @@ impl Download {
     }
 
     /// Records that a large message from `peer` is in flight.
-    pub(super) fn hears(&mut self, peer: ReplicaId, now: u64) {
+    pub(super) fn on_long_message(&mut self, peer: ReplicaId, now: u64) {
         if let Some(receiving) = self.receiving_from(peer) {
             receiving.link_was_busy = now;
         }

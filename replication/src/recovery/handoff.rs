@@ -9,11 +9,11 @@
 //!   all segments received: the state is that at F, and in-order execution continues after F
 //! ```
 //!
-//! The instance of the cut is the split point (`snapshot_index`): effects up to it arrive as versions, and commands
-//! after it are executed. A key is *handed over* once its version at the cut, or a newer one, is present locally.
-//! Versions carry their revisions and never replace a newer version, so the results of out-of-order execution are
-//! preserved. Until the hand-off completes, the state corresponds to no single instance: the replica executes nothing
-//! in order, takes no cut and does not act as a donor (R3).
+//! The instance of the cut (`snapshot_index`) acts as the split point: effects up to it arrive as versions, and
+//! commands after it are executed. A key is *handed over* once its version at the cut, or a newer one, is present
+//! locally. Versions carry their revisions and never replace a newer version, so the results of out-of-order execution
+//! are preserved. Until the hand-off completes, the state corresponds to no single instance: the replica executes
+//! nothing in order, takes no cut and does not act as a donor (R3).
 //!
 //! Other up-to-date replicas serve segments as secondary donors.
 //!
@@ -113,10 +113,10 @@ impl Recovery {
 
     /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to
     /// that peer are not repeated yet.
-    pub(crate) fn hears(&mut self, peer: ReplicaId, now: u64) {
-        self.download.hears(peer, now);
+    pub(crate) fn on_long_message(&mut self, peer: ReplicaId, now: u64) {
+        self.download.on_long_message(peer, now);
         if let Some(handoff) = self.phase.handoff_mut() {
-            handoff.hears(peer, now);
+            handoff.on_long_message(peer, now);
         }
     }
 
@@ -188,8 +188,8 @@ impl Recovery {
     }
 
     fn refused_during_handoff(&mut self, core: &mut Core, from: ReplicaId) -> Result<(), Fault> {
-        // After a fast-forward, a restart needs a donor too: the entries up to the cut are in neither the checkpoint nor
-        // the WAL.
+        // After a fast-forward, a restart needs a donor too: the entries up to the cut are in neither the checkpoint
+        // nor the WAL.
         let can_replay = self.fast_forwarded <= core.cx.engine.last_checkpoint() && !self.download.is_receiving();
         let Some(handoff) = self.phase.handoff_mut() else { return Ok(()) };
         let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(core.cx.now));
@@ -326,7 +326,7 @@ impl Recovery {
             skipped(core, &delivered, verdict)?;
         }
         self.last_handoff = self.phase.state_is_complete().and_then(|handoff| handoff.finish(&mut core.cx));
-        core.cx.engine.begins_at(cut);
+        core.cx.engine.note_state_replaced(cut);
         self.set_snapshot_index(core, None);
         self.search.handoff_finished(core.execution.backlog().len());
         checkpoints.handoff_finished(core);

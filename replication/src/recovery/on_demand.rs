@@ -55,7 +55,8 @@ impl SegmentWait {
     /// segments, which would delay a payload that a client waits for, and every request if they are read from disk.
     pub(super) fn defers_execution(&self, core: &Core, expects_payload: bool, longest_wait: impl Fn() -> u64) -> bool {
         let is_needed = || longest_wait() >= NEEDED_TICKS || core.needs_backup();
-        let are_slow = || core.is_behind() && core.cx.engine.usual_installation() >= SLOW_INSTALLATION && !is_needed();
+        let are_slow =
+            || core.is_behind() && core.cx.engine.mean_installation_time() >= SLOW_INSTALLATION && !is_needed();
         !core.execution.are_installed() && (self.reading_ticks.is_some() || expects_payload || are_slow())
     }
 }

@@ -25,11 +25,12 @@
 use crate::paxos::ReplicaId;
 use crate::recovery::handoff::active::ActiveHandoff;
 
-/// What a replica does to obtain the effects of decided commands.
+/// The recovery phase: how a replica currently obtains the effects of decided commands.
 pub(crate) enum Phase {
     /// It executes the log, and has missed part of it or does not know yet.
     Replaying,
-    /// It waits for a peer to pin a cut. Nothing is proposed or executed meanwhile, because it must come after that cut.
+    /// It waits for a peer to pin a cut. Nothing is proposed or executed meanwhile, because it must come after that
+    /// cut.
     SeekingDonor(DonorRequest),
     /// It fetches the state at a donor's cut.
     Handoff(Box<ActiveHandoff>),

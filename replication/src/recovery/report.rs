@@ -6,7 +6,7 @@ use skink_engine::position::Instance;
 use std::fmt;
 use std::time::Duration;
 
-/// The phase of a replica's recovery.
+/// The progress of a replica's recovery, as shown to operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RecoveryState {
     /// The replica does not yet know what it has missed.
@@ -34,7 +34,7 @@ impl fmt::Display for RecoveryState {
 pub struct RecoveryReport {
     /// The recovery mode.
     pub mode: RecoveryMode,
-    /// The current phase.
+    /// The current state.
     pub state: RecoveryState,
     /// The time elapsed so far, or the total once recovery is complete.
     pub since_start: Duration,

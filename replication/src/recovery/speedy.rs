@@ -1,5 +1,5 @@
-//! Speedy recovery (paper, section V.A): a command that a client waits for runs before the old commands that it does not
-//! depend on.
+//! Speedy recovery (paper, section V.A, Algorithm 1): a command that a client waits for runs before the old commands
+//! that it does not depend on.
 //!
 //! ```text
 //! needed key --> the old batches that access it, oldest first --> in each: the commands on that key
@@ -171,8 +171,8 @@ impl Speedy {
         self.forget_chains();
     }
 
-    /// Drops the batches that were executed in order. Returns whether the dependency log is needed: a replica that keeps
-    /// up pays nothing for it.
+    /// Drops the batches that were executed in order. Returns whether the dependency log is needed: a replica that
+    /// keeps up pays nothing for it.
     pub(super) fn release_executed(&mut self, core: &Core, reads: &WaitingReads) -> bool {
         let executed = core.executed();
         self.log.release(executed);

@@ -1,7 +1,7 @@
 //! Resets the ordered time of a restored state, after a wrong clock has pushed it into the future.
 //!
-//! Keys that had expired by the old ordered time are deleted first, or they would become visible again. The result depends on this machine's
-//! clock only with [`DeadlineShift::KeepTimeToLive`].
+//! Keys that had expired by the old ordered time are deleted first, or they would become visible again. The result
+//! depends on this machine's clock only with [`DeadlineShift::KeepTimeToLive`].
 
 use bytes::Bytes;
 use skink_engine::engine::{Among, Engine, Found, Interrupt, Version};
@@ -20,7 +20,8 @@ const CHUNK: (usize, usize) = (4096, 16 << 20);
 pub enum DeadlineShift {
     /// They move by this many milliseconds; a negative number makes them earlier.
     By(i64),
-    /// They move back by as much as the ordered time is ahead of this machine's clock, so each key keeps its remaining time to live.
+    /// They move back by as much as the ordered time is ahead of this machine's clock, so each key keeps its remaining
+    /// time to live.
     KeepTimeToLive,
 }
 

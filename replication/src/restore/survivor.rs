@@ -5,8 +5,8 @@
 //!            '------------- replayed, with deduplication ----------'  '------- lost -----'
 //! ```
 //!
-//! The undecided tail is replayed because the lost majority may have decided and acknowledged it. Nothing after a gap is, because those commands
-//! would run on a state that never existed.
+//! The undecided tail is replayed because the lost majority may have decided and acknowledged it. Nothing after a gap
+//! is, because those commands would run on a state that never existed.
 
 use super::{Error, Scope};
 use crate::batch::{self, LocalCommand};
@@ -56,7 +56,7 @@ pub struct ReplayReport {
     pub loss: Option<Loss>,
 }
 
-/// Writes that a survivor once had or knows of, and can't supply.
+/// Writes that a survivor once had or knows of, and cannot supply.
 #[derive(Debug)]
 pub struct Loss {
     /// The last instance before the gap.
@@ -81,8 +81,8 @@ pub enum LossCause {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.last_known > self.last_kept {
-            true => write!(f, "instances {} to {} can't be recovered: ", self.last_kept.next(), self.last_known)?,
-            false => write!(f, "any writes after instance {} can't be recovered: ", self.last_kept)?,
+            true => write!(f, "instances {} to {} cannot be recovered: ", self.last_kept.next(), self.last_known)?,
+            false => write!(f, "any writes after instance {} cannot be recovered: ", self.last_kept)?,
         }
         match &self.cause {
             LossCause::UnfinishedHandoff => f.write_str("the replica stopped during an unfinished hand-off"),
@@ -100,7 +100,8 @@ struct Batch {
     payload: LogPosition,
 }
 
-/// The part of a survivor's log that can be replayed. Every payload in it has been read once, so data loss is known before anything is copied.
+/// The part of a survivor's log that can be replayed. Every payload in it has been read once, so data loss is known
+/// before anything is copied.
 pub(super) struct Survivor {
     files: LogFiles,
     batches: Vec<Batch>,
@@ -151,7 +152,7 @@ impl Survivor {
         Ok((source, survivor))
     }
 
-    /// Delivers entries as a replica would, up to the first one that can't be executed. Returns why it stopped early.
+    /// Delivers entries as a replica would, up to the first one that cannot be executed. Returns why it stopped early.
     fn plan(
         &mut self,
         entries: Vec<(Instance, Option<Arc<Header>>)>,
@@ -313,7 +314,8 @@ fn newest_usable_checkpoint(
     let (disk, checkpoints) = (environment.disk.as_ref(), directory.checkpoints());
     let mut skipped = Vec::new();
     for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))?.iter().rev() {
-        // A crash while a checkpoint is replaced by one of the same instance may leave only the old one, under this name.
+        // A crash while a checkpoint is replaced by one of the same instance may leave only the old one, under this
+        // name.
         let Some(instance) = Manifest::instance_of_name(name.trim_end_matches(".replaced")) else { continue };
         let folder = checkpoints.join(name);
         let fault = match Manifest::read(disk, &folder) {
@@ -330,7 +332,8 @@ fn newest_usable_checkpoint(
     Err(skipped.into_iter().next().map_or_else(none, |(_, fault)| fault))
 }
 
-/// The configuration that the log continues with after a checkpoint, and whether the replica joined an existing cluster with an empty directory.
+/// The configuration that the log continues with after a checkpoint, and whether the replica joined an existing cluster
+/// with an empty directory.
 fn membership(
     environment: &Environment,
     directory: &Directory,

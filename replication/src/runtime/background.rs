@@ -7,7 +7,9 @@ use crate::recovery::RecoveryState;
 use crate::runtime::{CheckpointReply, Job, Shared};
 use crate::thread::spawn;
 use parking_lot::{Condvar, Mutex};
-use skink_engine::engine::{Behind, CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind, disown_linked_copies};
+use skink_engine::engine::{
+    CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind, WriteBehindStatus, disown_linked_copies,
+};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use space::{Maintenance, SpaceWatch};
@@ -219,7 +221,7 @@ impl Worker {
                     self.abandon(&cut)
                 }
                 Some(BackgroundJob::LastCheckpoint(cut)) => {
-                    engine.hurry();
+                    engine.disable_writeback_throttle();
                     match engine.refresh_images(LAST_IMAGE_TAIL) {
                         // Index images only speed up the next start, so corruption here is not fatal.
                         Err(fault @ Fault::Corrupt { .. }) => {
@@ -266,8 +268,8 @@ impl Worker {
             if let Err(fault) = engine.install_segment(segment) {
                 self.uninstallable += 1;
                 match fault {
-                    Fault::Corrupt { .. } => self.shared.report_corruption("a segment can't be installed", fault),
-                    fault => tracing::warn!(segment, %fault, "a segment can't be installed"),
+                    Fault::Corrupt { .. } => self.shared.report_corruption("a segment cannot be installed", fault),
+                    fault => tracing::warn!(segment, %fault, "a segment cannot be installed"),
                 }
             }
         }
@@ -287,8 +289,8 @@ impl Worker {
     fn await_turn(&mut self, turn: u32) -> Result<(), Fault> {
         let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.live_bytes());
         loop {
-            let is_hurried = self.shared.must_stop.load(Ordering::Acquire) || self.shared.engine.is_disk_full();
-            if is_hurried || Instant::now() >= end {
+            let is_urgent = self.shared.must_stop.load(Ordering::Acquire) || self.shared.engine.is_disk_full();
+            if is_urgent || Instant::now() >= end {
                 return Ok(());
             }
             let has_worked = self.tend()?;
@@ -365,13 +367,13 @@ impl Worker {
         if !self.is_up_to_date() {
             engine.expect_lasting_load();
         }
-        let Behind { again_in, disk_is } = self.write_behind.go_on(engine)?;
+        let WriteBehindStatus { again_in, disk_load } = self.write_behind.step(engine)?;
         self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
-        match engine.maintain_with(disk_is, &|_| ()) {
+        match engine.maintain_with(disk_load, &|_| ()) {
             // Keep running: no command has needed the segment, and the quorum may need this replica. During a lazy
             // restore the fault is fatal, because no checkpoint is possible without the whole backup.
             Err(fault @ Fault::Corrupt { .. }) if engine.backup_backed_count() == 0 => {
-                self.shared.report_corruption("a segment can't be compacted or indexed", fault);
+                self.shared.report_corruption("a segment cannot be compacted or indexed", fault);
                 Ok(true)
             }
             result => Ok(allow_full(result)?.unwrap_or(false)),

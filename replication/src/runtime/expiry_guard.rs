@@ -1,13 +1,15 @@
 //! Refuses writes that set an expiry while the ordered time is far ahead of the clocks.
 //!
-//! The ordered time never goes back (E2). While it is ahead it stands still, so a relative expiry would not arrive and an absolute one
-//! would delete its key at once. The check runs before a command is ordered; execution never looks at a clock.
+//! The ordered time never goes back (E2). While it is ahead it stands still, so a relative expiry would not arrive and
+//! an absolute one would delete its key at once. The check runs before a command is ordered; execution never looks at a
+//! clock.
 //!
 //! ```text
 //! start, lost quorum, stall --> unconfirmed --a linearizable read barrier passes--> confirmed
 //! ```
 //!
-//! A replica that was away may not know the latest ordered time, so such a write first waits for the barrier while the time is unconfirmed.
+//! A replica that was away may not know the latest ordered time, so such a write first waits for the barrier while the
+//! time is unconfirmed.
 
 use super::Replica;
 use crate::alarm::{Alarm, Alarms};

@@ -1,8 +1,9 @@
 //! The check of a new replica before it is added.
 //!
-//! A new member counts towards the quorum at once, so one that cannot join costs the cluster its fault tolerance. The probe runs the
-//! discovery handshake against the given address, which verifies the replica's id, secret and protocol version, and then inspects what
-//! the replica announces. It has its own thread and its own transport, so it neither blocks nor changes the replica.
+//! A new member counts towards the quorum at once, so one that cannot join costs the cluster its fault tolerance. The
+//! probe runs the discovery handshake against the given address, which verifies the replica's id, secret and protocol
+//! version, and then inspects what the replica announces. It has its own thread and its own transport, so it neither
+//! blocks nor changes the replica.
 
 use super::ClusterOptions;
 use super::joining::transport_options;
@@ -118,7 +119,8 @@ fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Resu
             "its data directory holds {content}. Check the address, or restart it with an empty directory"
         ));
     }
-    // The newcomer learns the addresses of members that were added later from the cluster, and the others from its own settings.
+    // The newcomer learns the addresses of members that were added later from the cluster, and the others from its own
+    // settings.
     let Some(members) = own.members_in_force() else { unreachable!("a running replica has a configuration") };
     let is_unknown = |member: &&ReplicaId| members.address(**member).is_none() && !theirs.members.contains(member);
     let unknown: Vec<String> = members.members().iter().filter(is_unknown).map(ToString::to_string).collect();

@@ -42,7 +42,8 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     }
     let manifest = newest_checkpoint(environment, &directory)?;
     let shape = manifest.shape;
-    // The ordered time and the deduplication window decide what later commands do, so replicas must start with the same ones.
+    // The ordered time and the deduplication window decide what later commands do, so replicas must start with the same
+    // ones.
     let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
     Ok(Restored {
         instance: manifest.instance,

@@ -32,7 +32,7 @@ pub(super) enum FrameError {
         max: usize,
     },
     /// The frame is corrupt, or belongs to another protocol.
-    #[error("a frame has a wrong checksum")]
+    #[error("frame checksum mismatch")]
     Checksum,
 }
 

@@ -71,7 +71,7 @@ impl Listener {
                 // The connection was closed before it was accepted, or the call was interrupted.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => continue,
                 Err(error) => {
-                    host.warning(None, format!("connections can't be accepted: {error}"), now);
+                    host.warning(None, format!("connections cannot be accepted: {error}"), now);
                     self.paused_until = Some(now + PAUSE);
                     return;
                 }

@@ -22,7 +22,7 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum Failure {
     /// The peer violates the protocol: it is a different service, or is broken.
-    #[error("it does not answer as a replica does: is this the address of one?")]
+    #[error("it does not speak the replication protocol: check the address")]
     Garbage,
     /// No common version.
     #[error("the peer supports {other} of the replication protocol, and this replica {own}: {}", own.advice(*other))]
@@ -50,7 +50,7 @@ impl Failure {
                 ours.advice(*other)
             ))),
             Failure::Secret => Some(Answer::Refusal(format!(
-                "replica {own} has another secret: give all replicas of the cluster the same one"
+                "replica {own} has a different secret: give all replicas of the cluster the same one"
             ))),
         }
     }

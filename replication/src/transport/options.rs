@@ -131,7 +131,7 @@ pub enum TransportError {
     #[error("{0}")]
     Refused(String),
     /// The address cannot be bound: choose another, or stop the process that holds it.
-    #[error("can't listen on {address}: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -139,6 +139,6 @@ pub enum TransportError {
         source: io::Error,
     },
     /// Polling the sockets failed. The caller must stop, because nothing more can be received.
-    #[error("can't wait for sockets: {0}")]
+    #[error("cannot wait for sockets: {0}")]
     Poll(#[from] io::Error),
 }

@@ -74,7 +74,7 @@ impl Resolver {
         let run = move || {
             let addresses = match name.to_socket_addrs() {
                 Ok(addresses) => Ok(addresses.collect()),
-                Err(error) => Err(format!("its name can't be looked up: {error}")),
+                Err(error) => Err(format!("its name cannot be looked up: {error}")),
             };
             // The send fails only if the transport has been dropped.
             if sender.send((name, addresses)).is_ok() {
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(resolver.lookup("localhost", now), None);
         poll.poll(&mut Events::with_capacity(4), Some(Duration::from_secs(60))).unwrap();
         let found = resolver.lookup("localhost", now).expect("the waker was woken when it was done");
-        assert!(found.unwrap_err().contains("can't be looked up"));
+        assert!(found.unwrap_err().contains("cannot be looked up"));
         assert_eq!(resolver.lookup("localhost", now + KEPT), None, "asked again");
     }
 }

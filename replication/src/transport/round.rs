@@ -134,7 +134,7 @@ impl Transport {
             match discovery.progress(*id, &peer.address, &mut peer.discoveries, host, now) {
                 Ok(is_over) => !is_over,
                 Err(error) => {
-                    host.warning(Some(*id), format!("can't query replica {id} at {}: {error}", peer.address), now);
+                    host.warning(Some(*id), format!("cannot query replica {id} at {}: {error}", peer.address), now);
                     false
                 }
             }

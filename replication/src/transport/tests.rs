@@ -1,9 +1,9 @@
 //! Transport tests over loopback, with all transports driven by the test thread.
 
-mod breaks;
+mod broken_connections;
 mod cluster;
+mod fairness;
 mod refusals;
 mod sessions;
 mod tap;
-mod turns;
 mod unauthenticated;

@@ -32,8 +32,8 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 /// An error in loading the password file.
 #[derive(Debug, Error)]
 pub enum PasswordError {
-    /// The file can't be read.
-    #[error("can't read the password file {path}: {source}")]
+    /// The file cannot be read.
+    #[error("cannot read the password file {path}: {source}")]
     Unreadable {
         /// The path of the file.
         path: PathBuf,

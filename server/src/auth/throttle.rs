@@ -1,10 +1,10 @@
 //! Throttling of password guesses, per origin (the generic cell rate algorithm).
 //!
-//! Each wrong password adds [`INTERVAL`] to its origin's debt, which drains in real time. While the debt exceeds [`BURST`], the reply
-//! to every attempt from that origin is delayed by the excess. Correct passwords wait as long as wrong ones: otherwise a guesser would
-//! take silence for a failure and reconnect at once. The delay is capped at [`MAX_DELAY`] and no attempt is rejected unchecked, so a
-//! guesser cannot lock out a client at the same address. An origin therefore gets 10 answers a second, or one per connection and
-//! `MAX_DELAY` if that is more.
+//! Each wrong password adds [`INTERVAL`] to its origin's debt, which drains in real time. While the debt exceeds
+//! [`BURST`], the reply to every attempt from that origin is delayed by the excess. Correct passwords wait as long as
+//! wrong ones: otherwise a guesser would take silence for a failure and reconnect at once. The delay is capped at
+//! [`MAX_DELAY`] and no attempt is rejected unchecked, so a guesser cannot lock out a client at the same address. An
+//! origin therefore gets 10 answers a second, or one per connection and `MAX_DELAY` if that is more.
 
 use crate::net::origin::Origin;
 use parking_lot::Mutex;
@@ -33,7 +33,8 @@ impl AuthThrottle {
         AuthThrottle { hasher: RandomState::new(), drained_at: (0..BUCKETS).map(|_| Mutex::new(now)).collect() }
     }
 
-    /// Records an attempt, and returns how long its reply must be delayed. The delay does not depend on this attempt's outcome.
+    /// Records an attempt, and returns how long its reply must be delayed. The delay does not depend on this attempt's
+    /// outcome.
     pub(crate) fn record(&self, origin: Origin, succeeded: bool, now: Instant) -> Duration {
         let bucket = self.hasher.hash_one(origin) as usize % BUCKETS;
         let Some(drained_at) = self.drained_at.get(bucket) else { unreachable!("the index is below BUCKETS") };

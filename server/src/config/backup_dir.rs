@@ -73,8 +73,8 @@ pub(crate) fn resolve(root: &Path, target: &Path) -> Result<PathBuf, TargetError
     if folder == root { Err(outside()) } else { Ok(folder) }
 }
 
-/// Whether the target looks like `scheme://...` or `host:path`: a colon comes before the first slash and is not part of a time of
-/// day such as `22:30`.
+/// Whether the target looks like `scheme://...` or `host:path`: a colon comes before the first slash and is not part of
+/// a time of day such as `22:30`.
 fn is_remote(text: &[u8]) -> bool {
     let first = text.split(|byte| *byte == b'/').next().unwrap_or_default();
     let Some(colon) = first.iter().position(|byte| *byte == b':') else {

@@ -67,7 +67,8 @@ pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -
     })
 }
 
-/// Takes a checkpoint and copies it to a new folder below the backup directory, once few enough other backups are running.
+/// Takes a checkpoint and copies it to a new folder below the backup directory, once few enough other backups are
+/// running.
 pub(super) fn backup(server: &Arc<ServerContext>, client: Option<IpAddr>, target: PathBuf) -> Operation {
     let server = Arc::clone(server);
     Box::pin(async move {
@@ -113,7 +114,7 @@ fn run_backup(
 
 /// Takes a checkpoint, holds it, and answers with its folder.
 pub(super) fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) -> Operation {
-    run(server, client, "the checkpoint can't be held", move |server, client| {
+    run(server, client, "the checkpoint cannot be held", move |server, client| {
         let engine = server.replica.engine();
         let held = engine.check_hold().and_then(|()| take_checkpoint(&server.replica));
         let folder = held.and_then(|()| engine.hold_checkpoint(timeout)).map_err(|error| {
@@ -128,13 +129,14 @@ pub(super) fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout:
 
 /// Ends all holds.
 pub(super) fn release(server: &Arc<ServerContext>, client: Option<IpAddr>) -> Operation {
-    run(server, client, "the holds can't be released", |server, client| {
+    run(server, client, "the holds cannot be released", |server, client| {
         tracing::info!(%client, "release of checkpoint holds requested");
         server.replica.engine().release_holds().map(|()| Frame::OK).map_err(|error| error.to_string())
     })
 }
 
-/// Runs `work` on a blocking thread, with the client's address as the log shows it. Its error is answered after `failure`.
+/// Runs `work` on a blocking thread, with the client's address as the log shows it. Its error is answered after
+/// `failure`.
 fn run(
     server: &Arc<ServerContext>,
     client: Option<IpAddr>,

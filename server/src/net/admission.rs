@@ -1,7 +1,8 @@
 //! The limit on client connections.
 //!
-//! Every connection holds a [`Slot`]. When all slots are taken, a new connection evicts one that has not authenticated: the oldest one
-//! of the origin that has the most. It is refused only if all connections are authenticated, as they always are without passwords.
+//! Every connection holds a [`Slot`]. When all slots are taken, a new connection evicts one that has not authenticated:
+//! the oldest one of the origin that has the most. It is refused only if all connections are authenticated, as they
+//! always are without passwords.
 
 use crate::net::origin::Origin;
 use parking_lot::{Condvar, Mutex};

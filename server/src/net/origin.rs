@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A set of addresses that one party can use at will: one IPv4 address, one IPv6 /64 network, or all loopback addresses.
+/// A set of addresses that one party can use at will: one IPv4 address, one IPv6 /64 network, or all loopback
+/// addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Origin(IpAddr);
 

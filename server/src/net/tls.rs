@@ -28,7 +28,7 @@ pub struct Certificate {
 pub enum CertificateError {
     /// A file is unreadable or does not contain the expected item.
     #[error(
-        "can't read the {what} in {path}: {source}; --tls-cert names the file with the certificate, --tls-key that with its key"
+        "cannot read the {what} in {path}: {source}; --tls-cert names the file with the certificate, --tls-key that with its key"
     )]
     Unreadable {
         /// The expected item: the certificate or the private key.
@@ -39,7 +39,7 @@ pub enum CertificateError {
         source: pem::Error,
     },
     /// The certificate and key are invalid or do not match.
-    #[error("the certificate in {} can't be used with the private key in {}: {source}", .files.chain.display(), .files.key.display())]
+    #[error("the certificate in {} cannot be used with the private key in {}: {source}", .files.chain.display(), .files.key.display())]
     Unusable {
         /// The paths of the files.
         files: Certificate,

@@ -185,8 +185,8 @@ impl Units {
 }
 
 impl Proxy {
-    /// Queues a read of a connection with no write in flight; the mailbox later reports that it is ready. `bytes` is its
-    /// size. `allows_stale` means that the local state may serve it without consulting other replicas.
+    /// Queues a read of a connection with no write in flight; the mailbox later reports that it is ready. `bytes` is
+    /// its size. `allows_stale` means that the local state may serve it without consulting other replicas.
     pub fn submit_read(&self, command: &Command, bytes: usize, allows_stale: bool, mailbox: &Rc<Mailbox>) {
         let pending = self.pending_read(command, bytes, allows_stale, mailbox.reserve());
         mailbox.reads.pending.borrow_mut().push_back(pending);

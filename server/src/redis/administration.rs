@@ -81,17 +81,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             }),
             CommandSpec::new("slowlog|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ]),
-    CommandSpec::new("latency", -2, ADMIN, NONE, GROUP, "Spikes of latency.", catalog::help_request).with_subcommands(
-        &[
-            CommandSpec::new("latency|latest", 2, ADMIN, NONE, GROUP, "Returns the latest spikes.", |_| {
+    CommandSpec::new("latency", -2, ADMIN, NONE, GROUP, "Latency monitoring commands.", catalog::help_request)
+        .with_subcommands(&[
+            CommandSpec::new("latency|latest", 2, ADMIN, NONE, GROUP, "Returns the latest latency spikes.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyLatest))
             }),
             CommandSpec::new("latency|reset", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyReset))
             }),
             CommandSpec::new("latency|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
-        ],
-    ),
+        ]),
 ];
 
 fn names(reader: ArgumentReader) -> Result<Vec<Bytes>, RequestError> {

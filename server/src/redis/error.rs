@@ -51,7 +51,7 @@ pub enum RequestError {
     #[error("ERR invalid cursor")]
     InvalidCursor,
     /// `COMMAND INFO`, `COMMAND DOCS` or `CONFIG GET` with more names than this limit.
-    #[error("ERR at most {0} names can be asked for at a time")]
+    #[error("ERR at most {0} names are allowed per request")]
     TooManyNames(usize),
     /// `SELECT 0` in a transaction, after a failed `SELECT`.
     #[error("ERR this connection selected a database other than 0: send SELECT 0 outside a transaction")]
@@ -107,10 +107,10 @@ pub enum RequestError {
     #[error("ERR count should be greater than or equal to -1")]
     SlowLogCount,
     /// `REPLICA` with an ID outside the valid range.
-    #[error("ERR a replica's number is from 1 to {max}", max = ReplicaId::MAX)]
+    #[error("ERR the replica number must be from 1 to {max}", max = ReplicaId::MAX)]
     ReplicaNumber,
     /// `REPLICA ADD` with an invalid address.
-    #[error("ERR the address of a replica is HOST:PORT, with a port from 1 to 65535")]
+    #[error("ERR the replica address must be HOST:PORT, with a port from 1 to 65535")]
     ReplicaAddress,
     /// `WAIT` with a non-numeric timeout.
     #[error("ERR timeout is not an integer or out of range")]

@@ -38,7 +38,8 @@ pub enum Shape {
     Keys,
     /// A range as an array of [key, value], with the requested limit. An error if the result exceeds one reply.
     Entries(u32),
-    /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]; otherwise as [`Shape::Entries`].
+    /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]; otherwise as
+    /// [`Shape::Entries`].
     Rows(u32),
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),

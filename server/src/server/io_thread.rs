@@ -67,7 +67,7 @@ async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
         Err(error) if context.server.warning_limiter.may_log() => {
             let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());
-            tracing::info!("{client} can't be served: {error}");
+            tracing::info!("{client} cannot be served: {error}");
         }
         Err(_) => {}
     }

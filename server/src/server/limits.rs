@@ -1,4 +1,5 @@
-//! Limits of the process on open files and memory, checked at the start. The engine checks those on mappings and file sizes.
+//! Limits of the process on open files and memory, checked at the start. The engine checks those on mappings and file
+//! sizes.
 
 use crate::config::ServerConfig;
 use crate::net::admission;
@@ -6,12 +7,14 @@ use crate::observability::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skink_engine::error::Fault;
 
-/// Descriptors beside those listed in [`reserved_descriptors`]: standard streams, locks and listeners (16), the log and its readers (24),
-/// two groups of files that are synced together (32), compaction, images and transfers (20), backups (24). Pinned cuts hold none.
+/// Descriptors beside those listed in [`reserved_descriptors`]: standard streams, locks and listeners (16), the log and
+/// its readers (24), two groups of files that are synced together (32), compaction, images and transfers (20), backups
+/// (24). Pinned cuts hold none.
 const BASE_DESCRIPTORS: u64 = 116;
 /// An event loop's.
 const DESCRIPTORS_PER_IO_THREAD: u64 = 4;
-/// The peer port's: unauthenticated connections (64), discoveries (32), three connections with each of 14 peers, event loops.
+/// The peer port's: unauthenticated connections (64), discoveries (32), three connections with each of 14 peers, event
+/// loops.
 const CLUSTER_DESCRIPTORS: u64 = 152;
 /// The fewest client connections that a server starts with.
 const MIN_CONNECTIONS: u64 = 8;
@@ -51,7 +54,8 @@ fn reserved_descriptors(config: &ServerConfig, segments: usize) -> u64 {
     BASE_DESCRIPTORS + cluster + io_threads + (segments + http::MAX_CONNECTIONS + admission::MAX_CLOSING) as u64
 }
 
-/// Raises the open file limit as far as allowed, and returns how many client connections fit, up to the configured number.
+/// Raises the open file limit as far as allowed, and returns how many client connections fit, up to the configured
+/// number.
 ///
 /// # Errors
 /// The limit is too low for the server's own files.

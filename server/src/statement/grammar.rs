@@ -27,7 +27,7 @@ pub(super) fn statements(tokens: &mut Tokens<'_>) -> Result<Vec<Located>, Failur
         }
         let max = tokens.limits().max_statements;
         if statements.len() == max {
-            return Err(Failure::new(offset, format!("a text has at most {max} statements")));
+            return Err(Failure::new(offset, format!("a request may have at most {max} statements")));
         }
         statements.push(Located { offset, statement: statement(tokens)? });
         if !tokens.symbol(";")? {
@@ -247,7 +247,7 @@ fn key(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
     let (key, offset) = tokens.text("a key in single quotes", "key", MAX_KEY_LEN)?;
     tokens.keys += 1;
     if tokens.keys > MAX_KEYS_PER_TEXT {
-        return Err(Failure::new(offset, format!("a text names at most {MAX_KEYS_PER_TEXT} keys")));
+        return Err(Failure::new(offset, format!("a request may name at most {MAX_KEYS_PER_TEXT} keys")));
     }
     Ok(key)
 }

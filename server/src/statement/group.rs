@@ -27,7 +27,7 @@ pub enum GroupProblem {
     #[error("this BEGIN has no COMMIT or ROLLBACK after it")]
     BeginWithoutCommit,
     /// `BEGIN` after `BEGIN`.
-    #[error("BEGIN inside a transaction; transactions don't nest")]
+    #[error("BEGIN inside a transaction; transactions do not nest")]
     BeginInsideTransaction,
     /// A statement other than a key command, such as `SHOW`, in a transaction.
     #[error("only statements that read or write keys are allowed between BEGIN and COMMIT")]
@@ -44,7 +44,8 @@ struct OpenTransaction {
     kinds: Vec<StatementKind>,
 }
 
-/// Turns `BEGIN; ...; COMMIT` into one all-or-nothing [`Command::Transaction`], and leaves other statements as they are.
+/// Turns `BEGIN; ...; COMMIT` into one all-or-nothing [`Command::Transaction`], and leaves other statements as they
+/// are.
 ///
 /// Rolled-back statements are dropped. The [`Statement::Rollback`] stays, so that it gets a reply.
 ///

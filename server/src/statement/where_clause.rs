@@ -36,7 +36,7 @@ pub(super) fn limit(tokens: &mut Tokens<'_>) -> Result<u32, Failure> {
     }
     let (number, offset) = tokens.number("a number")?;
     number.parse().ok().filter(|limit| *limit <= MAX_RANGE_LIMIT).ok_or_else(|| {
-        Failure::new(offset, format!("a limit is a number from 0 to {MAX_RANGE_LIMIT}"))
+        Failure::new(offset, format!("LIMIT must be a number from 0 to {MAX_RANGE_LIMIT}"))
             .hint("to continue, add AND KEY > the last key read")
     })
 }

@@ -31,7 +31,8 @@ pub fn catch_hangup() -> io::Result<Signals> {
     Ok(signals)
 }
 
-/// Blocks SIGHUP before an `exec`, which resets handlers but keeps the mask, until the new image calls [`catch_hangup`].
+/// Blocks SIGHUP before an `exec`, which resets handlers but keeps the mask, until the new image calls
+/// [`catch_hangup`].
 ///
 /// # Errors
 /// The signal mask cannot be changed.

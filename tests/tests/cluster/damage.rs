@@ -169,7 +169,7 @@ fn corrupt_unrequested_segment_stops_replica() {
     };
     let log = cluster.server(1).log();
     assert!(
-        status.code() == Some(3) && log.contains("corruption raised: a segment can't be installed"),
+        status.code() == Some(3) && log.contains("corruption raised: a segment cannot be installed"),
         "{status}: {log}"
     );
 }

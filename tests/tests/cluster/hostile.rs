@@ -86,7 +86,10 @@ fn garbage_on_peer_port_is_harmless() {
         for text in &texts {
             assert!(texts.iter().filter(|other| other == &text).count() <= most, "{text}: {log}");
         }
-        assert!(unauthenticated_peers.iter().any(|line| line.contains("does not answer as a replica does")), "{log}");
+        assert!(
+            unauthenticated_peers.iter().any(|line| line.contains("does not speak the replication protocol")),
+            "{log}"
+        );
     }
     cluster.finish();
 }

@@ -2,18 +2,18 @@
 //! every replica check their acknowledged writes.
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
-mod amplifying;
+mod amplification;
 mod client;
 mod commands;
 mod configuration;
 mod counter;
-mod cuts;
 mod damage;
 mod disaster;
 mod disks;
 mod divergence;
 mod expiry;
-mod full;
+mod full_disk;
+mod group_commit;
 mod hostile;
 mod kills;
 mod libraries;
@@ -22,11 +22,11 @@ mod majority;
 mod members;
 mod memory;
 mod namespaces;
-mod pace;
+mod parallelizers;
+mod partitions;
 mod pauses;
 mod recovery;
 mod restored;
-mod schedulers;
 mod stalls;
 
 /// Options for a data directory with few, small files.

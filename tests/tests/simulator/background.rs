@@ -1,6 +1,6 @@
 //! A process's background thread: checkpoints, verification of donor transfers, compaction, WAL preallocation, sweeps.
 
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use crate::plan::MS;
 use crate::process::{Input, Job};
 use crate::world::{Next, World};
@@ -45,7 +45,7 @@ impl World {
                     Err(fault) if !fault.is_transient() => return self.failed(at, &fault),
                     result => {
                         self.note(|| format!("{at} finished its checkpoint at {}: {}", cut.instance, result.is_ok()));
-                        if self.plan.mistake != Some(Mistake::CheckpointIsDoneEarly) {
+                        if self.plan.bug != Some(InjectedBug::CheckpointIsDoneEarly) {
                             self.input(at, Input::CheckpointDone(result.ok()));
                         }
                     }

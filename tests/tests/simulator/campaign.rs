@@ -1,6 +1,6 @@
 //! Runs simulations and collects their results.
 
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use crate::plan::Plan;
 use crate::world::World;
 use skink_replication::node::Node;
@@ -28,7 +28,7 @@ pub struct Done {
     pub operations: u64,
     pub changes: usize,
     /// Number of times a disk lost synced writes.
-    pub lies: u64,
+    pub sync_losses: u64,
     /// Number of graceful shutdowns.
     pub stops: u64,
     /// Reads that went through the replicated log because a key had expired only by the local clock.
@@ -73,8 +73,8 @@ impl Recoveries {
 }
 
 /// Runs the simulation for one seed.
-pub fn one_run(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Result<Done, String> {
-    run_plan(Plan::of_seed(seed, rules, mistake))
+pub fn one_run(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Result<Done, String> {
+    run_plan(Plan::of_seed(seed, rules, bug))
 }
 
 /// Runs a plan. A panic is returned as an error with its message.
@@ -94,7 +94,7 @@ fn run_plan(plan: Plan) -> Result<Done, String> {
             batches: world.reference.batches_executed() as u64,
             operations: world.clients.answered,
             changes: world.reference.changes(),
-            lies: world.lies,
+            sync_losses: world.sync_losses,
             stops: world.stops,
             doubts: world.clients.doubts,
             trace_hash: world.trace_hash(),
@@ -127,14 +127,14 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
 ///
 /// # Panics
 /// The run also fails with all rules enabled and no bug injected, so it proves nothing.
-pub fn catch(rules: Rules, mistake: Option<Mistake>, first: u64, most: u64) -> Option<(u64, String)> {
+pub fn catch(rules: Rules, bug: Option<InjectedBug>, first: u64, most: u64) -> Option<(u64, String)> {
     // Cache the passing control runs: most bugs are detected by the first seed.
     static SOUND: Mutex<Vec<Plan>> = Mutex::new(Vec::new());
-    let mut plans = (first..=most).chain(1..first).map(|seed| Plan::of_seed(seed, rules, mistake));
+    let mut plans = (first..=most).chain(1..first).map(|seed| Plan::of_seed(seed, rules, bug));
     let (plan, what) = plans.find_map(|plan| Some((plan, run_plan(plan).err()?)))?;
     let control = plan.control();
     if !SOUND.lock().unwrap().contains(&control) {
-        run_plan(control).unwrap_or_else(|what| panic!("{what}\nwith all rules and no mistake: {control:?}"));
+        run_plan(control).unwrap_or_else(|what| panic!("{what}\nwith all rules and no bug: {control:?}"));
         SOUND.lock().unwrap().push(control);
     }
     Some((plan.seed, what))

@@ -4,7 +4,7 @@
 use crate::batches::Fate;
 use crate::checkers;
 use crate::history::{Call, Ending};
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use crate::operations::{Request, mostly_overwriting, outcome_of, random_request, with_flushes};
 use crate::plan::{MS, Plan};
 use crate::process::PROXIES;
@@ -125,7 +125,7 @@ impl World {
         self.clients.clients[number].waits_for = Some(operation);
         let operation_of = Operation { client: number, request, invoked, at, batch: None };
         self.clients.operations.insert(operation, operation_of);
-        if self.plan.mistake == Some(Mistake::ReadsDoNotWait)
+        if self.plan.bug == Some(InjectedBug::ReadsDoNotWait)
             && self.clients.operations[&operation].request.read().is_some()
         {
             return self.read(at, operation);
@@ -139,7 +139,7 @@ impl World {
         let proxy = process.proxy(proxy);
         match request.read() {
             // With this injected bug, the caller executes the read immediately.
-            Some(_) if self.plan.mistake == Some(Mistake::ReadsDoNotWait) => {}
+            Some(_) if self.plan.bug == Some(InjectedBug::ReadsDoNotWait) => {}
             Some(command) => proxy.reads.push((operation, command.clone())),
             None => proxy.writes.push_back((operation, request.commands.clone())),
         }
@@ -178,12 +178,12 @@ impl World {
                     abandoned.batch = Some(number);
                 }
             }
-            let (teller, mistake) = (self.teller.clone(), self.plan.mistake);
+            let (teller, bug) = (self.teller.clone(), self.plan.bug);
             let reply = Box::new(move |mut outcome: BatchOutcome| {
-                match (mistake, &mut outcome) {
-                    (Some(Mistake::RepliesAreTurned), Ok(replies)) => replies.reverse(),
-                    (Some(Mistake::UncertainIsRefused), Err(error)) => *error = error.clone().for_read().into(),
-                    (Some(Mistake::AnswersComeTwice), same) => {
+                match (bug, &mut outcome) {
+                    (Some(InjectedBug::RepliesAreReversed), Ok(replies)) => replies.reverse(),
+                    (Some(InjectedBug::UncertainIsRefused), Err(error)) => *error = error.clone().for_read().into(),
+                    (Some(InjectedBug::AnswersComeTwice), same) => {
                         _ = teller.send(Told::Batch { number, outcome: same.clone() })
                     }
                     _ => {}
@@ -201,7 +201,7 @@ impl World {
             let (content, payload) = process.encoder.encode(&commands, |key| engine.hash(key));
             let time_ms = engine.environment().clock.now_ms();
             let batch = LocalBatch { proxy: u32::from(proxy), time_ms, commands, content, payload };
-            let again = (mistake == Some(Mistake::BatchesGetTwoIds)).then(|| LocalBatch {
+            let again = (bug == Some(InjectedBug::BatchesGetTwoIds)).then(|| LocalBatch {
                 commands: batch.commands.clone(),
                 content: batch.content.clone(),
                 payload: batch.payload.clone(),
@@ -297,7 +297,7 @@ impl World {
 
     /// Abandons an operation. It may have been executed, or may still be.
     pub fn gives_up(&mut self, operation: u64) {
-        if self.plan.mistake == Some(Mistake::RetriesAreNewBatches) && self.tries_again(operation) {
+        if self.plan.bug == Some(InjectedBug::RetriesAreNewBatches) && self.tries_again(operation) {
             return;
         }
         let Some(Operation { client, request, invoked, batch, .. }) = self.clients.operations.remove(&operation) else {

@@ -80,7 +80,7 @@ impl DiskLog {
     }
 
     /// Applies the frames written since the last call.
-    pub fn go_on(&mut self, files: &LogFiles) -> Result<Result<(), String>, Fault> {
+    pub fn read_new_frames(&mut self, files: &LogFiles) -> Result<Result<(), String>, Fault> {
         let found = scan(files, self.end, false)?;
         if found.end > self.end {
             self.followed = std::mem::replace(&mut self.end, found.end);

@@ -90,7 +90,7 @@ impl World {
             let _ = process.node.run(skink_replication::node::Step::Write, &|_| 0);
         }
         machine.end_process();
-        let then = machine.lies_since.take_if(|_| end != End::Killed || !machine.disk.is_powered());
+        let then = machine.ignores_syncs_since.take_if(|_| end != End::Killed || !machine.disk.is_powered());
         if let Some(then) = then.filter(|_| end == End::Forgotten) {
             machine.disk.power_cut_since(then);
         } else if end != End::Killed || !machine.disk.is_powered() {
@@ -242,7 +242,7 @@ impl World {
                 self.machines[a].clock.jump(ahead);
             }
             // Corruption would prevent lost synced writes from ever being injected.
-            92..96 if !self.plan.has_lies && self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
+            92..96 if !self.plan.loses_syncs && self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
             96.. => self.stop(a)?,
             _ => {}
         }

@@ -3,13 +3,13 @@
 use crate::campaign::Recoveries;
 use crate::clock::WallClock;
 use crate::disk_log::{DiskLog, NO_PROMISE, Source};
-use crate::mistakes::{HastyDisk, Mistake};
+use crate::injected_bugs::{InjectedBug, UnsyncedDisk};
 use crate::plan::{MAX_FILE_LEN, Plan, replica};
 use crate::process::Process;
 use skink_engine::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::sim::SimDisk;
-use skink_engine::env::sim::lies::Remembered;
+use skink_engine::env::sim::lost_syncs::DurableSnapshot;
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
@@ -75,7 +75,7 @@ pub struct Machine {
     /// Whether the disk's contents were corrupted.
     pub is_damaged: bool,
     /// The durable state from when the disk started ignoring syncs, if it does. A power cut reverts to it.
-    pub lies_since: Option<Remembered>,
+    pub ignores_syncs_since: Option<DurableSnapshot>,
     /// Recovery statistics of the processes that have ended.
     pub recoveries: Recoveries,
     /// Whether the disk has lost synced writes.
@@ -103,7 +103,7 @@ impl Machine {
             full_until: 0,
             is_faulty: false,
             is_damaged: false,
-            lies_since: None,
+            ignores_syncs_since: None,
             recoveries: Recoveries::default(),
             has_forgotten: false,
         }
@@ -111,8 +111,8 @@ impl Machine {
 
     fn environment(&self, plan: &Plan) -> Environment {
         let random = Arc::clone(&self.random);
-        let disk: Arc<dyn Disk> = match plan.mistake {
-            Some(Mistake::LogIsNotDurable) => Arc::new(HastyDisk(self.disk.clone())),
+        let disk: Arc<dyn Disk> = match plan.bug {
+            Some(InjectedBug::LogIsNotDurable) => Arc::new(UnsyncedDisk(self.disk.clone())),
             _ => Arc::new(self.disk.clone()),
         };
         let random = move || random.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(31);
@@ -123,7 +123,7 @@ impl Machine {
         Membership {
             own: replica(self.index),
             incarnation: self.incarnation,
-            is_founder: self.is_founder || plan.mistake == Some(Mistake::LostDiskIsNotTold),
+            is_founder: self.is_founder || plan.bug == Some(InjectedBug::LostDiskStartsAsFounder),
             configuration: self.configuration.clone().unwrap_or_else(|| plan.configuration()),
         }
     }
@@ -160,7 +160,7 @@ impl Machine {
             let hashes = Arc::clone(&engine);
             let executor = OnEngine::new(&engine);
             let seed = plan.seed.wrapping_mul(31).wrapping_add(self.life);
-            let confuses = plan.mistake == Some(Mistake::NothingConflicts);
+            let confuses = plan.bug == Some(InjectedBug::NothingConflicts);
             let seen = Cell::new(0_u64);
             let hash = move |key: &[u8]| {
                 seen.set(seen.get() + 1);
@@ -190,7 +190,7 @@ impl Machine {
         // Each removal of a replica lowers its effective incarnation by one, so compensate for that.
         self.incarnation += MAX_STARTS + 1 + configuration.as_ref().map_or(0, |it| u64::from(it.id()) - 1);
         self.configuration = configuration;
-        (self.is_founder, self.is_damaged, self.has_forgotten, self.lies_since) = (false, false, false, None);
+        (self.is_founder, self.is_damaged, self.has_forgotten, self.ignores_syncs_since) = (false, false, false, None);
         let seed = plan.seed.wrapping_mul(37).wrapping_add((self.incarnation % MAX_STARTS) << 8 | self.index as u64);
         self.disk = SimDisk::new(seed, MAX_FILE_LEN);
         self.log = DiskLog::default();

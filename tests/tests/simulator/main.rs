@@ -14,7 +14,6 @@
 //!   file exists.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-mod assorted;
 mod background;
 mod batches;
 mod campaign;
@@ -25,27 +24,28 @@ mod disk_log;
 mod faults;
 mod health;
 mod history;
-mod lies;
+mod injected_bugs;
+mod lost_syncs;
 mod machine;
 mod members;
-mod mistakes;
 mod network;
 mod operations;
 mod plan;
 mod process;
 #[path = "../../../replication/tests/ordering/random.rs"]
 mod random;
+mod random_commands;
 mod reading;
 mod reference;
 mod runtime;
 mod sessions;
-mod stops;
+mod shutdown;
 mod trace_hash;
 mod watch;
 mod world;
 
 use campaign::{Done, Recoveries, number, one_run};
-use mistakes::Mistake;
+use injected_bugs::InjectedBug;
 use plan::{FIRST_STORM, Plan};
 use skink_replication::paxos::{Rule, Rules};
 use skink_replication::recovery::RecoveryMode;
@@ -89,17 +89,17 @@ const FOUND: [u64; 12] = [
 ];
 
 /// Returns the disabled rules and the injected bug selected by the environment.
-fn switches() -> (Rules, Option<Mistake>) {
+fn switches() -> (Rules, Option<InjectedBug>) {
     let without = std::env::var("SKINK_SIM_WITHOUT").unwrap_or_default();
     let is_named = |switch: &dyn std::fmt::Debug| without.split(',').any(|name| name == format!("{switch:?}"));
     let off: Vec<Rule> = Rule::ALL.iter().filter(|rule| is_named(rule)).copied().collect();
-    (Rules::without(&off), Mistake::ALL.into_iter().find(|mistake| is_named(mistake)))
+    (Rules::without(&off), InjectedBug::ALL.into_iter().find(|bug| is_named(bug)))
 }
 
 /// Runs one seed. A failure panics with the command that reproduces it.
-fn run_or_panic(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Done {
+fn run_or_panic(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Done {
     let command = "cargo test --workspace --test simulator whole_replicas -- --ignored";
-    one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_SEED={seed} {command}"))
+    one_run(seed, rules, bug).unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_SEED={seed} {command}"))
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn few_seeds_uphold_invariants() {
 #[test]
 #[ignore = "slow: simulates dozens of seeds"]
 fn whole_replicas_uphold_invariants() {
-    let (rules, mistake) = switches();
+    let (rules, bug) = switches();
     if let Some(seed) = number("SKINK_SIM_SEED") {
-        let done = one_run(seed, rules, mistake).unwrap_or_else(|what| panic!("{what}"));
+        let done = one_run(seed, rules, bug).unwrap_or_else(|what| panic!("{what}"));
         return println!("{done:?}");
     }
     if let (Some(first), Some(count)) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT")) {
@@ -124,10 +124,10 @@ fn whole_replicas_uphold_invariants() {
     let storms = number("SKINK_SIM_STORMS").map_or(0, |_| FIRST_STORM);
     let first = if seconds.is_some() { storms + campaign::fresh_seed() } else { 1 };
     let started = Instant::now();
-    let (mut runs, mut operations, mut changes, mut lies, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
+    let (mut runs, mut operations, mut changes, mut sync_losses, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
     let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
     let is_fixed = seconds.is_none();
-    let run = |seed: u64| (seed, run_or_panic(seed, rules, mistake));
+    let run = |seed: u64| (seed, run_or_panic(seed, rules, bug));
     let all: Vec<(u64, Done)> = match seconds {
         Some(seconds) => (first..).take_while(|_| started.elapsed() < seconds).map(run).collect(),
         // These runs take longer than all other tests here, so use two threads.
@@ -148,10 +148,10 @@ fn whole_replicas_uphold_invariants() {
         runs += 1;
         operations += done.operations;
         changes += done.changes;
-        lies += done.lies;
+        sync_losses += done.sync_losses;
         stops += done.stops;
         doubts += done.doubts;
-        let plan = Plan::of_seed(seed, rules, mistake);
+        let plan = Plan::of_seed(seed, rules, bug);
         let is_of_all =
             |mode: &RecoveryMode| plan.members > 1 && (0..plan.members).all(|at| plan.recovery(at) == *mode);
         if let Some(mode) = RecoveryMode::ALL.iter().position(is_of_all) {
@@ -160,12 +160,12 @@ fn whole_replicas_uphold_invariants() {
     }
     let seconds = started.elapsed().as_secs_f64();
     println!(
-        "{runs} runs from seed {first}, {operations} operations, {changes} membership changes, {lies} losses of synced writes, {stops} stops, {doubts} reads in doubt, in {seconds:.1} s"
+        "{runs} runs from seed {first}, {operations} operations, {changes} membership changes, {sync_losses} losses of synced writes, {stops} stops, {doubts} reads in doubt, in {seconds:.1} s"
     );
     RecoveryMode::ALL.iter().zip(&by_mode).for_each(|(mode, recoveries)| println!("{mode:?}: {recoveries:?}"));
     // Check coverage only for the fixed seeds: one seed in six has spare machines, and not all of those use them.
     if is_fixed {
-        assert!(changes > 0 && lies > 0 && stops > 0 && doubts > 0, "every kind of event must occur");
+        assert!(changes > 0 && sync_losses > 0 && stops > 0 && doubts > 0, "every kind of event must occur");
         let [classic, speedy, on_demand, handoff] = by_mode;
         assert!(classic.transfers > 0 && classic.out_of_order_commands == 0 && classic.handoffs == 0);
         assert!(speedy.out_of_order_reads > 0 && speedy.out_of_order_commands > 0 && speedy.handoffs == 0);
@@ -215,14 +215,14 @@ const LATE: [(Rule, u64); 4] =
     [(Rule::KeepPayloads, 45), (Rule::DurableFalls, 15), (Rule::ConfirmLeadership, 22), (Rule::IndexFromStart, 26)];
 
 /// Asserts that the disabled rules or the bug are detected within `SOON` seeds, and prints the table row.
-fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], mistake: Option<Mistake>) {
+fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], bug: Option<InjectedBug>) {
     let most = number("SKINK_SIM_RULES");
     let late = LATE.iter().find(|(rule, _)| most.is_none() && rules.contains(rule));
     let (first, last) = (late.map_or(1, |(_, seed)| *seed), most.unwrap_or(SOON));
-    match campaign::catch(Rules::without(rules), mistake, first, last) {
+    match campaign::catch(Rules::without(rules), bug, first, last) {
         Some((seed, what)) => {
             println!("| `{name:?}` | {seed} | {what:.70} |");
-            assert!(mistake.and_then(Mistake::checker).is_none_or(|it| what.starts_with(it)), "{name:?}: {what}");
+            assert!(bug.and_then(InjectedBug::checker).is_none_or(|it| what.starts_with(it)), "{name:?}: {what}");
         }
         None if most.is_some() => println!("| `{name:?}` | none of {last} | |"),
         None => panic!("{name:?} was not detected within {last} seeds"),
@@ -232,7 +232,7 @@ fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], mistake: Option<Mistake>) 
 #[test]
 #[ignore = "slow: searches for a failing seed for each bug"]
 fn injected_bugs_are_detected() {
-    Mistake::ALL.into_iter().for_each(|mistake| notice(&mistake, &[], Some(mistake)));
+    InjectedBug::ALL.into_iter().for_each(|bug| notice(&bug, &[], Some(bug)));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The client workload: generates commands and their history actions, and interprets the replies.
 
-use crate::assorted::Assorted;
 use crate::history::{Action, Outcome};
 use crate::random::Random;
+use crate::random_commands::RandomCommands;
 use bytes::Bytes;
 use skink_engine::command::{
     Command, CommandError, Precondition, Put, PutMode, Range, RangeQuery, Reply, Transaction, Versioned,
@@ -66,7 +66,7 @@ pub fn random_request(random: &mut Random, known: &Model, number: u64) -> Reques
         40..46 => on_long_value(random, number),
         46..70 => on_accounts(random, number),
         70 => on_everything(),
-        _ => Request { tracked: None, commands: vec![ordered(Assorted { random, known, number }.command())] },
+        _ => Request { tracked: None, commands: vec![ordered(RandomCommands { random, known, number }.command())] },
     }
 }
 

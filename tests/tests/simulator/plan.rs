@@ -1,6 +1,6 @@
 //! The parameters of a run, all derived from its seed, its enabled rules and its injected bug.
 
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::position::Instance;
 use skink_replication::node::{HandoffOptions, NodeOptions};
@@ -33,7 +33,7 @@ pub struct Plan {
     /// Number of spare machines for new members. With none, the membership never changes.
     pub spares: usize,
     /// Whether disks may lose synced writes.
-    pub has_lies: bool,
+    pub loses_syncs: bool,
     pub clients: usize,
     /// Whether the workload is mostly overwrites and reads.
     pub overwrites: bool,
@@ -41,7 +41,7 @@ pub struct Plan {
     pub flushes: bool,
     pub gate: Gate,
     pub rules: Rules,
-    pub mistake: Option<Mistake>,
+    pub bug: Option<InjectedBug>,
     /// Duration of the fault phase, in milliseconds.
     pub faulty_ms: u64,
     /// Mean interval between faults, in milliseconds.
@@ -52,9 +52,9 @@ pub struct Plan {
 
 impl Plan {
     /// Derives a plan from a seed, varying the cluster size, the gate, the load and the fault rate.
-    pub fn of_seed(seed: u64, rules: Rules, mistake: Option<Mistake>) -> Plan {
+    pub fn of_seed(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Plan {
         // The detection tables use multi-member clusters with fixed membership, except for the rule about changes.
-        let is_usual = mistake.is_none() && rules == Rules::default();
+        let is_usual = bug.is_none() && rules == Rules::default();
         let members = match seed % 10 {
             7 if is_usual => 1,
             4 | 9 => 5,
@@ -64,7 +64,7 @@ impl Plan {
         let has_changes = if is_storm { !seed.is_multiple_of(3) } else { seed.is_multiple_of(6) };
         let is_about_changes = rules == Rules::without(&[Rule::ContinueInstances]);
         let spares = if has_changes && (is_usual || is_about_changes) { 2 } else { 0 };
-        let has_lies = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
+        let loses_syncs = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
         let pauses = match (is_storm, spares) {
             (false, _) => [60, 150, 400, 1000],
             (true, 0) => [25, 40, 15, 60],
@@ -74,27 +74,27 @@ impl Plan {
             seed,
             members,
             spares,
-            has_lies,
+            loses_syncs,
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual,
             flushes: seed % 13 == 5 && is_usual,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
-            mistake,
+            bug,
             faulty_ms: 5_000,
-            calm_ms: pauses[(if has_lies { seed / 8 } else { seed } % 4) as usize],
+            calm_ms: pauses[(if loses_syncs { seed / 8 } else { seed } % 4) as usize],
             change_ms: if is_storm { 40 } else { 200 },
         }
     }
 
     /// Returns whether all rules are enabled and no bug is injected.
     pub fn is_usual(&self) -> bool {
-        self.mistake.is_none() && self.rules == Rules::default()
+        self.bug.is_none() && self.rules == Rules::default()
     }
 
     /// Returns the same plan with all rules enabled and no bug injected.
     pub fn control(self) -> Plan {
-        Plan { rules: Rules::default(), mistake: None, ..self }
+        Plan { rules: Rules::default(), bug: None, ..self }
     }
 
     /// Returns the cluster's initial configuration.
@@ -116,7 +116,7 @@ impl Plan {
     /// Returns the scheduler and worker count of a replica's parallel executor, or `None` for sequential execution. A
     /// few seeds cover all schedulers and counts.
     pub fn parallel_executor(&self, index: usize) -> Option<(Kind, usize)> {
-        if self.mistake == Some(Mistake::NothingConflicts) {
+        if self.bug == Some(InjectedBug::NothingConflicts) {
             return Some((Kind::Table, 3));
         }
         let kinds = [Kind::Table, Kind::Bitmap { bits: 512 }, Kind::Graph, Kind::Sequential];

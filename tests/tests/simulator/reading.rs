@@ -2,7 +2,7 @@
 //! replicated log if a key's expiry is in doubt.
 
 use crate::checkers::reads::Read;
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use crate::plan::MS;
 use crate::world::{Next, Told, World};
 use skink_engine::error::Fault;
@@ -86,7 +86,7 @@ impl World {
         let clock_ms = process.engine.environment().clock.now_ms();
         let settled_ms = process.settled_ms;
         let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
-        let uses_local_clock = self.plan.mistake == Some(Mistake::ReadsGoByTheClock);
+        let uses_local_clock = self.plan.bug == Some(InjectedBug::ReadsUseLocalClock);
         let time = if uses_local_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
         match process.engine.read_local(&command, time) {
             Ok(Some(reply)) => {

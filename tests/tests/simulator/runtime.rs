@@ -5,8 +5,8 @@
 //! queued inputs, tick -> node -> each step of the node's cycle, with latency before the WAL write -> send, answer
 //! ```
 
+use crate::injected_bugs::InjectedBug;
 use crate::machine::{Machine, StartError};
-use crate::mistakes::Mistake;
 use crate::network::Channel;
 use crate::plan::{MS, TICK, index};
 use crate::process::{Input, Job, Phase};
@@ -261,7 +261,7 @@ impl World {
             Output::ReleaseReads(tell, passes, result) => tell(passes, result),
             Output::Checkpoint { cut, replies, .. } => {
                 self.note(|| format!("{at} cuts at {}", cut.instance));
-                if self.plan.mistake == Some(Mistake::CheckpointIsDoneEarly) {
+                if self.plan.bug == Some(InjectedBug::CheckpointIsDoneEarly) {
                     let info = CheckpointInfo {
                         instance: cut.instance,
                         new_bytes: 0,

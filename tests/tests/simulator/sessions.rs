@@ -1,7 +1,7 @@
 //! Sessions between processes, modelled on the transport. A session opens when both ends are running and reachable.
 //! Each end learns of its start and end independently, and messages in flight are lost when it ends.
 
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use crate::network::Channel;
 use crate::plan::{MS, index, replica};
 use crate::process::Input;
@@ -133,7 +133,7 @@ impl World {
     }
 
     fn receive(&mut self, from: usize, to: usize, session: u64, channel: Channel, bytes: Bytes) {
-        let overtakes = self.plan.mistake == Some(Mistake::MessagesOvertake) && self.random.percent(50);
+        let overtakes = self.plan.bug == Some(InjectedBug::MessagesAreReordered) && self.random.percent(50);
         let Some(process) = &mut self.machines[to].process else { return };
         let (peer, session) = (replica(from), SessionNumber::new(session));
         let input = match channel {

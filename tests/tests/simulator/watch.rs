@@ -4,7 +4,7 @@ use crate::checkers::linearizability::{self, Verdict};
 use crate::checkers::{acknowledged, e3, o2, o4, reads, refused, s2};
 use crate::clients::Abandoned;
 use crate::history::{Ending, State};
-use crate::mistakes::Mistake;
+use crate::injected_bugs::InjectedBug;
 use crate::operations::ACCOUNTS;
 use crate::plan::MAX_VALUE_LEN;
 use crate::world::World;
@@ -28,7 +28,7 @@ impl World {
         if let Some(process) = &mut self.machines[at].process {
             let executed = process.node.executed();
             (process.came_with, process.executed) = (executed, executed);
-            if self.plan.mistake == Some(Mistake::StateIsNotEmpty) && executed == Instance::ZERO {
+            if self.plan.bug == Some(InjectedBug::StateIsNotEmpty) && executed == Instance::ZERO {
                 let put = Command::Put(Put::new(PutMode::Upsert, "nobody's", "value"));
                 process.engine.execute(&put, FIRST).map_err(|fault| fault.to_string())?;
             }
@@ -68,7 +68,7 @@ impl World {
     pub fn look_at_log(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(Ok(())) };
-        match machine.log.go_on(process.engine.log_files()) {
+        match machine.log.read_new_frames(process.engine.log_files()) {
             Ok(checked) => checked.map(Ok),
             Err(fault) => Ok(Err(fault)),
         }

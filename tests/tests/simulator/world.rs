@@ -44,7 +44,7 @@ pub enum Next {
     Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
     Fault,
-    Lie,
+    LoseSyncs,
 }
 
 /// A result that a node delivered through a reply callback.
@@ -88,7 +88,7 @@ pub struct World {
     /// The time of the last disk replacement or requested membership change.
     pub last_loss: Option<u64>,
     /// Number of times a disk lost synced writes.
-    pub lies: u64,
+    pub sync_losses: u64,
     /// Number of graceful shutdowns.
     pub stops: u64,
     pub trace: Option<String>,
@@ -120,7 +120,7 @@ impl World {
             has_faults: true,
             unrest: 0,
             last_loss: None,
-            lies: 0,
+            sync_losses: 0,
             stops: 0,
             trace: None,
             hash: TraceHash::default(),
@@ -132,8 +132,8 @@ impl World {
             world.plan_in(20 * MS + client as u64, Next::Client(client));
         }
         world.plan_in(300 * MS, Next::Fault);
-        if plan.has_lies {
-            world.plan_in(400 * MS, Next::Lie);
+        if plan.loses_syncs {
+            world.plan_in(400 * MS, Next::LoseSyncs);
         }
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
@@ -261,7 +261,7 @@ impl World {
             }
             Next::Operate => self.operate(),
             Next::Fault => self.fault(),
-            Next::Lie => self.lie(),
+            Next::LoseSyncs => self.lose_syncs(),
         }
     }
 }

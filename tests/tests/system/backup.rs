@@ -27,7 +27,8 @@ fn hold(server: &Server, seconds: u64) -> PathBuf {
     redis::cmd("CHECKPOINT").arg("HOLD").arg(seconds).query::<String>(&mut server.connect()).unwrap().into()
 }
 
-/// Writes more than a small log file to the key `large` and takes a checkpoint, three times: that replaces both kept checkpoints.
+/// Writes more than a small log file to the key `large` and takes a checkpoint, three times: that replaces both kept
+/// checkpoints.
 fn rotate(server: &Server) {
     let mut wire = server.wire();
     let incompressible: Vec<u8> = (0..112_000).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();

@@ -62,7 +62,7 @@ pub struct Matcher {
     elements: Option<Vec<Element>>,
     /// Whether a wildcard (`*` or `%`) precedes each element. The extra last entry is for a trailing wildcard.
     runs: Vec<bool>,
-    ways: OnceCell<Ways>,
+    ways: OnceCell<Nfa>,
 }
 
 impl Matcher {
@@ -90,12 +90,12 @@ impl Matcher {
             return false;
         };
         let steps = STEPS * (key.len() + elements.len());
-        self.try_one_way(elements, key, steps)
-            .unwrap_or_else(|| self.ways.get_or_init(|| Ways::new(elements, &self.runs)).lead_through(key))
+        self.backtrack(elements, key, steps)
+            .unwrap_or_else(|| self.ways.get_or_init(|| Nfa::new(elements, &self.runs)).lead_through(key))
     }
 
     /// Matches by backtracking. Returns `None` if that takes more than `steps` steps.
-    fn try_one_way(&self, elements: &[Element], key: &[u8], steps: usize) -> Option<bool> {
+    fn backtrack(&self, elements: &[Element], key: &[u8], steps: usize) -> Option<bool> {
         let (mut at, mut position) = (0, 0);
         // The last wildcard: the element that follows it, and the key position up to which it extends.
         let mut run: Option<(usize, usize)> = None;
@@ -120,17 +120,17 @@ impl Matcher {
 /// A bit-parallel NFA. `takes` holds, for each byte, the elements that accept it. Bit *i* of the state is set if the
 /// first *i* elements can match the input so far.
 #[derive(Debug)]
-struct Ways {
+struct Nfa {
     words: usize,
     takes: Vec<u64>,
     runs: Vec<u64>,
     last: usize,
 }
 
-impl Ways {
-    fn new(elements: &[Element], runs: &[bool]) -> Ways {
+impl Nfa {
+    fn new(elements: &[Element], runs: &[bool]) -> Nfa {
         let words = elements.len() / 64 + 1;
-        let mut ways = Ways { words, takes: vec![0; 256 * words], runs: vec![0; words], last: elements.len() };
+        let mut ways = Nfa { words, takes: vec![0; 256 * words], runs: vec![0; words], last: elements.len() };
         for (number, element) in elements.iter().enumerate() {
             for byte in (0..=u8::MAX).filter(|byte| element.takes(*byte)) {
                 ways.takes[usize::from(byte) * words + number / 64] |= 1 << (number % 64);
@@ -160,7 +160,7 @@ impl Ways {
 
 #[cfg(test)]
 mod tests {
-    use super::Ways;
+    use super::Nfa;
     use crate::command::{MAX_KEY_LEN, Pattern};
     use crate::testing::strategies;
     use proptest::prelude::*;
@@ -171,8 +171,8 @@ mod tests {
             let key: Vec<u8> = key.into_iter().map(|byte| b"ab[-*\\%_"[usize::from(byte)]).collect();
             let matcher = pattern.matcher();
             let elements = matcher.elements.as_ref().unwrap();
-            let ways = Ways::new(elements, &matcher.runs).lead_through(&key);
-            prop_assert_eq!(matcher.try_one_way(elements, &key, usize::MAX), Some(ways));
+            let ways = Nfa::new(elements, &matcher.runs).lead_through(&key);
+            prop_assert_eq!(matcher.backtrack(elements, &key, usize::MAX), Some(ways));
             prop_assert_eq!(matcher.matches(&key), ways);
         }
     }

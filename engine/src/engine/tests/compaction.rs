@@ -2,7 +2,7 @@
 
 use super::{context, get, options, put};
 use crate::command::{Command, Range as KeyRange, RangeQuery};
-use crate::engine::{DiskIs, Engine, EngineOptions};
+use crate::engine::{DiskLoad, Engine, EngineOptions};
 use crate::env::sim::environment;
 use std::cell::Cell;
 use std::ops::Range;
@@ -61,26 +61,27 @@ fn evenly_rewritten_segments_compact_staggered() {
 #[test]
 fn busier_disk_tolerates_more_dead_data() {
     let (keys, step) = (3200, 100);
-    let courses = [(DiskIs::Free, 157), (DiskIs::Shared, 179), (DiskIs::Busy, 201)].map(|(disk_is, percent)| {
-        let (rewritten, mut all) = (Rewritten::new(8, keys), 0);
-        for start in (keys..6 * keys).step_by(step) {
-            rewritten.write(start..start + step as u64);
-            let at_once = rewritten.compacted(|engine| engine.maintain_with(disk_is, &|_| ()).unwrap());
-            let files: u64 = rewritten.engine.segment_cuts().iter().map(|cut| cut.length).sum();
-            let taken = 100 * files / rewritten.engine.live_bytes();
-            assert!(taken < percent && at_once <= 4, "{disk_is:?}: {taken} %, {at_once} at once");
-            all += at_once;
-        }
-        let made_up_for = rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap());
-        assert_eq!(made_up_for > 0, disk_is != DiskIs::Free);
-        all
-    });
+    let courses =
+        [(DiskLoad::Idle, 157), (DiskLoad::Shared, 179), (DiskLoad::Busy, 201)].map(|(disk_load, percent)| {
+            let (rewritten, mut all) = (Rewritten::new(8, keys), 0);
+            for start in (keys..6 * keys).step_by(step) {
+                rewritten.write(start..start + step as u64);
+                let at_once = rewritten.compacted(|engine| engine.maintain_with(disk_load, &|_| ()).unwrap());
+                let files: u64 = rewritten.engine.segment_cuts().iter().map(|cut| cut.length).sum();
+                let taken = 100 * files / rewritten.engine.live_bytes();
+                assert!(taken < percent && at_once <= 4, "{disk_load:?}: {taken} %, {at_once} at once");
+                all += at_once;
+            }
+            let made_up_for = rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap());
+            assert_eq!(made_up_for > 0, disk_load != DiskLoad::Idle);
+            all
+        });
     assert!(courses.is_sorted_by(|more, less| more > less), "{courses:?}");
 }
 
 #[test]
 fn lagging_disk_compacts_only_mostly_dead_segments() {
-    let maintain = |engine: &Engine| engine.maintain_with(DiskIs::Behind, &|_| ()).unwrap();
+    let maintain = |engine: &Engine| engine.maintain_with(DiskLoad::Overloaded, &|_| ()).unwrap();
     let rewritten = Rewritten::new(4, 2000);
     rewritten.write(2000..7000);
     assert_eq!(rewritten.compacted(maintain), 0);

@@ -64,7 +64,7 @@ fn lying_disk_loses_synced_writes() {
         file.write_all_at(&[1; 1024], 0).unwrap();
         file.sync_data().unwrap();
         disk.sync_folder(Path::new("/d")).unwrap();
-        let then = disk.remember();
+        let then = disk.durable_snapshot();
         file.write_all_at(&[2; 1024], 0).unwrap();
         file.sync_data().unwrap();
         disk.power_cut_since(then);

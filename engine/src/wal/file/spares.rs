@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The number of spares kept is the number of files started within this period.
-const LATELY: Duration = Duration::from_secs(60);
+const DEMAND_WINDOW: Duration = Duration::from_secs(60);
 /// Interval between removals of surplus spares, to limit the impact on other disk users.
 const SURPLUS_STEP: Duration = Duration::from_secs(1);
 
@@ -33,12 +33,12 @@ impl Demand {
     }
 
     fn forget_old(&mut self, now: Duration) {
-        while self.begun.pop_front_if(|begun| *begun + LATELY <= now).is_some() {}
+        while self.begun.pop_front_if(|begun| *begun + DEMAND_WINDOW <= now).is_some() {}
     }
 
     /// The first check is delayed, because a new process does not know its demand yet.
     fn is_surplus_due(&mut self, now: Duration) -> bool {
-        let due = self.surplus_due.get_or_insert(now + LATELY);
+        let due = self.surplus_due.get_or_insert(now + DEMAND_WINDOW);
         let is_due = now >= *due;
         if is_due {
             *due = now + SURPLUS_STEP;
@@ -101,7 +101,7 @@ impl LogFiles {
                 // Rename first: removal truncates the file, which a concurrent reader would report as corruption.
                 let gone = self.folder.join(format!("{GONE}{}.log", first.get()));
                 disk.rename(&path, &gone).map_err(Fault::io("renaming", &path))?;
-                crate::files::remove_gently(disk.as_ref(), &gone)?;
+                crate::files::remove_incrementally(disk.as_ref(), &gone)?;
             }
         }
         if let Some(folder) = &self.outline {
@@ -148,7 +148,7 @@ impl LogFiles {
         let disk = &self.environment.disk;
         let names = disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))?;
         for name in names.iter().filter(|name| name.starts_with(GONE)) {
-            crate::files::remove_gently(disk.as_ref(), &self.folder.join(name))?;
+            crate::files::remove_incrementally(disk.as_ref(), &self.folder.join(name))?;
         }
         Ok(())
     }

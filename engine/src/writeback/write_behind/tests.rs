@@ -1,13 +1,13 @@
 //! Tests of what write-behind writes, and when.
 
-use super::{BURST_POLL_INTERVAL, Behind, Pacer};
+use super::{BURST_POLL_INTERVAL, Pacer, WriteBehindStatus};
 use crate::engine::tests::{get, pause_for_wal, put, store, writeback};
-use crate::engine::{DiskIs, Engine, EngineOptions};
+use crate::engine::{DiskLoad, Engine, EngineOptions};
 use crate::env::map::POPULATE_STEP;
 use crate::env::sim::{Faults, SimClock, SimDisk, environment};
 use crate::error::Fault;
 use crate::position::{Instance, LogPosition};
-use crate::writeback::backlog::{BURST, CALM};
+use crate::writeback::backlog::{BURST, BURST_COOLDOWN};
 use crate::writeback::{Unwritten, WritebackThrottle};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,8 +16,9 @@ use std::time::Duration;
 const KEYS: u64 = 300;
 /// Dirty bytes allowed for the single segment.
 const ALLOWANCE: u64 = 2 * POPULATE_STEP;
-const DONE: Behind = Behind { again_in: None, disk_is: DiskIs::Free };
-const DEFERRED: Behind = Behind { again_in: Some(BURST_POLL_INTERVAL), disk_is: DiskIs::Busy };
+const DONE: WriteBehindStatus = WriteBehindStatus { again_in: None, disk_load: DiskLoad::Idle };
+const DEFERRED: WriteBehindStatus =
+    WriteBehindStatus { again_in: Some(BURST_POLL_INTERVAL), disk_load: DiskLoad::Busy };
 const REST: Duration = Duration::from_secs(100);
 
 /// An engine with one segment that is above its allowance but not overdue.
@@ -49,8 +50,8 @@ impl Filled {
         self.rounds += 1;
     }
 
-    fn go_on(&mut self) -> Behind {
-        self.behind.go_on(writeback(&self.engine)).unwrap()
+    fn step(&mut self) -> WriteBehindStatus {
+        self.behind.step(writeback(&self.engine)).unwrap()
     }
 
     fn kept(&self) -> u64 {
@@ -71,9 +72,9 @@ impl Filled {
     /// Asserts that nothing is written before `end` runs, and all but the allowance afterwards.
     fn is_deferred_until(&mut self, end: impl FnOnce(&Filled)) {
         let before = self.kept();
-        assert_eq!((self.go_on(), self.kept()), (DEFERRED, before));
+        assert_eq!((self.step(), self.kept()), (DEFERRED, before));
         end(self);
-        assert_eq!(self.go_on().again_in, None);
+        assert_eq!(self.step().again_in, None);
         assert!(self.kept() < ALLOWANCE);
     }
 }
@@ -81,7 +82,7 @@ impl Filled {
 #[test]
 fn only_dirty_records_are_overwritten_in_place() {
     let mut filled = Filled::new();
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step(), DONE);
     assert!((1..ALLOWANCE).contains(&filled.kept()));
     let engine = &filled.engine;
     let length = || engine.segment_cuts()[0].length;
@@ -98,9 +99,9 @@ fn writeback_pauses_for_wal() {
     let mut filled = Filled::new();
     let before = filled.kept();
     filled.rest();
-    assert_eq!((filled.go_on().again_in, filled.kept()), (Some(REST), before));
+    assert_eq!((filled.step().again_in, filled.kept()), (Some(REST), before));
     filled.clock.advance(REST.as_millis() as u64);
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step(), DONE);
     assert!(filled.kept() < before);
 }
 
@@ -108,19 +109,19 @@ fn writeback_pauses_for_wal() {
 fn disk_is_shared_during_group_commit() {
     let mut filled = Filled::new();
     (0..100).for_each(|_| filled.engine.log_files().note_write_len(20_000));
-    assert_eq!(filled.go_on().disk_is, DiskIs::Shared);
-    filled.clock.advance(CALM.as_millis() as u64);
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step().disk_load, DiskLoad::Shared);
+    filled.clock.advance(BURST_COOLDOWN.as_millis() as u64);
+    assert_eq!(filled.step(), DONE);
 }
 
 #[test]
 fn idle_polling_accumulates_no_pause() {
     let mut filled = Filled::new();
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step(), DONE);
     filled.behind.throttle.write(|| filled.clock.advance(10));
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step(), DONE);
     filled.append();
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step(), DONE);
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn backlog_is_bounded_during_endless_pause() {
         }
         for round in 0..20 {
             filled.append();
-            filled.go_on();
+            filled.step();
             // The slack adds half an allowance and one segment.
             let most = (if is_burst && round < 4 { BURST } else { 1 } + 3) * ALLOWANCE;
             assert!(filled.kept() < most, "{} bytes in round {round}; a burst: {is_burst}", filled.kept());
@@ -153,8 +154,11 @@ fn much_overdue() -> Engine {
 fn overdue_writeback_yields_and_reports_lag() {
     let engine = much_overdue();
     let mut behind = Pacer::new(writeback(&engine));
-    let turns = [(); 8].map(|()| behind.go_on(writeback(&engine)).unwrap());
-    assert_eq!((turns[0], turns[7]), (Behind { again_in: Some(Duration::ZERO), disk_is: DiskIs::Behind }, DONE));
+    let turns = [(); 8].map(|()| behind.step(writeback(&engine)).unwrap());
+    assert_eq!(
+        (turns[0], turns[7]),
+        (WriteBehindStatus { again_in: Some(Duration::ZERO), disk_load: DiskLoad::Overloaded }, DONE)
+    );
     assert!(engine.unwritten_bytes() < 64 * POPULATE_STEP);
 }
 
@@ -164,15 +168,18 @@ fn shutdown_skips_overdue_writeback() {
     filled.append();
     let (before, mut throttle) =
         (filled.kept(), WritebackThrottle::sharing_disk_with_wal(&writeback(&filled.engine).data, false));
-    filled.engine.hurry();
-    assert_eq!((writeback(&filled.engine).keep_up(&mut throttle).unwrap(), filled.kept()), (DiskIs::Behind, before));
+    filled.engine.disable_writeback_throttle();
+    assert_eq!(
+        (writeback(&filled.engine).keep_up(&mut throttle).unwrap(), filled.kept()),
+        (DiskLoad::Overloaded, before)
+    );
 }
 
 #[test]
 fn checkpoint_skips_data_already_on_disk() {
     let mut filled = Filled::new();
     (0..5).for_each(|_| filled.append());
-    assert_eq!(filled.go_on(), DONE);
+    assert_eq!(filled.step(), DONE);
     filled.append();
     let (kept, before) = (filled.kept(), filled.disk.written_back());
     let instance = Instance::new(filled.rounds * KEYS).unwrap();
@@ -210,7 +217,7 @@ fn checkpoint_writes_overdue_data_during_cleanup() {
 fn writeback_resumes_after_burst() {
     let mut filled = Filled::new();
     filled.make_log_busy();
-    filled.is_deferred_until(|filled| filled.clock.advance(CALM.as_millis() as u64));
+    filled.is_deferred_until(|filled| filled.clock.advance(BURST_COOLDOWN.as_millis() as u64));
 }
 
 #[test]
@@ -243,7 +250,7 @@ fn writeback_failure_is_fatal_even_for_enospc() {
             filled.append();
         }
         filled.disk.set_faults(Faults { syncs_until_full: Some(0), ..Faults::default() });
-        let fault = filled.behind.go_on(writeback(&filled.engine)).unwrap_err();
+        let fault = filled.behind.step(writeback(&filled.engine)).unwrap_err();
         assert!(matches!(fault, Fault::Io { action: "syncing", .. }) && !fault.is_transient(), "{fault}");
     }
 }

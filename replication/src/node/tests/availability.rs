@@ -2,7 +2,7 @@
 
 use super::cluster::{Answer, Cluster, id};
 use super::handoff::{busy, missed, slow};
-use super::logged::Logged;
+use super::log_capture::Logged;
 use super::members::{add, cluster, remove};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::status::Condition;

@@ -2,7 +2,7 @@
 //! error.
 
 use super::cluster::{Cluster, id};
-use super::logged::Logged;
+use super::log_capture::Logged;
 use crate::node::Output;
 use crate::node::message::{PeerMessage, StateDigest};
 use crate::paxos::MembershipChange;

@@ -151,7 +151,7 @@ fn transfer_on_slow_link_times_out_only_eventually() {
 
 #[test]
 fn checkpoint_retries_back_off_on_full_disk() {
-    let (logged, _guard) = super::logged::Logged::start();
+    let (logged, _guard) = super::log_capture::Logged::start();
     let mut cluster = far_behind();
     allow(&mut cluster, 1 << 20);
     cluster.heal();
@@ -265,7 +265,7 @@ fn sole_donor_replaces_checkpoint_with_corrupt_segments() {
 
 #[test]
 fn rejected_checkpoint_is_not_resent() {
-    let (logged, _guard) = super::logged::Logged::start();
+    let (logged, _guard) = super::log_capture::Logged::start();
     let mut cluster = far_behind();
     change_checkpoint(&mut cluster, 1, ".seg", |bytes| bytes[4200] ^= 1);
     allow(&mut cluster, 1 << 20);

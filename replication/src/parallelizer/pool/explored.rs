@@ -190,7 +190,7 @@ fn panic_stops_all_workers_with_message() {
         let map = Arc::new(Map { panics: true, ..Map::default() });
         let mut case = Case::start(kind, workers, &map);
         submit_some(&mut case);
-        let Err(fault) = case.drain(|| ()) else { panic!("it is not done") };
+        let Err(fault) = case.drain(|| ()) else { panic!("the drain must fail") };
         assert!(fault.to_string().contains("a worker panicked") && fault.to_string().contains("out of bounds"));
         assert!(case.work_queue.drain_completed(&mut Vec::new()).is_err(), "it stays stopped");
         // The workers exit without being closed.

@@ -61,7 +61,7 @@ struct ChunkRequest {
     heard: u64,
 }
 
-/// An active hand-off session.
+/// The receiver's state of a hand-off in progress.
 pub(crate) struct ActiveHandoff {
     /// The donor; `None` while a replacement is being sought.
     donor: Option<ReplicaId>,
@@ -332,7 +332,7 @@ impl ActiveHandoff {
             // Chunks requested from its previous cut will not arrive.
             self.lose_secondary(from);
             self.secondaries.insert(from, instance);
-            tracing::info!(helper = %from, %instance, "secondary donor joined the hand-off");
+            tracing::info!(peer = %from, %instance, "secondary donor joined the hand-off");
         }
         is_wanted
     }
@@ -369,7 +369,7 @@ impl ActiveHandoff {
     }
 
     /// Records that a message from `peer` is in flight, which postpones retries.
-    pub(crate) fn hears(&mut self, peer: ReplicaId, now: u64) {
+    pub(crate) fn on_long_message(&mut self, peer: ReplicaId, now: u64) {
         // The message may be unrelated, so a lost request is still retried eventually.
         let may_come =
             |request: &&mut ChunkRequest| request.peer == peer && now.saturating_sub(request.since) < LONG_TICKS;
@@ -494,7 +494,7 @@ mod tests {
         let mut handoff = asking();
         handoff.donor = Some(ReplicaId::FIRST);
         let repeated = (0..1000).find(|now| {
-            handoff.hears(ReplicaId::FIRST, *now);
+            handoff.on_long_message(ReplicaId::FIRST, *now);
             handoff.forget_late(*now);
             !handoff.next_to_ask(*now).is_empty()
         });

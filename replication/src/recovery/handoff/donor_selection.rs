@@ -3,9 +3,9 @@
 //! At startup the first peer to connect is asked. If it refuses or times out, the next one is, including peers that
 //! have yet to connect. If none is left, the replica replays the missed log.
 //!
-//! A running replica that has fallen far behind, for example after a partition or a pause, also asks. If the cut included
-//! a local client's batch, this replica would never learn the reply. So it first holds new batches and executes those
-//! in flight out of order; the held batches follow the cut.
+//! A running replica that has fallen far behind, for example after a partition or a pause, also asks. If the cut
+//! included a local client's batch, this replica would never learn the reply. So it first holds new batches and
+//! executes those in flight out of order; the held batches follow the cut.
 
 use super::ANSWER_TICKS;
 use crate::batch::LocalBatch;
@@ -21,9 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Ticks between two donor requests of a lagging replica.
 const ASK_AGAIN_TICKS: u64 = 20;
-/// Number of hand-off attempts across a log gap before falling back to a full checkpoint.
+/// Number of hand-off attempts before falling back to a full checkpoint, if the peers have trimmed needed log entries.
 const MAX_GAPS: u32 = 2;
-/// Maximum ticks for which batches are held. The pause between two holds is at least twice as long.
+/// Maximum ticks for which local batches are held before a donor request. The pause between two holds is at least twice
+/// as long.
 const HOLD_TICKS: u64 = 100;
 /// Maximum number of times that the pause doubles while the replica stays behind.
 const MAX_DOUBLINGS: u32 = 6;
@@ -242,8 +243,8 @@ impl Recovery {
         std::mem::take(&mut self.held_batches.batches)
     }
 
-    /// Requests a donor once no client waits for a proposed batch. Returns the held batches, to be submitted again, then
-    /// or when the hold times out.
+    /// Requests a donor once no client waits for a proposed batch. Returns the held batches, to be submitted again,
+    /// then or when the hold times out.
     pub(crate) fn end_hold(&mut self, core: &mut Core) -> Vec<HeldBatch> {
         let Some(until) = self.held_batches.until else { return Vec::new() };
         let (now, is_far) = (core.cx.now, core.execution.backlog().len() >= core.cx.options.handoff.lag);

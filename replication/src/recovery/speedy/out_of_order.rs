@@ -159,8 +159,8 @@ impl<'a> OutOfOrder<'a> {
         Ok(waits_for.map_or(Ready::Now, Ready::At))
     }
 
-    /// Returns the instance of a key's current version. Returns zero if it is unknown, or irrelevant because nothing has
-    /// been executed out of order.
+    /// Returns the instance of a key's current version. Returns zero if it is unknown, or irrelevant because nothing
+    /// has been executed out of order.
     fn last_written(&self, key: &ReadKey) -> Instance {
         let is_ahead = self.core.execution.last_out_of_order() > self.core.executed();
         is_ahead.then(|| self.core.cx.engine.revision_of(&key.key)).flatten().map_or(Instance::ZERO, |it| it.instance())

@@ -22,12 +22,12 @@ fn wrong_secret_is_refused() {
             &mut one,
             &mut two,
             &["a connection from 127.0.0.1: it does not know the secret", "give all replicas of the cluster the same"],
-            &["no session with replica 1", "it refused: replica 1 has another secret", "give all replicas"],
+            &["no session with replica 1", "it refused: replica 1 has a different secret", "give all replicas"],
         );
         // Discovery reveals nothing either.
         one.transport.set_discovery(b"one".to_vec());
         two.transport.discover(replica(1));
-        until(&mut [&mut one, &mut two], |members| members[1].has_warning(&["can't query", "has another secret"]));
+        until(&mut [&mut one, &mut two], |members| members[1].has_warning(&["cannot query", "has a different secret"]));
         assert!(!two.has(|event| matches!(event, TransportEvent::Discovered { .. })));
     }
 }

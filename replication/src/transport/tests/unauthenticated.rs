@@ -80,7 +80,7 @@ fn foreign_protocol_is_disconnected() {
         assert!(raw.received.is_empty(), "the client learns nothing");
     }
     assert_eq!(one.warnings().len(), 1, "reported once");
-    assert!(one.has_warning(&["a connection from 127.0.0.1: it does not answer as a replica does"]));
+    assert!(one.has_warning(&["a connection from 127.0.0.1: it does not speak the replication protocol"]));
 }
 
 #[test]
@@ -188,9 +188,9 @@ fn dialer_rejects_invalid_answers() {
     // No answer, garbage, an unsupported version, and a welcome before a challenge.
     let answers: [(&[u8], &str); 4] = [
         (b"", "did not answer in time"),
-        (b"\x07garbage", "does not answer as a replica does"),
+        (b"\x07garbage", "does not speak the replication protocol"),
         (b"\x01\x09\0\x08\0................................", "supports versions 8 to 9"),
-        (b"\x02................................\x05\x05", "does not answer as a replica does"),
+        (b"\x02................................\x05\x05", "does not speak the replication protocol"),
     ];
     for (answer, text) in answers {
         let mut two = Member::new(impatient(2));

@@ -87,7 +87,7 @@ LINE 1: READ X'0g'
         ),
         (
             "READ X'123'",
-            "a hexadecimal string has two digits for a byte; this one has an odd number
+            "a hexadecimal string must have an even number of digits
 LINE 1: READ X'123'
              ^",
         ),
@@ -112,7 +112,7 @@ LINE 1: READ WHERE KEY LIKE 'a' AND KEY LIKE 'b'
         ),
         (
             "READ WHERE KEY > 'a' LIMIT 100000",
-            "a limit is a number from 0 to 65536
+            "LIMIT must be a number from 0 to 65536
 LINE 1: READ WHERE KEY > 'a' LIMIT 100000
                                    ^
 hint: to continue, add AND KEY > the last key read",
@@ -184,7 +184,7 @@ fn oversized_input_is_rejected_with_position() {
     let limits = Limits { max_text_len: 30, max_statements: 2, max_value_len: 3 };
     let message = |text: &str| parse(text.as_bytes(), limits).unwrap_err().message;
     assert_eq!(message("CREATE 'k' = '1234'"), "the value has 4 bytes; at most 3 are allowed");
-    assert_eq!(message("COUNT; COUNT; COUNT"), "a text has at most 2 statements");
+    assert_eq!(message("COUNT; COUNT; COUNT"), "a request may have at most 2 statements");
     assert_eq!(message(&" ".repeat(31)), "the text has 31 bytes; at most 30 are allowed");
 
     let many = format!("READ 'k'{}", ",'k'".repeat(65_536));
@@ -192,7 +192,7 @@ fn oversized_input_is_rejected_with_position() {
     assert_eq!(error.message, "a statement names at most 65536 keys");
     let most = format!("READ ''{};", ",''".repeat(65_535)).repeat(16);
     let error = parse(format!("{most} READ ''").as_bytes(), Limits::default()).unwrap_err();
-    assert_eq!((error.message.as_str(), error.offset), ("a text names at most 1048576 keys", most.len() + 6));
+    assert_eq!((error.message.as_str(), error.offset), ("a request may name at most 1048576 keys", most.len() + 6));
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn add_is_refused_unless_replica_can_join() {
     let secret = ["--secret-file".to_string(), path("secret")];
     let newcomers = [
         ("id", 5, &[1, 2, 3][..], &[][..], "this is replica 5, not replica 4"),
-        ("other-secret", 4, &[1, 2, 3], &secret, "has another secret"),
+        ("other-secret", 4, &[1, 2, 3], &secret, "has a different secret"),
         ("members", 4, &[1, 3], &[], "lacks replica 2"),
         ("addresses", 4, &[1, 2, 3], &[], "cannot connect to replica 2"),
         ("restored", 4, &[1, 2, 3], &[], "holds a restored backup"),

@@ -89,7 +89,7 @@ fn root_commands_preserve_service_ownership() {
     allow(&backup, 0o700);
     let (is_ok, text) = restore(&backup, &target, &["--on-demand"]);
     assert!(!is_ok && text.contains("no permission to read") && files(&target, "").is_empty(), "{text}");
-    // An ordinary user can't hand files over, and is refused.
+    // An ordinary user cannot hand files over, and is refused.
     allow(&target, 0o777);
     let (is_ok, text) = machine.shell(SERVICE - 1, &target, "SET k v");
     assert!(!is_ok && text.contains("run it as that user") && files(&target, "").is_empty(), "{text}");

@@ -85,7 +85,7 @@ fn corruption_during_compaction_is_not_fatal() {
     file.write_all_at(b"x", (record + HEAD_LEN + "damaged".len()) as u64).unwrap();
     // Vary the length, so that no write updates the previous record in place.
     (0..100).for_each(|number| assert_eq!(wire.call(&[b"SET", b"other", &vec![1; 100_000 + number]]), b"+OK\r\n"));
-    wait_until("compaction", || server.log().contains("a segment can't be compacted"), || server.log());
+    wait_until("compaction", || server.log().contains("a segment cannot be compacted"), || server.log());
     assert!(wire.say("GET damaged").starts_with("-DAMAGED "));
     assert_eq!(wire.say("SET other value"), "+OK\\r\\n");
     assert!(server.is_alive());

@@ -75,8 +75,8 @@ impl ActiveHandoff {
         Ok(())
     }
 
-    /// Applies a chunk from the cut at `instance` of the donor or a secondary donor. With `removals`, the chunk lists only
-    /// changes.
+    /// Applies a chunk from the cut at `instance` of the donor or a secondary donor. With `removals`, the chunk lists
+    /// only changes.
     pub(crate) fn apply_chunk(
         &mut self,
         core: &mut Core,

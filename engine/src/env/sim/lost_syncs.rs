@@ -7,24 +7,24 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// A snapshot of the durable state. Only this much is sure to survive when later syncs are lost.
-pub struct Remembered {
+pub struct DurableSnapshot {
     files: BTreeMap<FileId, Vec<u8>>,
     names: BTreeMap<PathBuf, Node>,
 }
 
 impl SimDisk {
     /// Takes a snapshot of the durable state.
-    pub fn remember(&self) -> Remembered {
+    pub fn durable_snapshot(&self) -> DurableSnapshot {
         let world = self.world.lock();
         let named = |id: &FileId| world.durable_names.values().any(|node| *node == Node::File(*id));
         let files = world.files.iter().filter(|(id, _)| named(id));
         let files = files.map(|(id, content)| (*id, content.durable.clone())).collect();
-        Remembered { files, names: world.durable_names.clone() }
+        DurableSnapshot { files, names: world.durable_names.clone() }
     }
 
     /// Cuts the power and loses every sync since `then`. At random, either the disk reverts entirely, like a machine
     /// restored from a snapshot, or later writes survive in part, as in [`SimDisk::power_cut`].
-    pub fn power_cut_since(&self, then: Remembered) {
+    pub fn power_cut_since(&self, then: DurableSnapshot) {
         let mut world = self.world.lock();
         let is_in_part = world.random.random_bool(0.5);
         if is_in_part {
@@ -38,13 +38,13 @@ impl SimDisk {
 }
 
 impl World {
-    fn forget_syncs(&mut self, then: &Remembered) {
+    fn forget_syncs(&mut self, then: &DurableSnapshot) {
         for (id, content) in &mut self.files {
             content.durable = then.files.get(id).cloned().unwrap_or_default();
         }
     }
 
-    fn go_back(&mut self, then: Remembered) {
+    fn go_back(&mut self, then: DurableSnapshot) {
         (self.names, self.durable_names) = (then.names.clone(), then.names);
         self.name_changes.clear();
         self.files.clear();

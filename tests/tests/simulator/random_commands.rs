@@ -13,14 +13,14 @@ const PREFIX: &str = "assorted/";
 const KEYS: u64 = 10;
 
 /// A command generator. Conditions are taken from `known`, as if the client had just read those values.
-pub struct Assorted<'a> {
+pub struct RandomCommands<'a> {
     pub random: &'a mut Random,
     pub known: &'a Model,
     /// Makes written values unique.
     pub number: u64,
 }
 
-impl Assorted<'_> {
+impl RandomCommands<'_> {
     pub fn command(&mut self) -> Command {
         match self.random.below(100) {
             0..35 => self.read(),

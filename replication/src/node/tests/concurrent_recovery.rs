@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
-use super::hindered::serves;
+use super::handoff_faults::serves;
 use crate::node::message::PeerMessage;
 use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report, slow};
-use super::logged::Logged;
+use super::log_capture::Logged;
 use crate::node::ReadyReads;
 use crate::node::message::PeerMessage;
 use crate::peers::message::handoff::{Handoff, VersionsWriter};

@@ -1,4 +1,4 @@
-//! Replicas with different schedulers and worker counts reach the same state, and never expose part of an atomic
+//! Replicas with different parallelizers and worker counts reach the same state, and never expose part of an atomic
 //! command.
 
 use crate::SMALL;

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, write};
-use super::hindered::begun;
+use super::handoff_faults::begun;
 use super::members::remove;
 use crate::node::Channel;
 use crate::node::message::{PeerMessage, Transfer};

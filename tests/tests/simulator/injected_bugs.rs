@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A bug injected into the runtime around the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mistake {
+pub enum InjectedBug {
     /// WAL writes are treated as durable without being synced.
     LogIsNotDurable,
     /// Reads execute immediately, however stale the state is.
@@ -18,15 +18,15 @@ pub enum Mistake {
     /// A client without a reply resubmits its commands as a new batch.
     RetriesAreNewBatches,
     /// A replica that lost its disk starts as a founding member.
-    LostDiskIsNotTold,
+    LostDiskStartsAsFounder,
     /// Messages on a connection may be reordered.
-    MessagesOvertake,
-    /// The scheduler sees no conflicts, so no command waits for another.
+    MessagesAreReordered,
+    /// The parallelizer sees no conflicts, so no command waits for another.
     NothingConflicts,
     /// Reads decide expiry by the local clock.
-    ReadsGoByTheClock,
+    ReadsUseLocalClock,
     /// A batch's replies reach its proxy in reverse order.
-    RepliesAreTurned,
+    RepliesAreReversed,
     /// A proxy receives a batch's outcome twice.
     AnswersComeTwice,
     /// Every batch is submitted twice, and so gets two IDs.
@@ -37,40 +37,40 @@ pub enum Mistake {
     UncertainIsRefused,
 }
 
-impl Mistake {
-    pub const ALL: [Mistake; 13] = [
-        Mistake::LogIsNotDurable,
-        Mistake::ReadsDoNotWait,
-        Mistake::CheckpointIsDoneEarly,
-        Mistake::RetriesAreNewBatches,
-        Mistake::LostDiskIsNotTold,
-        Mistake::MessagesOvertake,
-        Mistake::NothingConflicts,
-        Mistake::ReadsGoByTheClock,
-        Mistake::RepliesAreTurned,
-        Mistake::AnswersComeTwice,
-        Mistake::BatchesGetTwoIds,
-        Mistake::StateIsNotEmpty,
-        Mistake::UncertainIsRefused,
+impl InjectedBug {
+    pub const ALL: [InjectedBug; 13] = [
+        InjectedBug::LogIsNotDurable,
+        InjectedBug::ReadsDoNotWait,
+        InjectedBug::CheckpointIsDoneEarly,
+        InjectedBug::RetriesAreNewBatches,
+        InjectedBug::LostDiskStartsAsFounder,
+        InjectedBug::MessagesAreReordered,
+        InjectedBug::NothingConflicts,
+        InjectedBug::ReadsUseLocalClock,
+        InjectedBug::RepliesAreReversed,
+        InjectedBug::AnswersComeTwice,
+        InjectedBug::BatchesGetTwoIds,
+        InjectedBug::StateIsNotEmpty,
+        InjectedBug::UncertainIsRefused,
     ];
 
     /// Returns the checker that must detect this bug, if it targets a specific one.
     pub fn checker(self) -> Option<&'static str> {
         match self {
-            Mistake::RepliesAreTurned => Some("E1"),
-            Mistake::AnswersComeTwice => Some("E3"),
-            Mistake::BatchesGetTwoIds => Some("O3"),
-            Mistake::StateIsNotEmpty => Some("S2"),
-            Mistake::UncertainIsRefused => Some("REFUSED"),
+            InjectedBug::RepliesAreReversed => Some("E1"),
+            InjectedBug::AnswersComeTwice => Some("E3"),
+            InjectedBug::BatchesGetTwoIds => Some("O3"),
+            InjectedBug::StateIsNotEmpty => Some("S2"),
+            InjectedBug::UncertainIsRefused => Some("REFUSED"),
             _ => None,
         }
     }
 }
 
 /// A disk that treats durable writes as ordinary ones, so that a power cut may lose them.
-pub struct HastyDisk(pub SimDisk);
+pub struct UnsyncedDisk(pub SimDisk);
 
-impl Disk for HastyDisk {
+impl Disk for UnsyncedDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
         self.0.open(path, if how == Open::Durable { Open::ReadWrite } else { how })
     }

@@ -8,27 +8,27 @@ use crate::world::{Next, World};
 
 impl World {
     /// Makes a disk start ignoring syncs, or cuts the power of one that does.
-    pub fn lie(&mut self) -> Result<(), String> {
+    pub fn lose_syncs(&mut self) -> Result<(), String> {
         if !self.has_faults {
             return Ok(());
         }
-        let Some(at) = self.machines.iter().position(|machine| machine.lies_since.is_some()) else {
+        let Some(at) = self.machines.iter().position(|machine| machine.ignores_syncs_since.is_some()) else {
             let at = self.random.below(self.machines.len() as u64) as usize;
             let machine = &mut self.machines[at];
             if machine.process.is_some() && !machine.is_damaged {
-                machine.lies_since = Some(machine.disk.remember());
+                machine.ignores_syncs_since = Some(machine.disk.durable_snapshot());
                 self.note(|| format!("the disk of {at} ignores syncs from now on"));
             }
             let pause = self.random.between(5 * MS, 900 * MS);
-            self.plan_in(pause, Next::Lie);
+            self.plan_in(pause, Next::LoseSyncs);
             return Ok(());
         };
-        self.plan_in(2 * MS, Next::Lie);
+        self.plan_in(2 * MS, Next::LoseSyncs);
         if !self.have_all_of(at) {
             return Ok(());
         }
         self.crash(at, End::Forgotten)?;
-        self.lies += 1;
+        self.sync_losses += 1;
         (self.machines[at].has_forgotten, self.machines[at].is_damaged) = (true, true);
         let delay = self.random.between(10 * MS, 200 * MS);
         self.plan_in(delay, Next::Start(at));

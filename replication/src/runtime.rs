@@ -27,7 +27,6 @@ mod log_preparation;
 mod members;
 mod options;
 mod probe;
-mod reading;
 mod recovery_tracker;
 mod restored;
 mod sessions;
@@ -43,10 +42,12 @@ pub(crate) use restored::is_unused_restore;
 pub(crate) use job::Job;
 
 use crate::alarm::Alarms;
-use crate::batch::{LocalBatch, Refusal};
+use crate::batch::{LocalBatch, Refusal, WriteError};
+use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::executor::{OnEngine, Workers};
 use crate::parallelizer::pool::{self, TimeSlices};
+use crate::paxos::MembershipChange;
 use crate::recovery::{RecoveryMode, RecoveryReport};
 use crate::status::{ClusterStatus, Condition, PublishedStatus};
 use crate::thread::spawn;
@@ -60,8 +61,10 @@ use joining::Joined;
 use log_preparation::LogPreparation;
 use parking_lot::Mutex;
 use skink_engine::engine::Engine;
+use skink_engine::engine::PinnedCut;
 use skink_engine::env::Environment;
 use skink_engine::error::{Fault, disk_space_advice};
+use skink_engine::evaluate::ReadTime;
 use skink_engine::position::Instance;
 use stall::Pulse;
 use standalone::Standalone;
@@ -467,6 +470,49 @@ impl Replica {
     pub fn when_current(&self, batch: ReadBatch) {
         if let Err(Job::Current(batch)) = self.shared.push(Job::Current(batch)) {
             (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown));
+        }
+    }
+
+    /// Returns the time for a read, which is never before that of an executed command. Call this before reading the
+    /// state.
+    pub fn read_time(&self) -> ReadTime {
+        let settled_ms = self.shared.settled_ms.load(Ordering::Acquire);
+        let clock = self.shared.engine.environment().clock.now_ms();
+        ReadTime { now_ms: clock.max(settled_ms).max(self.order_time_ms()), settled_ms }
+    }
+
+    /// Returns the ordered time in milliseconds since 1970. It is at least the time of the last batch answered here.
+    pub fn order_time_ms(&self) -> u64 {
+        self.shared.time_ms.load(Ordering::Acquire)
+    }
+
+    /// Returns whether a read sent through the replicated log would block on disk space.
+    pub fn lacks_disk_space(&self) -> bool {
+        self.shared.lacks_disk_space.load(Ordering::Relaxed) || self.admit(true).is_err()
+    }
+
+    /// Pins a snapshot between two batches, at the ordered time. `reply` is not called if the replica stops first.
+    pub fn pin(&self, reply: impl FnOnce(PinnedCut) + Send + 'static) {
+        let _ = self.shared.push(Job::Pin(Box::new(reply)));
+    }
+
+    /// Pins a snapshot of the current state. Call this only from a read barrier's callback, during which nothing
+    /// executes.
+    pub fn pin_here(&self) -> PinnedCut {
+        let instance = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or(Instance::ZERO);
+        self.shared.engine.pin(instance, self.read_time().settled_ms)
+    }
+
+    /// Changes the membership. `reply` is called once the change is in force on this replica, or with the reason that
+    /// it is not.
+    pub fn change_members(&self, change: MembershipChange, reply: ChangeReply) {
+        if !self.is_clustered() {
+            return reply(Err(WriteError::rejected(
+                "a single replica has no members: start a cluster with --replica and --cluster",
+            )));
+        }
+        if let Err(Job::ChangeMembers(_, reply)) = self.shared.push(Job::ChangeMembers(change, reply)) {
+            reply(Err(Refusal::ShuttingDown.into()));
         }
     }
 

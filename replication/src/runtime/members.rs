@@ -10,8 +10,7 @@
 use super::cluster::Runner;
 use super::joining::ClusterIdentity;
 use super::probe::Probe;
-use super::{Job, Replica};
-use crate::batch::{Refusal, WriteError};
+use crate::batch::WriteError;
 use crate::bootstrap::{Announcement, Label};
 use crate::node::ChangeReply;
 use crate::paxos::{ChangeError, Configuration, MembershipChange, ReplicaId};
@@ -43,21 +42,6 @@ impl Roster {
     pub(super) fn new(cluster_identity: ClusterIdentity) -> Roster {
         let ClusterIdentity { announcement, label, .. } = cluster_identity;
         Roster { announcement, label, told: None, farewell: None, asked: Instant::now(), addition: None }
-    }
-}
-
-impl Replica {
-    /// Changes the membership. `reply` is called once the change is in force on this replica, or with the reason that
-    /// it is not.
-    pub fn change_members(&self, change: MembershipChange, reply: ChangeReply) {
-        if !self.is_clustered() {
-            return reply(Err(WriteError::rejected(
-                "a single replica has no members: start a cluster with --replica and --cluster",
-            )));
-        }
-        if let Err(Job::ChangeMembers(_, reply)) = self.shared.push(Job::ChangeMembers(change, reply)) {
-            reply(Err(Refusal::ShuttingDown.into()));
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of what write-behind writes, and when.
 
 use super::{BURST_POLL_INTERVAL, Pacer, WriteBehindStatus};
-use crate::engine::tests::{get, pause_for_wal, put, store, writeback};
+use crate::engine::tests::{get, put, store, writeback};
 use crate::engine::{DiskLoad, Engine, EngineOptions};
 use crate::env::map::POPULATE_STEP;
 use crate::env::sim::{Faults, SimClock, SimDisk, environment};
@@ -195,9 +195,8 @@ fn checkpoint_writes_overdue_data_in_pauses() {
     filled.append();
     let mut throttle = WritebackThrottle::sharing_disk_with_wal(&writeback(&filled.engine).data, false);
     throttle.write(|| filled.clock.advance(2));
-    // Prevents compaction of the segment.
-    filled.engine.set_adopting(true);
-    pause_for_wal(&filled.engine, &mut throttle).unwrap();
+    // No maintenance, which would compact the segment.
+    writeback(&filled.engine).pause_for_wal(&mut throttle, |_| Ok(false)).unwrap();
     assert!(filled.kept() < ALLOWANCE);
 }
 

@@ -42,7 +42,7 @@ fn serves(answer: &str) -> bool {
 /// Returns whether a read was refused because the WAL has no space for decided entries. `Wire::say` escapes the
 /// apostrophe.
 fn lacks_disk_space(answer: &str) -> bool {
-    answer.starts_with("-TRYAGAIN this replica\\'s disk is full: it has not received")
+    answer.starts_with("-TRYAGAIN this replica has a full disk and has not received")
 }
 
 /// Returns every leader that `replicas` report over the next seven seconds.

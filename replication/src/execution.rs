@@ -1,6 +1,6 @@
 //! In-order execution of decided batches, and replies to this replica's clients.
 //!
-//! Execution runs in [time slices](slice), between which the node handles messages. Recovery may execute commands
+//! Execution runs in [time slices](mod@slice), between which the node handles messages. Recovery may execute commands
 //! ahead of this order or replace the state; it reports both here, so that [`Execution::is_in_order`] always tells
 //! whether the state is that of a log prefix.
 
@@ -44,7 +44,7 @@ pub(crate) struct Totals {
     /// Commands and batches that in-order execution has passed.
     pub(crate) commands: u64,
     pub(crate) batches: u64,
-    /// The [cost](Header::cost) of those batches.
+    /// The [cost](crate::header::Header::cost) of those batches.
     pub(crate) cost: u64,
     /// Commands after the split point that were executed, in or out of order.
     pub(crate) new_commands: u64,

@@ -8,7 +8,7 @@
 //!
 //! | Component | Owns |
 //! | --- | --- |
-//! | `context` | Settings, time, [peers](crate::peers), and the outputs |
+//! | `context` | Settings, time, peers, and the outputs |
 //! | `ordering` | Paxos, the WAL, payloads, and this replica's proposals |
 //! | `execution` | The backlog of decided batches, and the worker pool |
 //! | `checkpoint`, `reads` | Markers, cuts and state digests; pending reads |

@@ -2,14 +2,14 @@
 //!
 //! | Mode | Before the first answer | Adds |
 //! | --- | --- | --- |
-//! | [`classic`] (paper, section III.C) | Installs all segments, replays the log | |
-//! | [`speedy`] (section V.A) | Installs all segments | Out-of-order execution, using the [`dependency_log`] |
-//! | [`on_demand`] (section V.B) | Nothing | Segments are installed on first use |
-//! | [`handoff`] (not in the paper) | Nothing | A donor sends the changed keys, so nothing is replayed |
+//! | `classic` (paper, section III.C) | Installs all segments, replays the log | |
+//! | `speedy` (section V.A) | Installs all segments | Out-of-order execution, using the `dependency_log` |
+//! | `on_demand` (section V.B) | Nothing | Segments are installed on first use |
+//! | `handoff` (not in the paper) | Nothing | A donor sends the changed keys, so nothing is replayed |
 //!
 //! The modes share one code path, so they can be compared fairly; each module holds only what its mode adds. The states
-//! and transitions are in [`phase`]. If the peers' logs no longer reach back far enough, a full
-//! [checkpoint is transferred](checkpoint_transfer).
+//! and transitions are in `phase`. If the peers' logs no longer reach back far enough, a full
+//! checkpoint is transferred (`checkpoint_transfer`).
 
 mod checkpoint_transfer;
 mod classic;

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 /// Skink, a durable, replicated key-value database that speaks the Redis protocol.
 #[derive(Debug, Parser)]
-#[command(name = "skink", version, propagate_version = true)]
+#[command(name = "skink", version, propagate_version = true, max_term_width = 100)]
 pub struct Cli {
     /// The subcommand to run.
     #[command(subcommand)]
@@ -58,6 +58,12 @@ pub struct ShellArguments {
     /// Start a private server on this data directory for the duration of the shell.
     #[arg(long, value_name = "DIR", conflicts_with = "connect")]
     pub data: Option<PathBuf>,
+    /// Create a database in the --data directory if it holds none.
+    #[arg(long, requires = "data", conflicts_with = "connect")]
+    pub create: bool,
+    /// Do not read or write the history file.
+    #[arg(long, env = "SKINK_NO_HISTORY", value_parser = clap::builder::FalseyValueParser::new())]
+    pub no_history: bool,
     /// Address of the server.
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
     pub connect: String,

@@ -105,6 +105,14 @@ impl Client {
         Ok(reply)
     }
 
+    /// Returns a second handle to the socket. Shutting it down ends a request that is waiting in another thread.
+    ///
+    /// # Errors
+    /// Fails if the process has no free file descriptor.
+    pub fn clone_socket(&self) -> Result<TcpStream, ClientError> {
+        self.stream.get_ref().socket().try_clone().map_err(|source| self.lost(source))
+    }
+
     /// Reads the error reply, if any, that the server sent before closing the connection in the middle of a request.
     fn final_error(&mut self) -> Option<Reply> {
         self.stream.get_ref().socket().set_nonblocking(true).ok()?;

@@ -6,7 +6,6 @@ use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_replication::inspect::{DependencyLogReport, OldBatch, Touched};
 use std::fmt::Write as _;
-use std::io::{self, Write};
 use std::process::ExitCode;
 use thiserror::Error;
 
@@ -33,8 +32,7 @@ pub fn run(arguments: &InspectArguments) -> Result<ExitCode, InspectError> {
     let InspectCommand::Deplog { folder, limit } = &arguments.command;
     let found = DependencyLogReport::read(&Environment::real(), folder)
         .map_err(|source| InspectError { folder: folder.display().to_string(), source })?;
-    let _ = io::stdout().write_all(text(&found, *limit).as_bytes());
-    Ok(ExitCode::SUCCESS)
+    Ok(crate::report::output(&text(&found, *limit)))
 }
 
 fn text(found: &DependencyLogReport, limit: usize) -> String {

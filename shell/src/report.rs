@@ -15,6 +15,17 @@ pub fn conclude(result: Result<ExitCode, impl Error>) -> ExitCode {
     }
 }
 
+/// Prints a command's result on stdout, and returns an exit code that says whether all of it was written.
+pub fn output(text: &str) -> ExitCode {
+    use std::io::{ErrorKind, Write};
+    let mut out = std::io::stdout();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => ExitCode::from(128 + 13),
+        Err(error) => conclude(Err(std::io::Error::other(format!("cannot write the results: {error}")))),
+    }
+}
+
 /// Prints an error and its causes on stderr.
 pub fn print(error: &dyn Error) {
     use std::io::Write;

@@ -1,15 +1,21 @@
 //! `skink shell`: runs statements and Redis commands from a terminal, a pipe or the command line.
 //!
 //! ```text
-//! text (editor, stdin, -c) -> Splitter -> Unit -> Session -> request -> reply -> View -> stdout
+//! text (editor, stdin, -c, .read) -> Splitter -> Unit -> Session -> request -> reply -> View -> stdout
 //! ```
 //!
 //! Non-interactive input stops at the first error, because later commands may depend on the one that failed.
 
 mod complete;
 mod dot;
+mod encoding;
+mod help;
+mod history;
 mod interactive;
+mod interrupt;
+mod mistakes;
 mod render;
+mod script;
 mod session;
 mod split;
 mod transaction;
@@ -17,17 +23,17 @@ mod transaction;
 use crate::cli::ShellArguments;
 use crate::client::{Access, AccessArguments, AccessError, ClientError};
 use crate::logging;
-use crate::report;
 use crate::settings::LogLevel;
 use render::Mode;
+use script::Source;
 use session::{Outcome, Session, Settings};
 use skink_engine::error::Fault;
 use skink_server::{RunningServer, ServerConfig, StartError, start};
-use split::Splitter;
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::process::ExitCode;
 use tempfile::NamedTempFile;
 use thiserror::Error;
@@ -52,6 +58,9 @@ pub enum ShellError {
         /// The cause.
         source: StartError,
     },
+    /// The data directory holds no database, and `--create` was not given.
+    #[error("{0} holds no database; check the path, or pass --create to create one")]
+    NoDatabase(String),
     /// This user must not write to the data directory.
     #[error(transparent)]
     Directory(Fault),
@@ -66,6 +75,23 @@ pub enum ShellError {
     /// The input cannot be read.
     #[error("cannot read the input")]
     Input(#[source] io::Error),
+    /// The input looks like UTF-16 or UTF-32, but is not valid UTF-16.
+    #[error("the input is neither UTF-8 nor valid UTF-16; save it as UTF-8")]
+    Encoding,
+    /// The user pressed Ctrl-C during a request.
+    #[error("cancelled; a request that was already sent may still take effect")]
+    Cancelled,
+    /// The handler or thread that lets Ctrl-C cancel a request cannot be set up.
+    #[error("cannot watch for Ctrl-C")]
+    Interrupt(#[source] io::Error),
+    /// One of the other errors stopped a script.
+    #[error("stopped at {location}")]
+    Script {
+        /// The line, and the file if there is one.
+        location: String,
+        /// The cause.
+        source: Box<ShellError>,
+    },
     /// A statement exceeds the buffer limit.
     #[error("a statement is not terminated within {} MiB", MAX_HELD_LEN >> 20)]
     Endless,
@@ -86,6 +112,9 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
         return run_session(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
     };
     crate::ownership::check_user(data).map_err(ShellError::Directory)?;
+    if !arguments.create && lacks_database(data) {
+        return Err(ShellError::NoDatabase(data.display().to_string()));
+    }
     // Every local user can reach the private server's port, so it needs a password.
     let password = password_file().map_err(ShellError::Password)?;
     let password_file = Some(password.path().to_path_buf());
@@ -98,6 +127,11 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let outcome = run_session(arguments, server.address().to_string(), access, "a private server on ");
     stop(server)?;
     outcome
+}
+
+/// Returns whether `data` certainly holds no database. The server explains every other problem when it starts.
+fn lacks_database(data: &Path) -> bool {
+    matches!(data.join("FORMAT").try_exists(), Ok(false))
 }
 
 /// Creates a temporary file with a random password that only this user can read.
@@ -131,55 +165,19 @@ fn run_session(
     };
     let mut session = Session::open(address, access, settings)?;
     let outcome = match &arguments.text {
-        Some(text) => run_text(&mut session, &mut text.as_bytes(), &mut out),
-        None if interactive => interactive::run(&mut session, whose, &mut out),
-        None => run_text(&mut session, &mut io::stdin().lock(), &mut out),
+        Some(text) => {
+            let mut text = text.as_bytes();
+            let source = if text.trim_ascii_end().contains(&b'\n') { Source::Lines } else { Source::OneLine };
+            script::run(&mut session, &mut text, source, &mut out)
+        }
+        None if interactive => interactive::run(&mut session, whose, !arguments.no_history, &mut out),
+        None => script::run(&mut session, &mut io::stdin().lock(), Source::Lines, &mut out),
     };
     match outcome {
+        Ok(outcome) if outcome == Outcome::Failed || session.end() == Outcome::Failed => Ok(ExitCode::FAILURE),
+        Ok(_) => Ok(ExitCode::SUCCESS),
         // The reader closed the pipe, and the remaining input was not executed. Exit as if killed by SIGPIPE.
         Err(ShellError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::from(128 + 13)),
-        outcome => outcome,
+        Err(error) => Err(error),
     }
-}
-
-/// Runs `text` to its end or to the first error.
-fn run_text(session: &mut Session, text: &mut dyn Read, out: &mut dyn Write) -> Result<ExitCode, ShellError> {
-    let mut splitter = Splitter::default();
-    let mut piece = vec![0; 64 << 10];
-    loop {
-        let len = match text.read(&mut piece) {
-            Ok(len) => len,
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            Err(error) => return Err(ShellError::Input(error)),
-        };
-        splitter.push(piece.get(..len).unwrap_or_default());
-        let mut next = splitter.next_unit();
-        if len == 0 && next.is_none() {
-            next = splitter.finish();
-        }
-        while let Some(unit) = next {
-            match session.run(&unit, out) {
-                Ok(Outcome::Done) => {}
-                Ok(Outcome::Failed) => return Ok(ExitCode::FAILURE),
-                Ok(Outcome::Quit) => return Ok(end(session)),
-                Err(error) => return Err(error),
-            }
-            next = splitter.next_unit();
-        }
-        if len == 0 {
-            return Ok(end(session));
-        }
-        if splitter.held() > MAX_HELD_LEN {
-            return Err(ShellError::Endless);
-        }
-    }
-}
-
-fn end(session: &Session) -> ExitCode {
-    if session.end() == Outcome::Failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
-}
-
-/// Prints a connection error in an interactive session. The next request reconnects.
-fn print_error(error: &ClientError) {
-    report::print(error);
 }

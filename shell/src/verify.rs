@@ -6,7 +6,6 @@ use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::verify::{VerifyReport, verify};
 use std::fmt::Write as _;
-use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -28,9 +27,9 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     let started = Instant::now();
     let found = verify(&Environment::real(), &arguments.folder)
         .map_err(|source| VerifyError { folder: arguments.folder.display().to_string(), source })?;
-    let _ = io::stdout().write_all(summary(&arguments.folder, &found, started.elapsed()).as_bytes());
+    let written = crate::report::output(&summary(&arguments.folder, &found, started.elapsed()));
     if found.is_clean() {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(written);
     }
     for fault in &found.damage {
         report::print(fault);

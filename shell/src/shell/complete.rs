@@ -1,12 +1,13 @@
-//! Language support for the line editor: multi-line input and keyword completion.
+//! Language support for the line editor: keyword completion.
 
 use super::dot::DOT_COMMANDS;
-use super::split::{STATEMENT_KEYWORDS, Splitter};
+use super::split::{Pending, STATEMENT_KEYWORDS, Splitter};
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
-use rustyline::validate::{ValidationContext, ValidationResult, Validator};
+use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
+use skink_server::redis::table;
 
 /// The topics of `SHOW`.
 const TOPICS: [&str; 7] = ["ALARMS", "CHECKPOINTS", "CONFIG", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
@@ -16,37 +17,46 @@ const INNER_KEYWORDS: [&str; 14] = [
     "WHERE",
 ];
 
-/// The rustyline helper that validates and completes input.
-pub struct StatementHelper;
+/// The rustyline helper that completes input.
+pub struct StatementHelper {
+    /// The entry's lines before the one that is being edited.
+    pub earlier: String,
+}
 
 impl Helper for StatementHelper {}
 impl Highlighter for StatementHelper {}
+impl Validator for StatementHelper {}
 
 impl Hinter for StatementHelper {
     type Hint = String;
-}
-
-impl Validator for StatementHelper {
-    /// Continues a statement until its semicolon, and a transaction until its `COMMIT`.
-    fn validate(&self, context: &mut ValidationContext) -> rustyline::Result<ValidationResult> {
-        Ok(if is_complete(context.input()) { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
-    }
 }
 
 impl Completer for StatementHelper {
     type Candidate = String;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        Ok(completions(line, at))
+        Ok(on_tab(&self.earlier, line.get(..at).unwrap_or_default()))
     }
 }
 
-fn is_complete(text: &str) -> bool {
+/// Returns the offset in `before`, the line up to the cursor, from which Tab replaces it, and the candidates.
+///
+/// A pasted tab cannot be told from the key, so Tab inserts itself wherever valid input could contain one.
+fn on_tab(earlier: &str, before: &str) -> (usize, Vec<String>) {
+    let text = format!("{earlier}{before}");
+    let (start, candidates) = completions(&text, text.len());
+    let word = text.get(start..).unwrap_or_default();
     let mut splitter = Splitter::default();
     splitter.push(text.as_bytes());
-    splitter.push(b"\n");
     while splitter.next_unit().is_some() {}
-    !splitter.is_inside()
+    let takes_keyword = word.starts_with('.') || splitter.pending() == Some(Pending::Statement);
+    let is_unit = text.get(..start).is_some_and(|rest| rest.ends_with(|last: char| last.is_ascii_digit()));
+    let is_whole =
+        table::lookup(word.as_bytes()).is_some() || candidates.iter().any(|it| it.eq_ignore_ascii_case(word));
+    match start.checked_sub(earlier.len()) {
+        Some(start) if takes_keyword && !is_unit && !is_whole && !candidates.is_empty() => (start, candidates),
+        _ => (before.len(), vec!["\t".to_string()]),
+    }
 }
 
 /// Returns the start of the word at the cursor, and its possible completions.
@@ -82,16 +92,15 @@ fn completions(line: &str, at: usize) -> (usize, Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{completions, is_complete};
+    use super::{completions, on_tab};
 
     #[test]
-    fn only_statements_need_semicolon() {
-        for text in ["", "GET k", ".help", "COUNT;", "BEGIN; COUNT; COMMIT;", "READ 'a';\nCOUNT;", "READ 'a'; -- all"] {
-            assert!(is_complete(text), "{text}");
+    fn tab_is_kept_unless_it_completes_keyword() {
+        for before in ["", "DEL", "DEL a", "read", "READ 'a", "-- re", "UPSERT 'a' = 'b' EXPIRE 1s", "SET k \"wh"] {
+            assert_eq!(on_tab("", before), (before.len(), vec!["\t".to_string()]), "{before}");
         }
-        for text in ["COUNT", "READ 'a;", "BEGIN; COUNT;", "COUNT -- ;"] {
-            assert!(!is_complete(text), "{text}");
-        }
+        assert_eq!(on_tab("READ\n", " wh"), (1, vec!["where".to_string()]));
+        assert_eq!(on_tab("", ".re"), (0, vec![".read".to_string()]));
     }
 
     #[test]

@@ -1,120 +1,212 @@
-//! The interactive shell: a line editor with multi-line input and persistent history.
+//! The interactive shell: reads entries from a line editor and runs them.
+//!
+//! An entry is one line or one bracketed paste, plus the lines that complete its last statement or comment. Nothing in
+//! it runs before it is complete, and it stops at its first error.
 
+use super::ShellError;
 use super::complete::StatementHelper;
+use super::history::HistoryFile;
+use super::interrupt::Interrupt;
+use super::mistakes;
+use super::script::Source;
 use super::session::{Outcome, Session};
-use super::split::{Splitter, Unit};
-use super::{ShellError, print_error};
+use super::split::{Pending, Splitter, Unit};
+use crate::report;
+use rustix::termios::{self, InputModes, LocalModes, OptionalActions, QueueSelector, Termios};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
-use std::io::Write;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::io::{self, Write};
 
-const PROMPT: &str = "skink> ";
 const MAX_HISTORY: usize = 10_000;
+
+/// Values of `TERM` for which rustyline leaves editing and echo to the terminal driver.
+const PLAIN_TERMINALS: [&str; 3] = ["dumb", "cons25", "emacs"];
+
+type LineEditor = Editor<StatementHelper, FileHistory>;
 
 /// Reads and runs input until the user quits. `whose` precedes the server's address in the greeting.
 ///
 /// # Errors
 /// Fails on a terminal I/O error.
-pub fn run(session: &mut Session, whose: &str, out: &mut dyn Write) -> Result<ExitCode, ShellError> {
+pub fn run(
+    session: &mut Session,
+    whose: &str,
+    keeps_history: bool,
+    out: &mut dyn Write,
+) -> Result<Outcome, ShellError> {
+    let mode = TypeAheadMode::enter();
+    let interrupt = Interrupt::install()?;
+    session.cancel_on(interrupt.clone());
     let version = env!("CARGO_PKG_VERSION");
     writeln!(out, "skink {version}, connected to {whose}{}; type .help for help", session.address())
         .map_err(ShellError::Output)?;
-    let config = Config::builder().max_history_size(MAX_HISTORY).map_err(ShellError::Editor)?;
-    let config = config.completion_type(CompletionType::List).build();
-    let mut editor: Editor<StatementHelper, FileHistory> = Editor::with_config(config).map_err(ShellError::Editor)?;
-    editor.set_helper(Some(StatementHelper));
-    let history = history_file();
-    if let Some(history) = &history {
-        // The file does not exist on the first run.
-        let _ = editor.load_history(history);
+    let mut history = FileHistory::with_config(&config()?);
+    let file = if keeps_history { HistoryFile::load(&mut history) } else { HistoryFile::default() };
+    let mut terminal = Terminal { editor: editor(history)?, file, unread: None };
+    loop {
+        let entry = match terminal.read_entry(session.is_in_transaction())? {
+            Input::Text(entry) => entry,
+            Input::Interrupted => continue,
+            Input::End => return Ok(Outcome::Done),
+            Input::Unfinished => {
+                report::warn("the input ended inside a statement or comment, which was not run");
+                return Ok(Outcome::Failed);
+            }
+        };
+        if mode.is_none() {
+            // On a plain terminal, Ctrl-C at the prompt is a signal too. It does not concern the entry typed after it.
+            interrupt.take();
+        }
+        if terminal.run_entry(session, &entry, out)? == Outcome::Quit {
+            return Ok(Outcome::Quit);
+        }
+        if interrupt.take() {
+            // Input typed ahead may depend on the cancelled request, and the part that the editor has buffered may end
+            // in the middle of a line. Both are discarded.
+            let _ = termios::tcflush(io::stdin(), QueueSelector::IFlush);
+            terminal.editor = editor(std::mem::take(terminal.editor.history_mut()))?;
+        }
     }
-    let outcome = run_session(session, &mut editor, out);
-    if let Some(history) = &history
-        && let Err(error) = save(&mut editor, history)
-    {
-        let _ = writeln!(out, "cannot save the history to {}: {error}", history.display());
-    }
-    outcome
 }
 
-fn run_session(
-    session: &mut Session,
-    editor: &mut Editor<StatementHelper, FileHistory>,
-    out: &mut dyn Write,
-) -> Result<ExitCode, ShellError> {
-    loop {
-        let text = match editor.readline(PROMPT) {
-            Ok(text) => text,
-            // Ctrl-C discards the current input without exiting.
-            Err(ReadlineError::Interrupted) => continue,
-            Err(ReadlineError::Eof) => return Ok(ExitCode::SUCCESS),
-            Err(error) => return Err(ShellError::Editor(error)),
-        };
-        if !text.trim().is_empty() && !has_password(&text) {
-            // Duplicates are rejected, which is intended.
-            let _ = editor.add_history_entry(text.trim());
+fn config() -> Result<Config, ShellError> {
+    let config = Config::builder().max_history_size(MAX_HISTORY).map_err(ShellError::Editor)?;
+    Ok(config.completion_type(CompletionType::List).build())
+}
+
+fn editor(history: FileHistory) -> Result<LineEditor, ShellError> {
+    Editor::with_history(config()?, history).map_err(ShellError::Editor)
+}
+
+/// The result of reading from the terminal.
+enum Input {
+    Text(String),
+    /// Ctrl-C, which discards the entry.
+    Interrupted,
+    /// Ctrl-D.
+    End,
+    /// Ctrl-D in the middle of an entry.
+    Unfinished,
+}
+
+/// The line editor and its history.
+struct Terminal {
+    editor: LineEditor,
+    file: HistoryFile,
+    /// A line that arrived in place of an answer, and is the next one to run.
+    unread: Option<String>,
+}
+
+impl Terminal {
+    /// Reads a line that follows the lines `earlier` of its entry.
+    fn read_line(&mut self, prompt: &str, earlier: &str) -> Result<Input, ShellError> {
+        if let Some(line) = self.unread.take() {
+            return Ok(Input::Text(line));
         }
-        let mut splitter = Splitter::default();
-        splitter.push(text.as_bytes());
-        splitter.push(b"\n");
-        while let Some(unit) = splitter.next_unit().or_else(|| splitter.finish()) {
-            match session.run(&unit, out) {
-                Ok(Outcome::Done) => {}
-                // The rest of the input may depend on the unit that failed.
-                Ok(Outcome::Failed) => break,
-                Ok(Outcome::Quit) => return Ok(ExitCode::SUCCESS),
-                Err(ShellError::Client(error)) => {
-                    print_error(&error);
-                    break;
-                }
-                Err(error) => return Err(error),
+        self.editor.set_helper(Some(StatementHelper { earlier: earlier.to_string() }));
+        match self.editor.readline(prompt) {
+            Ok(line) => Ok(Input::Text(line)),
+            Err(ReadlineError::Interrupted) => Ok(Input::Interrupted),
+            Err(ReadlineError::Eof) => Ok(Input::End),
+            Err(error) => {
+                // The rest of a paste must not reach the program that reads the terminal next.
+                let _ = termios::tcflush(io::stdin(), QueueSelector::IFlush);
+                Err(ShellError::Editor(error))
             }
         }
     }
-}
 
-/// Returns whether `text` contains `AUTH` or `HELLO ... AUTH`, which must stay out of the history.
-fn has_password(text: &str) -> bool {
-    let mut splitter = Splitter::default();
-    splitter.push(text.as_bytes());
-    splitter.push(b"\n");
-    std::iter::from_fn(|| splitter.next_unit().or_else(|| splitter.finish())).any(|unit| {
-        let Unit::Command(line) = unit else { return false };
-        // Split loosely: a line with a quoting error still contains the password.
-        let mut words = line.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-        let is_auth = |word: &[u8]| word.eq_ignore_ascii_case(b"AUTH");
-        words.next().is_some_and(|first| is_auth(first) || first.eq_ignore_ascii_case(b"HELLO") && words.any(is_auth))
-    })
-}
-
-/// Returns the history file's path in the XDG data directory, or `None` if the user has no home directory.
-fn history_file() -> Option<PathBuf> {
-    let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let data = absolute("XDG_DATA_HOME").or_else(|| Some(absolute("HOME")?.join(".local/share")))?;
-    Some(data.join("skink/history"))
-}
-
-fn save(editor: &mut Editor<StatementHelper, FileHistory>, history: &PathBuf) -> Result<(), ReadlineError> {
-    if let Some(folder) = history.parent() {
-        std::fs::create_dir_all(folder)?;
+    fn read_entry(&mut self, is_in_transaction: bool) -> Result<Input, ShellError> {
+        let (mut entry, mut splitter) = (String::new(), Splitter::default());
+        let mut prompt = if is_in_transaction { "multi> " } else { "skink> " };
+        loop {
+            let line = match self.read_line(prompt, &entry)? {
+                Input::Text(line) => line + "\n",
+                Input::End if !entry.is_empty() => return Ok(Input::Unfinished),
+                other => return Ok(other),
+            };
+            entry.push_str(&line);
+            splitter.push(line.as_bytes());
+            while splitter.next_unit().is_some() {}
+            prompt = match splitter.pending() {
+                None => break,
+                Some(Pending::Statement | Pending::Command) => "  ...> ",
+                Some(Pending::Transaction) => "begin> ",
+                Some(Pending::Quote) => "quote> ",
+                Some(Pending::Comment) => "   /*> ",
+            };
+        }
+        self.file.add(self.editor.history_mut(), &entry);
+        Ok(Input::Text(entry))
     }
-    editor.save_history(history)
+
+    fn run_entry(&mut self, session: &mut Session, entry: &str, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+        let mut splitter = Splitter::default();
+        splitter.push(entry.as_bytes());
+        while let Some(unit) = splitter.finish() {
+            let origin = Source::OneLine.origin(splitter.line());
+            let outcome = match self.confirm(&unit)? {
+                true => session.run(&unit, origin, out),
+                false => session.refuse("not confirmed, so the command was not run", origin),
+            };
+            match outcome {
+                Ok(Outcome::Done) => continue,
+                Ok(Outcome::Failed) => {}
+                Ok(Outcome::Quit) => return Ok(Outcome::Quit),
+                Err(error @ ShellError::Output(_)) => return Err(error),
+                // The next request reconnects.
+                Err(error) => report::print(&error),
+            }
+            // The rest of the entry may depend on the unit that failed.
+            if splitter.finish().is_some() {
+                report::warn(&format!("the rest of the input, from line {}, was not run", splitter.line()));
+            }
+            return Ok(Outcome::Failed);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Returns whether `unit` may run, asking first if it is destructive.
+    fn confirm(&mut self, unit: &Unit) -> Result<bool, ShellError> {
+        let Unit::Command(line) = unit else { return Ok(true) };
+        let Some(effect) = mistakes::destructive_effect(line) else { return Ok(true) };
+        let Input::Text(answer) = self.read_line(&format!("This {effect}. Continue? [y/N] "), "")? else {
+            return Ok(false);
+        };
+        match answer.trim().to_ascii_lowercase().as_str() {
+            "y" | "yes" => return Ok(true),
+            "" | "n" | "no" => {}
+            _ => self.unread = Some(answer),
+        }
+        Ok(false)
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::has_password;
+/// Keeps the terminal driver from editing input that arrives while a request runs, until it is dropped. In canonical
+/// mode the driver would truncate lines at 4,095 bytes, and echo input that the editor shows again later.
+struct TypeAheadMode {
+    original: Termios,
+}
 
-    #[test]
-    fn detects_commands_with_passwords() {
-        for text in ["AUTH secret", " auth default 'open", "HELLO 3 AUTH default secret", "COUNT; AUTH secret"] {
-            assert!(has_password(text), "{text}");
+impl TypeAheadMode {
+    fn enter() -> Option<TypeAheadMode> {
+        let name = std::env::var("TERM").unwrap_or_default();
+        if PLAIN_TERMINALS.iter().any(|plain| name.eq_ignore_ascii_case(plain)) {
+            return None;
         }
-        for text in ["GET auth", "HELLO 3", "READ 'AUTH x';", ".help auth"] {
-            assert!(!has_password(text), "{text}");
-        }
+        let original = termios::tcgetattr(io::stdin()).ok()?;
+        let mut mode = original.clone();
+        mode.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
+        mode.input_modes -= InputModes::ICRNL;
+        termios::tcsetattr(io::stdin(), OptionalActions::Now, &mode).ok()?;
+        Some(TypeAheadMode { original })
+    }
+}
+
+impl Drop for TypeAheadMode {
+    fn drop(&mut self) {
+        // This fails only if the terminal is gone.
+        let _ = termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.original);
     }
 }

@@ -1,18 +1,45 @@
 //! A shell session with one server: runs input units and prints their results and errors.
 
-use super::ShellError;
-use super::dot::{self, DotCommand, HELP};
+use super::dot::{self, DotCommand};
+use super::interrupt::Interrupt;
 use super::render::{Mode, View, reply_json, reply_of_command, views, write_view};
-use super::split::{Unit, ambiguity};
+use super::script::{self, Source};
+use super::split::Unit;
 use super::transaction::{self, Admission, Transaction};
+use super::{ShellError, help, mistakes};
 use crate::client::{Access, Client, ClientError, Reply, Timeouts};
 use crate::sanitize::sanitize;
 use bytes::Bytes;
 use skink_server::redis::table;
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
 use skink_server::statement::{Limits, Statement, StatementError, parse_script};
+use std::fs::File;
 use std::io::{self, Write};
+use std::net::Shutdown;
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// Maximum depth of files that `.read` each other.
+const MAX_READ_DEPTH: usize = 16;
+
+/// The position of a unit in its input.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    /// The unit's first line, from 1.
+    pub line: usize,
+    /// The prefix of its errors, such as `line 7`.
+    pub location: Option<String>,
+}
+
+impl Origin {
+    /// Prints an error of the unit.
+    fn failed(&self, error: &str) -> Outcome {
+        match &self.location {
+            Some(location) => failed(&format!("{location}: {error}")),
+            None => failed(error),
+        }
+    }
+}
 
 /// Display settings.
 #[derive(Debug, Clone, Copy)]
@@ -47,6 +74,10 @@ pub struct Session {
     client: Option<Client>,
     transaction: Transaction,
     settings: Settings,
+    /// Cancels requests in an interactive session.
+    interrupt: Option<Interrupt>,
+    /// Number of `.read` commands in progress.
+    read_depth: usize,
 }
 
 impl Session {
@@ -56,7 +87,18 @@ impl Session {
     /// Fails if the connection cannot be established.
     pub fn open(address: String, access: Access, settings: Settings) -> Result<Session, ClientError> {
         let client = Client::connect_as(&access, &address, Timeouts::default())?;
-        Ok(Session { address, access, client: Some(client), transaction: Transaction::default(), settings })
+        let transaction = Transaction::default();
+        Ok(Session { address, access, client: Some(client), transaction, settings, interrupt: None, read_depth: 0 })
+    }
+
+    /// Makes requests end with [`ShellError::Cancelled`] when `interrupt` is raised.
+    pub fn cancel_on(&mut self, interrupt: Interrupt) {
+        self.interrupt = Some(interrupt);
+    }
+
+    /// Returns whether a `MULTI` is waiting for its `EXEC`.
+    pub fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open()
     }
 
     /// Returns the server's address.
@@ -76,20 +118,27 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the connection or the output fails. Error replies are printed and give [`Outcome::Failed`].
-    pub fn run(&mut self, unit: &Unit, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+    pub fn run(&mut self, unit: &Unit, origin: Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let started = Instant::now();
         let outcome = match unit {
-            Unit::Statement(text) => self.statement(text, out)?,
+            Unit::Statement(text) => self.statement(text, &origin, out)?,
+            Unit::Command(line) if let Some(hint) = mistakes::sql_hint(line) => {
+                return self.refuse(&format!("SYNTAX this looks like SQL, and was not run\nhint: {hint}"), origin);
+            }
             Unit::Command(line) => match words(line) {
-                Err(problem) => failed(&statement_syntax_error(line).unwrap_or(problem)),
-                Ok(words) if is_quit(&words) => Outcome::Quit,
-                Ok(words) if is_secondary(&words) => {
-                    out.write_all(HELP.as_bytes()).map_err(ShellError::Output)?;
-                    Outcome::Done
+                Err(problem) => {
+                    let syntax_error = statement_syntax_error(line, origin.line).filter(|_| line.is_ascii());
+                    return self.refuse(&syntax_error.unwrap_or(problem), origin);
                 }
-                Ok(words) => self.command(&words, line, out)?,
+                Ok(words) if is_quit(&words) => Outcome::Quit,
+                Ok(words) if let Some(help) = help_request(&words) => return self.dot(Ok(help), origin, out),
+                Ok(words) => self.command(&words, line, &origin, out)?,
             },
-            Unit::Dot(line) => return self.dot(line, out),
+            Unit::Dot(line) => return self.dot(dot::parse(line), origin, out),
+            Unit::UnclosedComment => {
+                return self
+                    .refuse("SYNTAX a /* comment has no closing */; quote an argument that starts with /*", origin);
+            }
         };
         if self.settings.timing && outcome != Outcome::Quit {
             writeln!(out, "{}", format_elapsed(started.elapsed())).map_err(ShellError::Output)?;
@@ -98,52 +147,99 @@ impl Session {
         Ok(outcome)
     }
 
-    fn statement(&mut self, text: &[u8], out: &mut dyn Write) -> Result<Outcome, ShellError> {
+    /// Prints why a unit is not sent. As with a command that the server rejects, an open `MULTI` then fails as a whole.
+    ///
+    /// # Errors
+    /// Fails if the connection does.
+    pub fn refuse(&mut self, reason: &str, origin: Origin) -> Result<Outcome, ShellError> {
+        let outcome = origin.failed(reason);
+        if self.transaction.is_open() {
+            // The server aborts the transaction because of the missing argument.
+            self.request(&[b"GET"])?;
+        }
+        Ok(outcome)
+    }
+
+    fn statement(&mut self, text: &[u8], origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let reply = self.request(&[b"STATEMENT", b"ROWS", text])?;
         // The server's parse is authoritative. The shell parses too, to interpret the reply and to show the position of
         // a syntax error, which does not fit in a one-line RESP error.
         let parsed =
             parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() });
         if let Reply::Error(error) = &reply {
-            return Ok(failed(&with_location(error, parsed)));
+            return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
         }
         let statements: Vec<Statement> = parsed.unwrap_or_default();
         let mut outcome = Outcome::Done;
         for view in views(&statements, &reply) {
             if let View::Error(error) = &view {
-                outcome = failed(error);
+                outcome = origin.failed(error);
             }
-            write_view(&view, self.settings.mode, self.width(), now_ms(), out).map_err(ShellError::Output)?;
+            write_view(&view, self.settings.mode, self.settings.in_terminal, self.width(), now_ms(), out)
+                .map_err(ShellError::Output)?;
         }
         Ok(outcome)
     }
 
-    fn command(&mut self, words: &Arguments, line: &[u8], out: &mut dyn Write) -> Result<Outcome, ShellError> {
+    fn command(
+        &mut self,
+        words: &Arguments,
+        line: &[u8],
+        origin: &Origin,
+        out: &mut dyn Write,
+    ) -> Result<Outcome, ShellError> {
         let arguments: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let reply = self.request(&arguments)?;
         let written = match &reply {
-            Reply::Error(error) => return Ok(failed(statement_syntax_error(line).as_ref().unwrap_or(error))),
+            Reply::Error(error) => {
+                return Ok(origin.failed(statement_syntax_error(line, origin.line).as_ref().unwrap_or(error)));
+            }
             reply if self.settings.mode == Mode::Json => writeln!(out, "{}", reply_json(reply)),
             reply => reply_of_command(&arguments, reply, self.settings.in_terminal, out),
         };
         written.map_err(ShellError::Output)?;
         let failure = arguments.first().and_then(|name| transaction::failure(name, &reply));
-        Ok(failure.map_or(Outcome::Done, |failure| failed(&failure)))
+        Ok(failure.map_or(Outcome::Done, |failure| origin.failed(&failure)))
     }
 
-    fn dot(&mut self, line: &[u8], out: &mut dyn Write) -> Result<Outcome, ShellError> {
-        match dot::parse(line) {
-            Err(problem) => return Ok(failed(&problem)),
+    fn dot(
+        &mut self,
+        command: Result<DotCommand, String>,
+        origin: Origin,
+        out: &mut dyn Write,
+    ) -> Result<Outcome, ShellError> {
+        match command {
+            Err(problem) => return self.refuse(&problem, origin),
             Ok(DotCommand::Quit) => return Ok(Outcome::Quit),
-            Ok(DotCommand::Help) => out.write_all(HELP.as_bytes()).map_err(ShellError::Output)?,
+            Ok(DotCommand::Read(path)) => return self.read(&path, origin, out),
+            Ok(DotCommand::Help(topic)) => match help::text(topic.as_deref()) {
+                Ok(text) => out.write_all(text.as_bytes()).map_err(ShellError::Output)?,
+                Err(problem) => return Ok(origin.failed(&problem)),
+            },
             Ok(DotCommand::Mode(mode)) => self.settings.mode = mode,
             Ok(DotCommand::Timing(timing)) => self.settings.timing = timing,
         }
         Ok(Outcome::Done)
     }
 
+    fn read(&mut self, path: &Path, origin: Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+        if self.read_depth == MAX_READ_DEPTH {
+            let problem =
+                format!(".read is nested {MAX_READ_DEPTH} deep; check whether {} reads itself", path.display());
+            return self.refuse(&problem, origin);
+        }
+        let mut file = match File::open(path) {
+            Ok(file) => file,
+            Err(error) => return self.refuse(&format!("cannot open {}: {error}", path.display()), origin),
+        };
+        self.read_depth += 1;
+        let outcome = script::run(self, &mut file, Source::File(path), out);
+        self.read_depth -= 1;
+        outcome
+    }
+
     /// Sends a request, unless it belongs to a transaction that was lost with its connection.
-    fn request(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
+    fn request(&mut self, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
         let name = arguments.first().copied().unwrap_or_default();
         match self.transaction.admit(name) {
             Admission::Send => {}
@@ -160,14 +256,33 @@ impl Session {
     }
 
     /// Sends a request, reconnecting first if necessary.
-    fn send(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
+    fn send(&mut self, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => Client::connect_as(&self.access, &self.address, Timeouts::default())?,
+            None => self.reconnect()?,
         };
-        let reply = client.request(arguments)?;
+        let (reply, client) = match &self.interrupt {
+            None => (client.request(arguments), client),
+            Some(interrupt) => {
+                let socket = client.clone_socket()?;
+                let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.to_vec()).collect();
+                let request =
+                    move || (client.request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()), client);
+                interrupt.wait_for(request).inspect_err(|_| drop(socket.shutdown(Shutdown::Both)))?
+            }
+        };
+        let reply = reply?;
         self.client = Some(client);
         Ok(reply)
+    }
+
+    fn reconnect(&self) -> Result<Client, ShellError> {
+        let (access, address) = (self.access.clone(), self.address.clone());
+        let connect = move || Client::connect_as(&access, &address, Timeouts::default());
+        Ok(match &self.interrupt {
+            None => connect()?,
+            Some(interrupt) => interrupt.wait_for(connect)??,
+        })
     }
 
     /// Returns the terminal's width, if results should be fitted to it.
@@ -188,10 +303,20 @@ fn failed(error: &str) -> Outcome {
     Outcome::Failed
 }
 
-/// Adds the source line and caret to a server error, if the local parser found the same error.
+/// Numbers a syntax error's line as in the whole input, and improves its hint for SQL and for look-alike characters.
+fn explain(mut error: StatementError, text: &[u8], origin: &Origin) -> StatementError {
+    let (before, after) = text.split_at_checked(error.offset).unwrap_or((text, &[]));
+    let start = before.iter().rposition(|byte| *byte == b';').map_or(0, |end| end + 1);
+    let sql = mistakes::sql_hint(text.get(start..).unwrap_or_default().trim_ascii_start());
+    error.hint = mistakes::lookalike(after).or(sql.map(str::to_string)).or(error.hint.take());
+    error.line += origin.line - 1;
+    error
+}
+
+/// Adds the source line and caret to a server error, if the local parser rejects the text too.
 fn with_location(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> String {
     match parsed {
-        Err(place) if error.contains('\n') || !error.contains(&place.message) => error.to_string(),
+        Err(place) if !error.starts_with("SYNTAX ") && !error.contains(&place.message) => error.to_string(),
         Err(place) => {
             let code = error.split(' ').next().filter(|code| code.bytes().all(|byte| byte.is_ascii_uppercase()));
             code.map_or_else(|| place.to_string(), |code| format!("{code} {place}"))
@@ -202,8 +327,8 @@ fn with_location(error: &str, parsed: Result<Vec<Statement>, StatementError>) ->
 
 /// Splits a line into arguments by the server's rules for inline commands.
 fn words(line: &[u8]) -> Result<Arguments, String> {
-    if let Some(problem) = ambiguity(line) {
-        return Err(problem.to_string());
+    if let Some(problem) = mistakes::ambiguity(line) {
+        return Err(problem);
     }
     match split_inline(&Bytes::copy_from_slice(line)) {
         Some(words) if words.is_empty() => Err("expected a command".to_string()),
@@ -212,21 +337,22 @@ fn words(line: &[u8]) -> Result<Arguments, String> {
     }
 }
 
-/// Returns a syntax error if the line looks like a statement with a misspelled or SQL keyword, rather than a command.
-fn statement_syntax_error(line: &[u8]) -> Option<String> {
+/// Returns a syntax error if the line looks like a statement with a misspelled keyword, rather than a command.
+fn statement_syntax_error(line: &[u8], number: usize) -> Option<String> {
     let first = line.split(|byte| !byte.is_ascii_alphanumeric()).find(|word| !word.is_empty())?;
-    // Redis's SELECT takes only one argument.
-    let is_query = first.eq_ignore_ascii_case(b"SELECT") && line.split(u8::is_ascii_whitespace).count() > 2;
-    if table::lookup(first).is_some() && !is_query {
+    if table::lookup(first).is_some() {
         return None;
     }
-    let error = parse_script(line, Limits::default()).err()?;
+    let mut error = parse_script(line, Limits::default()).err()?;
+    error.line = number;
     error.hint.is_some().then(|| format!("SYNTAX {error}"))
 }
 
-/// Returns whether the input is `HELP` or `?`, which act like `.help`.
-fn is_secondary(words: &Arguments) -> bool {
-    words.len() == 1 && words.iter().any(|word| word.eq_ignore_ascii_case(b"HELP") || word.as_ref() == b"?")
+/// Recognizes `HELP` and `?`, which act like `.help`.
+fn help_request(words: &Arguments) -> Option<DotCommand> {
+    let mut words = words.iter();
+    words.next().filter(|word| word.eq_ignore_ascii_case(b"HELP") || word.as_ref() == b"?")?;
+    Some(DotCommand::Help(words.next().map(|topic| String::from_utf8_lossy(topic).into_owned())))
 }
 
 /// Returns whether the input is `QUIT` or `EXIT`.
@@ -271,12 +397,12 @@ mod tests {
 
     #[test]
     fn misspelled_statement_gets_suggestion() {
-        for (line, meant) in [("CRATE 'a'='b'", "CREATE"), ("SELECT * FROM x", "READ"), ("UPDAT 'a' = 'b'", "UPDATE")] {
-            let error = statement_syntax_error(line.as_bytes()).unwrap();
+        for (line, meant) in [("CRATE 'a'='b'", "CREATE"), ("UPDAT 'a' = 'b'", "UPDATE")] {
+            let error = statement_syntax_error(line.as_bytes(), 1).unwrap();
             assert!(error.starts_with("SYNTAX ") && error.contains(&format!("did you mean {meant}?")), "{error}");
         }
         for line in ["GET 'a", "SET a", "SELECT 5", "NONSENSE 1", ""] {
-            assert_eq!(statement_syntax_error(line.as_bytes()), None, "{line}");
+            assert_eq!(statement_syntax_error(line.as_bytes(), 1), None, "{line}");
         }
     }
 

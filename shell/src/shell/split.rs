@@ -8,10 +8,14 @@
 //! | any other word | a Redis command | the end of the line, or a `;` followed by whitespace |
 //!
 //! ```text
-//! Between --word--> Word --keyword--> Statement <--> Quoted, DoubleQuoted, Comment
+//! Between --word--> Word --keyword--> Statement <--> Quoted, DoubleQuoted
 //!    ^               \----other-----> Command   <--> CommandQuoted
 //!    +-------- end of the unit, or of a statement in a transaction --------+
 //! ```
+//!
+//! `--`, `#` and `//` comments end with their line, and `/* */` comments nest. They are replaced with spaces, so the
+//! server need not know them. A command keeps its comment, which might be meant as arguments, and is rejected later.
+//! Lines end with LF, CRLF or CR. A byte order mark before a unit is skipped.
 //!
 //! The input is scanned in a single pass. The server validates the syntax.
 
@@ -33,6 +37,8 @@ pub const STATEMENT_KEYWORDS: [&str; 14] = [
     "UPSERT",
 ];
 
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 /// A piece of input that runs as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unit {
@@ -42,6 +48,23 @@ pub enum Unit {
     Command(Vec<u8>),
     /// A dot command, handled by the shell.
     Dot(Vec<u8>),
+    /// The input ended inside a `/*` comment, which is an error.
+    UnclosedComment,
+}
+
+/// What the input so far leaves unfinished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pending {
+    /// A statement, or the first word of a unit.
+    Statement,
+    /// A transaction, between two of its statements.
+    Transaction,
+    /// The line of a Redis command or dot command.
+    Command,
+    /// A string in a statement.
+    Quote,
+    /// A comment.
+    Comment,
 }
 
 /// An incremental splitter of input into units.
@@ -50,10 +73,17 @@ pub struct Splitter {
     text: Vec<u8>,
     /// Offset of the next byte to scan.
     at: usize,
+    /// The byte before it, as it was in the input.
+    previous: u8,
     place: Place,
+    comment: Option<Comment>,
     /// Offset of the current unit, once its first byte has been seen.
     start: Option<usize>,
     transaction: Transaction,
+    /// Number of line ends before `at`.
+    line_ends: usize,
+    /// Number of line ends before the current unit or comment.
+    line_ends_before_unit: usize,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -66,15 +96,18 @@ enum Place {
     Statement,
     Quoted,
     DoubleQuoted,
-    Comment {
-        in_statement: bool,
-    },
     Command,
     CommandQuoted {
         quote: u8,
         escaped: bool,
     },
     Dot,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comment {
+    Line,
+    Block { depth: usize },
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -97,115 +130,165 @@ impl Splitter {
         self.text.len()
     }
 
-    /// Returns whether the input ends inside a unit.
-    pub fn is_inside(&self) -> bool {
-        self.start.is_some()
+    /// Returns the first line, from 1, of the unit that was just returned or is being scanned.
+    pub fn line(&self) -> usize {
+        self.line_ends_before_unit + 1
+    }
+
+    /// Returns what the scanned input ends inside of, if anything.
+    pub fn pending(&self) -> Option<Pending> {
+        Some(match self.place {
+            _ if self.comment.is_some() => Pending::Comment,
+            Place::Between => return self.start.map(|_| Pending::Transaction),
+            Place::Word(_) | Place::Statement => Pending::Statement,
+            Place::Quoted | Place::DoubleQuoted => Pending::Quote,
+            Place::Command | Place::CommandQuoted { .. } | Place::Dot => Pending::Command,
+        })
     }
 
     /// Returns the next complete unit.
     pub fn next_unit(&mut self) -> Option<Unit> {
-        while let Some(&byte) = self.text.get(self.at) {
-            // The byte after a word triggers its classification, and is then scanned again in the new state.
+        loop {
+            if self.start.is_none() && self.comment.is_none() {
+                self.line_ends_before_unit = self.line_ends;
+            }
+            self.skip_plain_text();
+            let byte = match self.rest() {
+                // The meaning of these bytes depends on those that have not arrived yet.
+                [] | [b'-' | b'/' | b'*' | 0xef] | [b'/', b'*'] | [0xef, 0xbb] => break,
+                [byte, ..] => *byte,
+            };
+            // The byte after a word triggers its classification, and is then scanned in the new state.
             if let Place::Word(start) = self.place
                 && !byte.is_ascii_alphabetic()
-                && self.at > start
             {
-                if byte == b'-' && self.word(start) == b"-" {
-                    if self.start == Some(start) {
-                        self.start = None;
-                    }
-                    self.place = Place::Comment { in_statement: false };
-                } else {
-                    self.classify(start);
-                }
-                continue;
+                self.classify(start);
             }
-            let previous = self.at.checked_sub(1).and_then(|before| self.text.get(before)).copied();
-            self.at += 1;
-            match (self.place, byte) {
-                (Place::Between, b';') => {}
-                (Place::Between, byte) if byte.is_ascii_whitespace() => {}
-                (Place::Between, byte) => {
-                    self.at -= 1;
-                    self.start.get_or_insert(self.at);
-                    self.place = self.first_place(byte);
-                    self.at += usize::from(matches!(self.place, Place::Word(_)));
-                }
-                (Place::Statement, b'\'') => self.place = Place::Quoted,
-                (Place::Statement, b'"') => self.place = Place::DoubleQuoted,
-                (Place::Statement, b'-') if previous == Some(b'-') => {
-                    self.place = Place::Comment { in_statement: true };
-                }
-                (Place::Statement, b';') => match self.transaction {
-                    Transaction::Begun => self.place = Place::Between,
-                    Transaction::None | Transaction::Ending => return self.take().map(Unit::Statement),
-                },
-                (Place::Quoted, b'\'') => self.place = Place::Statement,
-                (Place::DoubleQuoted, b'"' | b'\n') => self.place = Place::Statement,
-                (Place::Comment { in_statement }, b'\n') => {
-                    self.place = if in_statement { Place::Statement } else { Place::Between };
-                }
-                (Place::Command | Place::CommandQuoted { .. }, b'\n') => return self.take().map(command),
-                (Place::Command, byte) if byte.is_ascii_whitespace() && previous == Some(b';') => {
-                    return self.take().map(command);
-                }
-                (Place::Command, quote @ (b'\'' | b'"')) => {
-                    self.place = Place::CommandQuoted { quote, escaped: false };
-                }
-                (Place::CommandQuoted { quote, escaped }, byte) => {
-                    self.place = if byte == quote && !escaped {
-                        Place::Command
-                    } else {
-                        Place::CommandQuoted { quote, escaped: byte == b'\\' && !escaped }
-                    };
-                }
-                (Place::Dot, b'\n') => return self.take().map(Unit::Dot),
-                _ => {}
+            if !self.skip_comment()
+                && let Some(unit) = self.scan(byte)
+            {
+                return Some(unit);
             }
         }
         if self.start.is_none() {
-            self.text.clear();
+            self.text.drain(..self.at);
             self.at = 0;
         }
         None
     }
 
-    /// Returns the incomplete unit at the end of the input. Call it after `next_unit` returns `None`.
+    /// Like [`Splitter::next_unit`], but after the end of the input, which also ends the last unit.
     pub fn finish(&mut self) -> Option<Unit> {
-        if let Place::Word(start) = self.place {
-            self.classify(start);
-        }
-        let place = self.place;
-        let text = self.take()?;
-        Some(match place {
-            Place::Command | Place::CommandQuoted { .. } => command(text),
-            Place::Dot => Unit::Dot(text),
-            _ => Unit::Statement(text),
+        self.push(b"\n");
+        self.next_unit().or_else(|| {
+            let text = self.take();
+            self.comment.take().map(|_| Unit::UnclosedComment).or(text.map(Unit::Statement))
         })
+    }
+
+    fn rest(&self) -> &[u8] {
+        self.text.get(self.at..).unwrap_or_default()
+    }
+
+    /// Moves past `len` bytes. With `blank`, it replaces those other than line ends with spaces.
+    fn advance(&mut self, len: usize, blank: bool) {
+        for byte in self.text.iter_mut().skip(self.at).take(len) {
+            self.line_ends += usize::from(*byte == b'\r' || *byte == b'\n' && self.previous != b'\r');
+            self.previous = *byte;
+            if blank && !matches!(byte, b'\r' | b'\n') {
+                *byte = b' ';
+            }
+        }
+        self.at += len;
+    }
+
+    /// Moves past letters and digits where they cannot change the state, which is most of a large value.
+    fn skip_plain_text(&mut self) {
+        if self.comment.is_none() && matches!(self.place, Place::Statement | Place::Quoted | Place::Command) {
+            while let [byte @ (b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9'), ..] = *self.rest() {
+                (self.at, self.previous) = (self.at + 1, byte);
+            }
+        }
+    }
+
+    /// Moves past the next byte or delimiter if it belongs to a comment, and returns whether it did.
+    fn skip_comment(&mut self) -> bool {
+        let is_spaced = self.previous.is_ascii_whitespace();
+        let (comment, len) = match (self.comment, self.place, self.rest()) {
+            (Some(Comment::Line), _, [b'\r' | b'\n', ..]) => (None, 1),
+            (Some(Comment::Block { depth: 1 }), _, [b'*', b'/', ..]) => (None, 2),
+            (Some(Comment::Block { depth }), _, [b'*', b'/', ..]) => (Some(Comment::Block { depth: depth - 1 }), 2),
+            (Some(Comment::Block { depth }), _, [b'/', b'*', ..]) => (Some(Comment::Block { depth: depth + 1 }), 2),
+            (Some(comment), _, _) => (Some(comment), 1),
+            (None, Place::Between, rest) if rest.starts_with(BYTE_ORDER_MARK) => (None, BYTE_ORDER_MARK.len()),
+            (None, Place::Between | Place::Statement, [b'/', b'*', ..]) => (Some(Comment::Block { depth: 1 }), 2),
+            (None, Place::Between | Place::Statement, [b'-', b'-', ..])
+            | (None, Place::Between, [b'#', ..] | [b'/', b'/', ..]) => (Some(Comment::Line), 1),
+            (None, Place::Statement, [b'#', ..] | [b'/', b'/', ..]) if is_spaced || self.previous == b'\'' => {
+                (Some(Comment::Line), 1)
+            }
+            // The later lines of a command's comment must not run as commands.
+            (None, Place::Command, [b'/', b'*', ..]) if is_spaced => (Some(Comment::Block { depth: 1 }), 2),
+            _ => return false,
+        };
+        self.comment = comment;
+        self.advance(len, self.place != Place::Command);
+        true
+    }
+
+    /// Scans one byte outside comments, and returns the unit that it ends.
+    fn scan(&mut self, byte: u8) -> Option<Unit> {
+        if self.place == Place::Between && byte != b';' && !byte.is_ascii_whitespace() {
+            self.start.get_or_insert(self.at);
+            self.place = self.first_place(byte);
+        }
+        let previous = self.previous;
+        self.advance(1, false);
+        match (self.place, byte) {
+            (Place::Statement, b'\'') => self.place = Place::Quoted,
+            (Place::Statement, b'"') => self.place = Place::DoubleQuoted,
+            (Place::Statement, b';') => match self.transaction {
+                Transaction::Begun => self.place = Place::Between,
+                Transaction::None | Transaction::Ending => return self.take().map(Unit::Statement),
+            },
+            (Place::Quoted, b'\'') | (Place::DoubleQuoted, b'"' | b'\r' | b'\n') => self.place = Place::Statement,
+            (Place::Command | Place::CommandQuoted { .. }, b'\r' | b'\n') => return self.take().map(command),
+            (Place::Command, byte) if byte.is_ascii_whitespace() && previous == b';' => {
+                return self.take().map(command);
+            }
+            (Place::Command, quote @ (b'\'' | b'"')) => self.place = Place::CommandQuoted { quote, escaped: false },
+            (Place::CommandQuoted { quote, escaped }, byte) => {
+                self.place = if byte == quote && !escaped {
+                    Place::Command
+                } else {
+                    Place::CommandQuoted { quote, escaped: is_escape(byte, quote, escaped) }
+                };
+            }
+            (Place::Dot, b'\r' | b'\n') => return self.take().map(Unit::Dot),
+            _ => {}
+        }
+        None
     }
 
     /// Returns the initial state for a unit, or a statement in a transaction, that starts with `byte`.
     fn first_place(&self, byte: u8) -> Place {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'-' => Place::Word(self.at),
+            b'A'..=b'Z' | b'a'..=b'z' => Place::Word(self.at),
             _ if self.transaction != Transaction::None => Place::Statement,
             b'.' => Place::Dot,
             _ => Place::Command,
         }
     }
 
-    fn word(&self, start: usize) -> &[u8] {
-        self.text.get(start..self.at).unwrap_or_default()
-    }
-
     /// Determines the kind of a unit from its first word.
     fn classify(&mut self, start: usize) {
-        let word = self.word(start).to_ascii_uppercase();
+        let word = self.text.get(start..self.at).unwrap_or_default().to_ascii_uppercase();
         self.place = Place::Statement;
         match (self.transaction, word.as_slice()) {
-            (Transaction::None, b"BEGIN") => self.transaction = Transaction::Begun,
+            // SQL's START, END and ABORT are syntax errors. They still delimit a block, so that no part of it runs.
+            (Transaction::None, b"BEGIN" | b"START") => self.transaction = Transaction::Begun,
             (Transaction::None, word) if !is_statement_keyword(word) => self.place = Place::Command,
-            (Transaction::Begun, b"COMMIT" | b"ROLLBACK") => self.transaction = Transaction::Ending,
+            (Transaction::Begun, b"COMMIT" | b"ROLLBACK" | b"END" | b"ABORT") => self.transaction = Transaction::Ending,
             _ => {}
         }
     }
@@ -215,7 +298,7 @@ impl Splitter {
         let start = self.start.take()?;
         let unit = self.text.get(start..self.at).unwrap_or_default().trim_ascii().to_vec();
         self.text.drain(..self.at);
-        *self = Splitter { text: std::mem::take(&mut self.text), ..Splitter::default() };
+        (self.at, self.place, self.transaction) = (0, Place::Between, Transaction::None);
         Some(unit)
     }
 }
@@ -225,25 +308,9 @@ fn is_statement_keyword(word: &[u8]) -> bool {
     STATEMENT_KEYWORDS.iter().any(|keyword| keyword.as_bytes() == word)
 }
 
-/// Returns an error if a command has an unquoted `;` or `--`. Either would end a statement, but the server would take
-/// it and the following words as keys or values.
-pub fn ambiguity(command: &[u8]) -> Option<&'static str> {
-    let (mut quote, mut is_escaped, mut previous) = (None, false, b' ');
-    for (at, &byte) in command.iter().enumerate() {
-        match (quote, byte) {
-            (None, b';') => {
-                return Some("ERR put a space after a ; that ends a command, or quote an argument that contains one");
-            }
-            (None, b'-') if previous.is_ascii_whitespace() && command.get(at + 1) == Some(&b'-') => {
-                return Some("ERR end the command with ; before a comment, or quote an argument that starts with --");
-            }
-            (None, b'\'' | b'"') => quote = Some(byte),
-            (Some(open), _) if byte == open && !is_escaped => quote = None,
-            _ => {}
-        }
-        (is_escaped, previous) = (quote.is_some() && byte == b'\\' && !is_escaped, byte);
-    }
-    None
+/// Returns whether `byte`, inside a command's quotes, escapes a quote after it. Only double quotes escape a backslash.
+pub fn is_escape(byte: u8, quote: u8, is_escaped: bool) -> bool {
+    byte == b'\\' && (quote == b'\'' || !is_escaped)
 }
 
 /// Builds a command unit, dropping a trailing semicolon.
@@ -293,7 +360,7 @@ mod tests {
             (" ;; -- nothing\n ;", vec![]),
             ("read 'a'", vec![statement("read 'a'")]),
             ("READ 'a;''b'; COUNT;", vec![statement("READ 'a;''b';"), statement("COUNT;")]),
-            ("READ -- not; here\n 'a';COUNT", vec![statement("READ -- not; here\n 'a';"), statement("COUNT")]),
+            ("READ -- not; here\n 'a';COUNT", vec![statement("READ             \n 'a';"), statement("COUNT")]),
             ("READ \"a;b\"; COUNT", vec![statement("READ \"a;b\";"), statement("COUNT")]),
             ("READ \"a;\nb; COUNT", vec![statement("READ \"a;\nb;"), statement("COUNT")]),
             ("-- first\nREAD 'it''s; ", vec![statement("READ 'it''s;")]),
@@ -307,7 +374,7 @@ mod tests {
     #[test]
     fn transaction_is_one_unit() {
         let text = "BEGIN; CREATE 'a' = 'COMMIT;'; -- COMMIT;\n delete 'b'; commit;COUNT;";
-        let begun = "BEGIN; CREATE 'a' = 'COMMIT;'; -- COMMIT;\n delete 'b'; commit;";
+        let begun = "BEGIN; CREATE 'a' = 'COMMIT;';           \n delete 'b'; commit;";
         assert_eq!(units(text), [statement(begun), statement("COUNT;")]);
         assert_eq!(units("BEGIN; GET a\n.quit; ROLLBACK"), [statement("BEGIN; GET a\n.quit; ROLLBACK")]);
         assert_eq!(units("BEGIN; READ 'a';"), [statement("BEGIN; READ 'a';")]);
@@ -331,13 +398,23 @@ mod tests {
     }
 
     #[test]
-    fn unquoted_semicolon_or_comment_is_ambiguous() {
-        for text in ["DEL tmp;GET users", "DEL tmp -- keep users", "DEL 'a';READ 'b'", "DEL tmp --keep"] {
-            assert!(super::ambiguity(text.as_bytes()).is_some(), "{text}");
+    fn comments_hide_their_contents() {
+        for comment in
+            ["# it's; DEL a\n", "// DEL a\r", "/* it's;\nDEL a /* b */\nDEL c */", "/**/", "\u{feff}-- a\r\n"]
+        {
+            assert_eq!(units(&format!("{comment}PING")), [command("PING")], "{comment}");
         }
-        for text in ["SET k 'a;b'", "SET k \"a\\\"; --\"", "SET a--b -1", "SET k '--'"] {
-            assert_eq!(super::ambiguity(text.as_bytes()), None, "{text}");
-        }
+        assert_eq!(units("READ/*;*/'/*#' #;\n;"), [statement("READ     '/*#'   \n;")]);
+        assert_eq!(units("DEL a /* b;\nDEL c */\nKEYS a/*"), [command("DEL a /* b;\nDEL c */"), command("KEYS a/*")]);
+        assert_eq!(units("DELETE 'a' /* IF VALUE = 'b';"), [Unit::UnclosedComment]);
+    }
+
+    #[test]
+    fn units_know_their_first_line() {
+        let mut splitter = Splitter::default();
+        splitter.push(b"PING\r\n\r\n/*\n*/ READ\n'a'; PING\rPING\n/*\n");
+        let lines: Vec<usize> = std::iter::from_fn(|| splitter.finish().map(|_| splitter.line())).collect();
+        assert_eq!(lines, [1, 4, 5, 6, 7]);
     }
 
     #[test]
@@ -354,7 +431,7 @@ mod tests {
         {
             splitter.push(text.as_bytes());
             while splitter.next_unit().is_some() {}
-            assert_eq!(splitter.is_inside(), inside, "{text}");
+            assert_eq!(splitter.pending().is_some(), inside, "{text}");
         }
         assert_eq!(splitter.held(), 0);
     }
@@ -362,7 +439,10 @@ mod tests {
     proptest! {
         #[test]
         fn chunking_does_not_affect_units(
-            words in prop::collection::vec("[a-z]{1,2}|'|\"|;|-|--| |\n|\\.|\\\\|READ|BEGIN|COMMIT", 0..30),
+            words in prop::collection::vec(
+                "[a-z]{1,2}|'|\"|;|-|--|/|\\*|#|\r|\u{feff}| |\n|\\.|\\\\|READ|BEGIN|COMMIT",
+                0..30,
+            ),
             piece in 1_usize..5,
         ) {
             let text = words.concat();

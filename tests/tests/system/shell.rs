@@ -1,4 +1,8 @@
-//! Non-interactive `skink shell`: input from `-c` or a pipe, with a private server or a remote one.
+//! `skink shell` with input from `-c` or a pipe, and with a private server or a remote one.
+
+mod input;
+mod output;
+mod terminal;
 
 use skink_tests::server::verify;
 use skink_tests::{Server, Watchdog, Wire, binary};
@@ -57,6 +61,13 @@ fn private_server_persists_writes() {
     let data = folder.path().join("data");
     let own = ["--data", data.to_str().unwrap()];
     let with = |text: &str| done(&[own[0], own[1], "-c", text]);
+    for exists in [false, true] {
+        let refused = said(&[own[0], own[1], "-c", "COUNT"]);
+        assert!(refused.code == Some(1) && refused.err.contains("pass --create"), "{}", refused.err);
+        assert_eq!(std::fs::read_dir(&data).ok().map(Iterator::count), exists.then_some(0));
+        std::fs::create_dir_all(&data).unwrap();
+    }
+    done(&[own[0], own[1], "--create"]);
     let table = with("CREATE 'a' = '1'; READ 'a'");
     let row = table.lines().find(|line| line.contains(" a ")).unwrap_or_else(|| panic!("{table}"));
     let cells: Vec<&str> = row.split(['│', '┆']).map(str::trim).collect();
@@ -131,7 +142,7 @@ fn private_server_is_closed_to_other_users() {
     let _watchdog = Watchdog::minutes(5, "private_server_is_closed_to_other_users");
     let folder = tempfile::tempdir().unwrap();
     let (data, backup) = (folder.path().join("data"), folder.path().join("data-backups/today"));
-    let mut shell = start(&["--data", data.to_str().unwrap()]);
+    let mut shell = start(&["--create", "--data", data.to_str().unwrap()]);
     let mut stdin = shell.stdin.take().unwrap();
     writeln!(stdin, "RESET\nBACKUP TO '{}';\nINFO server", backup.display()).unwrap();
     let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -216,7 +227,10 @@ fn unterminated_and_oversized_statements_are_errors() {
             }
         });
         assert_eq!(said.code, Some(1), "{start}: {} {}", said.out, said.err);
-        assert_eq!(said.err, "error: a statement is not terminated within 64 MiB\n", "{start}");
+        assert_eq!(
+            said.err, "error: stopped at line 1\n  because: a statement is not terminated within 64 MiB\n",
+            "{start}"
+        );
         assert!(written < ENDLESS, "{start}: all of {written} bytes were read");
     }
     // A slightly oversized value is a statement error. A much larger one is rejected without being read.

@@ -45,7 +45,7 @@ impl Cell {
                 Err(_) => format!("{{\"hex\":\"{}\"}}", hexadecimal(bytes)),
             },
             Cell::Text(text) => json_string(text),
-            Cell::Integer(number) | Cell::Expires(Some(number)) => number.to_string(),
+            Cell::Integer(number) | Cell::Expires(Some(number)) => json_integer(*number),
             Cell::Expires(None) | Cell::Null => "null".to_string(),
         }
     }
@@ -82,6 +82,12 @@ fn hexadecimal(bytes: &[u8]) -> String {
         let _ = write!(text, "{byte:02x}");
     }
     text
+}
+
+/// Formats an integer as JSON. From 2^53 in magnitude it becomes a string, because readers such as JavaScript and jq
+/// would round the number (RFC 7493, section 2.2).
+pub fn json_integer(number: i64) -> String {
+    if number.unsigned_abs() < 1 << 53 { number.to_string() } else { format!("\"{number}\"") }
 }
 
 /// Quotes and escapes `text` as a JSON string.

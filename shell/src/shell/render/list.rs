@@ -1,7 +1,8 @@
-//! Output formats for scripts: one row per line, or JSON, which preserves every byte. Neither truncates values.
+//! Output formats that never truncate values: list, vertical, and CSV and JSON, which preserve every byte.
 
-use super::cell::json_string;
+use super::cell::{Cell, json_string};
 use super::view::View;
+use crate::sanitize::sanitize;
 use std::io::{self, Write};
 
 /// Writes the column names, then one row per line, with `|` between the columns.
@@ -21,13 +22,59 @@ pub fn write_list(view: &View, now_ms: u64, out: &mut dyn Write) -> io::Result<(
     }
 }
 
+/// Writes each row as a heading and one line per column.
+pub fn write_vertical(view: &View, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
+    let View::Grid(grid) = view else { return write_list(view, now_ms, out) };
+    let width = grid.columns.iter().map(|column| column.chars().count()).max().unwrap_or(0);
+    for (row, number) in grid.rows.iter().zip(1..) {
+        writeln!(out, "-- row {number}")?;
+        for (column, cell) in grid.columns.iter().zip(row) {
+            writeln!(out, "{column:width$} | {}", cell.to_text(None, now_ms))?;
+        }
+    }
+    if grid.rows.is_empty() { writeln!(out, "(0 rows)") } else { Ok(()) }
+}
+
+/// Writes a header and the rows, quoted as in RFC 4180. Values keep their bytes, except on a terminal.
+pub fn write_csv(view: &View, in_terminal: bool, out: &mut dyn Write) -> io::Result<()> {
+    let mut write_row = |row: &[Cell]| {
+        let mut line = row.iter().map(csv_field).collect::<Vec<_>>().join(&b',');
+        line.push(b'\n');
+        if in_terminal { write!(out, "{}", sanitize(&String::from_utf8_lossy(&line))) } else { out.write_all(&line) }
+    };
+    match view {
+        View::Message(text) => write_row(&[Cell::Text(text.clone())]),
+        // The session prints errors on stderr.
+        View::Error(_) => Ok(()),
+        View::Grid(grid) => {
+            write_row(&grid.columns.iter().map(|column| Cell::Text(field_name(column))).collect::<Vec<_>>())?;
+            grid.rows.iter().try_for_each(|row| write_row(row))
+        }
+    }
+}
+
+/// Formats a field. An empty string is quoted, and an absent value is not.
+fn csv_field(cell: &Cell) -> Vec<u8> {
+    let bytes = match cell {
+        Cell::Bytes(bytes) => bytes.as_slice(),
+        Cell::Text(text) => text.as_bytes(),
+        Cell::Integer(number) | Cell::Expires(Some(number)) => return number.to_string().into_bytes(),
+        Cell::Expires(None) | Cell::Null => return Vec::new(),
+    };
+    if !bytes.is_empty() && !bytes.iter().any(|byte| b",\"\r\n".contains(byte)) {
+        return bytes.to_vec();
+    }
+    let escaped = bytes.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"\"\""[..]);
+    [&b"\""[..], &escaped, b"\""].concat()
+}
+
 /// Writes one line of JSON: an array of objects for a table, or one object for a message or error.
 pub fn write_json(view: &View, out: &mut dyn Write) -> io::Result<()> {
     match view {
         View::Message(text) => writeln!(out, "{{\"result\":{}}}", json_string(text)),
         View::Error(text) => writeln!(out, "{{\"error\":{}}}", json_string(text)),
         View::Grid(grid) => {
-            let names: Vec<String> = grid.columns.iter().map(|column| json_string(&json_name(column))).collect();
+            let names: Vec<String> = grid.columns.iter().map(|column| json_string(&field_name(column))).collect();
             out.write_all(b"[")?;
             for (number, row) in grid.rows.iter().enumerate() {
                 out.write_all(if number == 0 { b"{" } else { b",{" })?;
@@ -42,8 +89,8 @@ pub fn write_json(view: &View, out: &mut dyn Write) -> io::Result<()> {
     }
 }
 
-/// Returns a column's JSON field name. JSON gives the absolute expiry time instead of the time remaining.
-fn json_name(column: &str) -> String {
+/// Returns a column's name in JSON and CSV, which give the absolute expiry time instead of the time remaining.
+fn field_name(column: &str) -> String {
     match column {
         "expires in" => "expires_at_ms".to_string(),
         other => other.replace(' ', "_"),

@@ -1,6 +1,6 @@
 //! Prints replies to Redis commands as redis-cli does: formatted in a terminal, raw otherwise.
 
-use super::cell::{Cell, json_string};
+use super::cell::{Cell, json_integer, json_string};
 use crate::client::Reply;
 use crate::sanitize::sanitize;
 use std::fmt::Write as _;
@@ -31,8 +31,9 @@ pub fn reply_of_command(
 pub fn reply_json(reply: &Reply) -> String {
     let list = |values: &[Reply]| format!("[{}]", values.iter().map(reply_json).collect::<Vec<_>>().join(","));
     match reply {
-        Reply::Status(text) | Reply::Error(text) | Reply::BigNumber(text) => json_string(text),
-        Reply::Integer(number) => number.to_string(),
+        Reply::Status(text) | Reply::BigNumber(text) => json_string(text),
+        Reply::Error(text) => format!("{{\"error\":{}}}", json_string(text)),
+        Reply::Integer(number) => json_integer(*number),
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) => Cell::Bytes(bytes.clone()).to_json(),
         Reply::Null => "null".to_string(),
         Reply::Boolean(value) => value.to_string(),

@@ -128,7 +128,9 @@ fn shown_grid(rows: &[Reply]) -> Option<Grid> {
 /// Converts a cell that holds a decimal number to an integer cell.
 fn number(cell: &Cell) -> Option<Cell> {
     let Cell::Bytes(bytes) = cell else { return None };
-    std::str::from_utf8(bytes).ok()?.parse().ok().map(Cell::Integer)
+    let number: i64 = std::str::from_utf8(bytes).ok()?.parse().ok()?;
+    // Text such as `007` would not survive the conversion.
+    (number.to_string().as_bytes() == bytes).then_some(Cell::Integer(number))
 }
 
 /// Returns the replies as text, if all are bulk strings.

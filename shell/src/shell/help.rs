@@ -1,0 +1,65 @@
+//! The text of `.help`. A topic selects lines of the overview, or an entry of the server's command table.
+
+use skink_server::redis::table::{self, CommandSpec};
+
+/// The output of `.help`.
+const HELP: &str = "\
+Statements end with a semicolon. Keywords are case-insensitive; strings are 'quoted' or hex, as in X'00ff':
+  CREATE 'user:1' = 'Ann' [EXPIRE 60s];       fails if the key exists
+  READ 'user:1', 'user:2';
+  READ WHERE KEY LIKE 'user:%' LIMIT 10;      in key order; also =, <, <=, >, >=, BETWEEN, joined by AND
+  READ STALE 'user:1';                        reads this replica's local state, which may lag
+  COUNT [WHERE KEY LIKE 'user:%'];
+  UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
+  UPSERT 'user:1' = 'Bob';                    creates or updates
+  DELETE 'user:1' [IF VALUE = 'Bob'];
+  INCREMENT 'visits' [BY -5];
+  BEGIN; ...; COMMIT;                         an atomic transaction
+  EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
+  CHECKPOINT [HOLD <seconds> | RELEASE];
+  BACKUP TO 'name';                           creates a backup in the server's backup directory
+Any other line is a Redis command: GET user:1, INFO, SCAN 0, ...
+Shell commands:
+  .mode table|vertical|list|csv|json          sets the output format
+  .read FILE                                  runs a script, and stops at its first error
+  .timing on|off                              shows or hides the elapsed time
+  .help [TOPIC]                               explains a statement, a Redis command or a shell command
+  .quit                                       exits, as does Ctrl-D
+";
+
+/// Returns the overview, or the help on `topic`. The error says that the topic is unknown.
+pub fn text(topic: Option<&str>) -> Result<String, String> {
+    let Some(topic) = topic else { return Ok(HELP.to_string()) };
+    let is_topic = |word: &str| word.trim_start_matches('.').eq_ignore_ascii_case(topic.trim_start_matches('.'));
+    let is_about_topic = |line: &&str| {
+        let mut words = line.split(|character: char| !character.is_ascii_alphabetic() && character != '.');
+        // Keywords are in capitals and shell commands start with a dot, unlike the words that describe them.
+        line.starts_with("  ")
+            && words
+                .any(|word| word.len() > 1 && is_topic(word) && (word.starts_with('.') || word == word.to_uppercase()))
+    };
+    let mut text: String = HELP.lines().filter(is_about_topic).flat_map(|line| [line, "\n"]).collect();
+    if let Some(command) = table::lookup(topic.as_bytes()) {
+        text.extend(std::iter::once(command).chain(command.subcommands).map(describe));
+    }
+    if text.is_empty() { Err(format!("there is no help on {topic}; type .help for an overview")) } else { Ok(text) }
+}
+
+fn describe(command: &CommandSpec) -> String {
+    format!("  {} (Redis command): {}\n", command.name.replace('|', " ").to_uppercase(), command.summary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::text;
+
+    #[test]
+    fn topics_are_keywords_and_commands() {
+        for (topic, expected) in [("delete", "DELETE 'user:1'"), ("mode", ".mode table"), ("client", "CLIENT SETNAME")]
+        {
+            let text = text(Some(topic)).unwrap();
+            assert!(text.contains(expected) && !text.contains("UPSERT"), "{text}");
+        }
+        assert!(text(Some("fails")).is_err());
+    }
+}

@@ -1,0 +1,52 @@
+//! Lets Ctrl-C end the wait for a server instead of the process.
+//!
+//! Name resolution, connecting and the client's reads all resume after a signal. They therefore run on a thread of
+//! their own, which the shell can stop waiting for.
+
+use super::ShellError;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+/// The longest delay between Ctrl-C and its effect.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Records that the process received SIGINT.
+#[derive(Debug, Clone)]
+pub struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// Handles SIGINT for the rest of the process's life.
+    ///
+    /// # Errors
+    /// Fails if the handler cannot be installed.
+    pub fn install() -> Result<Interrupt, ShellError> {
+        let flag = Arc::default();
+        signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::clone(&flag)).map_err(ShellError::Interrupt)?;
+        Ok(Interrupt(flag))
+    }
+
+    /// Returns whether the signal arrived since the last call.
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+
+    /// Runs `work` and waits for its result or for the signal.
+    ///
+    /// # Errors
+    /// Gives [`ShellError::Cancelled`] after the signal. Work that has started then continues in the background.
+    pub fn wait_for<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ShellError> {
+        let check = || if self.0.load(Ordering::Relaxed) { Err(ShellError::Cancelled) } else { Ok(()) };
+        check()?;
+        let (sender, receiver) = mpsc::channel();
+        std::thread::Builder::new().spawn(move || drop(sender.send(work()))).map_err(ShellError::Interrupt)?;
+        loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return Ok(result),
+                Err(RecvTimeoutError::Timeout) => check()?,
+                Err(RecvTimeoutError::Disconnected) => panic!("the request thread sends a result before it ends"),
+            }
+        }
+    }
+}

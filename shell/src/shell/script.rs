@@ -1,0 +1,80 @@
+//! Runs a script: the text of `-c`, a pipe or a file. It stops at the first error, which names its line.
+
+use super::encoding::Decoder;
+use super::session::{Origin, Outcome, Session};
+use super::split::Splitter;
+use super::{MAX_HELD_LEN, ShellError};
+use std::io::{ErrorKind, Read, Write};
+use std::path::Path;
+
+/// Where input comes from, which determines how an error names its position.
+#[derive(Debug, Clone, Copy)]
+pub enum Source<'a> {
+    /// A single line, whose errors need no position.
+    OneLine,
+    /// Lines without a file name.
+    Lines,
+    /// A file given to `.read`.
+    File(&'a Path),
+}
+
+impl Source<'_> {
+    /// Returns the position of the unit that starts on `line`, counted from 1.
+    pub fn origin(self, line: usize) -> Origin {
+        let location = match self {
+            Source::OneLine => None,
+            Source::Lines => Some(format!("line {line}")),
+            Source::File(path) => Some(format!("{}, line {line}", path.display())),
+        };
+        Origin { line, location }
+    }
+
+    /// Adds the position to an error, unless it concerns the output.
+    fn locate(self, line: usize, error: ShellError) -> ShellError {
+        match (self.origin(line).location, error) {
+            (None, error) | (_, error @ ShellError::Output(_)) => error,
+            (Some(location), error) => ShellError::Script { location, source: Box::new(error) },
+        }
+    }
+}
+
+/// Runs `text` to its end, to the first error, or to `.quit`.
+///
+/// # Errors
+/// Fails if the input, the connection or the output fails. Other errors are printed and give [`Outcome::Failed`].
+pub fn run(
+    session: &mut Session,
+    text: &mut dyn Read,
+    source: Source<'_>,
+    out: &mut dyn Write,
+) -> Result<Outcome, ShellError> {
+    let (mut decoder, mut splitter) = (Decoder::default(), Splitter::default());
+    let mut piece = vec![0; 64 << 10];
+    loop {
+        let len = match text.read(&mut piece) {
+            Ok(len) => len,
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) => return Err(source.locate(splitter.line(), ShellError::Input(error))),
+        };
+        let (decoded, is_valid) = decoder.decode(piece.get(..len).unwrap_or_default());
+        splitter.push(&decoded);
+        // Input that ends in an encoding error may be truncated, so its last unit must not run.
+        let is_finished = len == 0 && is_valid;
+        while let Some(unit) = if is_finished { splitter.finish() } else { splitter.next_unit() } {
+            let line = splitter.line();
+            match session.run(&unit, source.origin(line), out).map_err(|error| source.locate(line, error))? {
+                Outcome::Done => {}
+                outcome => return Ok(outcome),
+            }
+        }
+        if !is_valid {
+            return Err(source.locate(splitter.line(), ShellError::Encoding));
+        }
+        if is_finished {
+            return Ok(Outcome::Done);
+        }
+        if splitter.held() > MAX_HELD_LEN {
+            return Err(source.locate(splitter.line(), ShellError::Endless));
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Output for programs is exact, output that is lost is a failure, and help fits a terminal.
+
+use super::done;
+use skink_tests::server::run;
+use skink_tests::{Server, Watchdog, binary};
+use std::fs::File;
+use std::process::Command;
+
+#[test]
+fn formats_keep_values_exact() {
+    let _watchdog = Watchdog::minutes(5, "formats_keep_values_exact");
+    let server = Server::start(&[]);
+    let output = |text: &str| done(&["--connect", server.address(), "-c", text]);
+    let json = output(".mode json\nINCRBY n 9007199254740991\nINCR n\nINCREMENT 'm' BY -9007199254740993");
+    assert_eq!(json, "9007199254740991\n\"9007199254740992\"\n[{\"value\":\"-9007199254740993\"}]\n");
+    server.wire().call(&[b"SET", b"a,b", b"say \"hi\"\n"]);
+    let csv = output(".mode csv\nREAD 'a,b'");
+    let start = "key,value,revision,expires_at_ms\n\"a,b\",\"say \"\"hi\"\"\n\",";
+    assert!(csv.starts_with(start) && csv.ends_with(",\n"), "{csv}");
+    let vertical = output(".mode vertical\nREAD 'n'");
+    assert!(vertical.starts_with("-- row 1\nkey        | n\nvalue      | 9007199254740992\n"), "{vertical}");
+}
+
+#[test]
+fn unwritable_output_is_a_failure() {
+    let _watchdog = Watchdog::minutes(5, "unwritable_output_is_a_failure");
+    let mut server = Server::start(&[]);
+    server.stop();
+    for arguments in [&["verify"][..], &["inspect", "deplog"], &["shell", "-c", "PING", "--data"]] {
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let output = Command::new(binary::skink()).args(arguments).arg(server.data()).stdout(full).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && error.contains("cannot write"), "{arguments:?}: {error}");
+    }
+}
+
+#[test]
+fn help_fits_100_columns() {
+    let _watchdog = Watchdog::minutes(5, "help_fits_100_columns");
+    let mut commands = vec![String::new()];
+    while let Some(command) = commands.pop() {
+        let [short, long] = ["-h", "--help"].map(|flag| run(command.split_whitespace().chain([flag])).text);
+        for line in short.lines().chain(long.lines()) {
+            assert!(line.chars().count() <= 100, "skink{command}: {line}");
+        }
+        let listed = short.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        let names = listed.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
+        commands.extend(names.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
+    }
+}

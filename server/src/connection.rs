@@ -4,7 +4,7 @@
 //! socket --> Input --> dispatch --> Router --> Pipeline --> Output --> socket
 //!                        |                      ^    |
 //!                        |                      |    '--> proxy, or the local engine
-//!                        '--> Auth, Session, Transaction, Watches, Script, admin
+//!                        '--> Auth, Session, Transaction, Watches, Script, Export, admin
 //! ```
 //!
 //! This file is the event loop. Every request passes through `Connection::dispatch`. To bound memory, the server stops
@@ -13,6 +13,7 @@
 mod admin;
 mod auth;
 mod dispatch;
+mod export;
 mod input;
 mod operation;
 mod output;
@@ -28,6 +29,7 @@ use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
 use auth::Auth;
+use export::Export;
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
 use output::{MAX_OUTPUT, OutputBudget};
 use pipeline::Pipeline;
@@ -78,6 +80,7 @@ pub(crate) struct Connection {
     transaction: Transaction,
     watches: Watches,
     script: Script,
+    export: Export,
 }
 
 impl Connection {
@@ -94,6 +97,7 @@ impl Connection {
             transaction: Transaction::default(),
             watches: Watches::default(),
             script: Script::default(),
+            export: Export::default(),
             context,
         }
     }
@@ -166,6 +170,7 @@ impl Connection {
         if self.auth.poll_timeout(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+        self.export.poll_timeout(cx);
         let mut progressed = false;
         if let Poll::Ready(finished) = self.pipeline.poll(cx) {
             finished.into_iter().for_each(|result| self.finish_operation(result));

@@ -40,6 +40,8 @@ pub struct ServerContext {
     pub saving: Arc<AtomicBool>,
     /// Permits for range reads.
     pub range_reads: Arc<Semaphore>,
+    /// Permits for exports in progress.
+    pub exports: Arc<Semaphore>,
     /// Permits for running backups.
     pub backups: Arc<Semaphore>,
 }

@@ -31,6 +31,8 @@ use tokio::sync::mpsc;
 /// Maximum number of concurrent range reads. Each uses a thread, builds a reply of up to tens of megabytes, and may
 /// keep one file of every segment mapped.
 const MAX_RANGE_READS: usize = 4;
+/// Maximum number of exports in progress. Each may keep one replaced file of every segment on disk.
+const MAX_EXPORTS: usize = 4;
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 
@@ -177,6 +179,7 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
         warning_limiter: LogLimiter::default(),
         passwords,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
+        exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),
         tls,
         saving: Arc::default(),

@@ -112,7 +112,14 @@ impl Connection {
         let (server, pipeline) = (&self.context.server, &mut self.pipeline);
         match request {
             // Operations cannot overtake earlier requests, and RESET must not change the protocol of their replies.
-            R::Checkpoint | R::Hold(_) | R::Release | R::ChangeMembers(_) | R::Wait { .. } | R::Reset
+            R::Checkpoint
+            | R::Hold(_)
+            | R::Release
+            | R::ChangeMembers(_)
+            | R::Wait { .. }
+            | R::Reset
+            | R::ExportBegin
+            | R::ExportNext(_)
                 if !pipeline.is_drained() =>
             {
                 pipeline.defer(Request::Connection(request));
@@ -161,6 +168,9 @@ impl Connection {
 
             R::Statement { text, rows } => self.execute_statements(text, rows),
 
+            R::ExportBegin => self.export.begin(&self.context, pipeline),
+            R::ExportNext(after) => self.export.next(&self.context, pipeline, after),
+
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
             R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),
             R::Release => pipeline.start(admin::release(server, self.socket.client)),
@@ -204,6 +214,7 @@ impl Connection {
         self.auth.reset(&mut self.input);
         self.session = Session::new(self.session.id());
         self.transaction.discard(&mut self.watches);
+        self.export.close();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());
     }
@@ -318,6 +329,10 @@ impl Connection {
             OperationResult::LocalRead(result, shape) => pipeline.output_mut().write_read(replica, result, &shape),
             OperationResult::LoggedRead(result, shape) => {
                 pipeline.output_mut().write_logged(replica, result.map_err(WriteError::from), &shape, Access::Read);
+            }
+            OperationResult::Exported(snapshot, reply, shape) => {
+                self.export.keep(snapshot);
+                pipeline.output_mut().write_read(replica, Ok(reply), &shape);
             }
             OperationResult::Frame(frame) => pipeline.frame(&frame),
             OperationResult::Submit(command, shape) => pipeline.submit(command, shape, Access::Read),

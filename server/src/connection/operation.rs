@@ -1,6 +1,7 @@
 //! Operations: long-running requests that block their own connection but no other.
 
 use super::ThreadContext;
+use super::export::Snapshot;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
@@ -29,6 +30,8 @@ pub(super) enum OperationResult {
     LocalRead(Result<Reply, Fault>, Shape),
     /// The result of a read through the replicated log, and its reply shape.
     LoggedRead(Result<Reply, Refusal>, Shape),
+    /// A reply of an export that continues, its shape, and the snapshot to keep for the next request.
+    Exported(Box<Snapshot>, Reply, Shape),
     /// A reply.
     Frame(Frame),
     /// The current revisions of the keys to watch, or the error reply.
@@ -147,7 +150,8 @@ pub(super) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: S
     })
 }
 
-async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
+/// Pins a cut between two batches. The cut is up to date unless `is_stale` is set.
+pub(super) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
     if is_stale || replica.is_current() {
         let (sender, pinned) = oneshot::channel();
         match replica.keeps_clients_waiting() {

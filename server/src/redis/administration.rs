@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::LOADING;
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
+const READ: Flags = Flags::READ_ONLY;
 const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
 /// Maximum number of command or setting names per request. The reply for one can be 1000 times the size of its name.
@@ -56,6 +57,14 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         }),
         CommandSpec::new("checkpoint|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
     ]),
+    CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys from one cut.", catalog::help_request)
+        .with_subcommands(&[
+            CommandSpec::new("export|begin", 2, READ, NONE, GROUP, "Pins a cut for this connection.", |_| {
+                Ok(Request::Connection(ConnectionRequest::ExportBegin))
+            }),
+            CommandSpec::new("export|next", -2, READ, NONE, GROUP, "Returns the cut's rows after a key.", export_next),
+            CommandSpec::new("export|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+        ]),
     CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     }),
@@ -101,6 +110,11 @@ fn hold(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     let seconds = u64::try_from(reader.integer()?).ok().filter(|seconds| *seconds > 0);
     let timeout = std::time::Duration::from_secs(seconds.ok_or(RequestError::HoldTimeout)?);
     Ok(Request::Connection(ConnectionRequest::Hold(timeout)))
+}
+
+fn export_next(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let after = reader.next();
+    reader.end().map(|()| Request::Connection(ConnectionRequest::ExportNext(after)))
 }
 
 fn bgsave(mut reader: ArgumentReader) -> Result<Request, RequestError> {

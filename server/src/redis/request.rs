@@ -86,6 +86,11 @@ pub enum ConnectionRequest {
         /// Whether the client wants rows with revision and expiry ([`Shape::Rows`]).
         rows: bool,
     },
+    /// `EXPORT BEGIN`: pin a cut for this connection, and answer with its number of keys, including expired ones.
+    ExportBegin,
+    /// `EXPORT NEXT`: answer with the cut's next [rows](Shape::Rows) after this key, or from the start. An empty array
+    /// ends the export.
+    ExportNext(Option<Bytes>),
     /// `CHECKPOINT` or `SAVE`: take one now, answer with OK when it is durable.
     Checkpoint,
     /// `CHECKPOINT HOLD`: take a checkpoint, keep it for at most this long, and answer with its folder.

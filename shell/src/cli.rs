@@ -1,6 +1,7 @@
 //! Command-line definition. The doc comments of the clap items are the `--help` text.
 
 use crate::client::{AccessArguments, DEFAULT_ADDRESS};
+use crate::dump::Format;
 use crate::settings::{AddressError, NewMember, Parallelizer, PeerAddress, Recovery, Settings};
 use clap::{Args, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
@@ -30,6 +31,10 @@ pub enum Command {
     Inspect(InspectArguments),
     /// Create a data directory from a backup or a surviving replica.
     Restore(RestoreArguments),
+    /// Write all keys, from one consistent state, as JSON lines or CSV.
+    Export(ExportArguments),
+    /// Load keys from JSON lines or CSV, after checking the whole input.
+    Import(ImportArguments),
     /// Show the state of each replica and any active alarms.
     Status(StatusArguments),
     /// Add, remove or replace a replica of a cluster.
@@ -160,6 +165,57 @@ pub struct RestoreArguments {
     /// old clock was ahead
     #[arg(long, value_name = "SECONDS", requires = "reset_clock", allow_negative_numbers = true)]
     pub shift_deadlines: Option<Option<i64>>,
+}
+
+/// Arguments of `skink export`.
+#[derive(Debug, Args)]
+pub struct ExportArguments {
+    /// The file to create or replace once the export is complete [default: standard output]
+    #[arg(value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Format of the output [default: csv if FILE ends in .csv, otherwise jsonl]
+    #[arg(long)]
+    pub format: Option<Format>,
+    /// Address of the server.
+    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
+    pub connect: String,
+    /// Password and TLS options.
+    #[command(flatten)]
+    pub access: AccessArguments,
+}
+
+/// Arguments of `skink import`.
+#[derive(Debug, Args)]
+pub struct ImportArguments {
+    /// The file to read [default: standard input]
+    #[arg(value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Format of the input [default: detected from its first line]
+    #[arg(long)]
+    pub format: Option<Format>,
+    /// What to do with keys that already exist.
+    #[arg(long, value_name = "ACTION", default_value = "fail")]
+    pub existing: Existing,
+    /// Accept an export that was edited or filtered. Truncation and corruption may then go unnoticed
+    #[arg(long)]
+    pub ignore_checksums: bool,
+    /// Address of the server.
+    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
+    pub connect: String,
+    /// Password and TLS options.
+    #[command(flatten)]
+    pub access: AccessArguments,
+}
+
+/// What `skink import` does with a key that already exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Existing {
+    /// Import nothing.
+    Fail,
+    /// Leave the key unchanged.
+    Keep,
+    /// Overwrite the key's value and expiry.
+    Replace,
 }
 
 /// Arguments of `skink replica`.

@@ -86,6 +86,23 @@ impl Client {
         }
     }
 
+    /// Sends all requests at once, and returns their replies in order. The replies must be small, because none is read
+    /// until all requests are sent.
+    ///
+    /// # Errors
+    /// Fails like [`Client::request`].
+    pub fn pipeline<'a>(&mut self, requests: impl Iterator<Item = Vec<&'a [u8]>>) -> Result<Vec<Reply>, ClientError> {
+        if std::mem::replace(&mut self.broken, true) {
+            return Err(ClientError::Closed { address: self.address.clone() });
+        }
+        let requests: Vec<Vec<u8>> = requests.map(|arguments| encode(&arguments)).collect();
+        let stream = self.stream.get_mut();
+        stream.write_all(&requests.concat()).and_then(|()| stream.flush()).map_err(|source| self.lost(source))?;
+        let replies = requests.iter().map(|_| self.exchange()).collect::<Result<_, _>>()?;
+        self.broken = false;
+        Ok(replies)
+    }
+
     /// Sends a request and waits for its reply.
     ///
     /// # Errors

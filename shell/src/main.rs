@@ -11,12 +11,16 @@
 mod cli;
 mod client;
 mod demo;
+mod dump;
+mod export;
+mod import;
 mod inspect;
 mod live;
 mod logging;
 mod membership;
 mod numbers;
 mod ownership;
+mod progress;
 mod recovery;
 mod replicas;
 mod report;
@@ -53,6 +57,8 @@ fn main() -> ExitCode {
         Command::Verify(arguments) => report::conclude(verify::run(&arguments)),
         Command::Inspect(arguments) => report::conclude(inspect::run(&arguments)),
         Command::Restore(arguments) => report::conclude(restore::run(&arguments)),
+        Command::Export(arguments) => report::conclude(export::run(&arguments)),
+        Command::Import(arguments) => report::conclude(import::run(&arguments)),
         Command::Status(arguments) => report::conclude(status::run(&arguments)),
         Command::Replica(arguments) => report::conclude(membership::run(&arguments)),
         Command::Demo(arguments) => report::conclude(demo::run(&arguments)),

@@ -7,6 +7,7 @@ mod backup;
 mod commands;
 mod crash;
 mod demo;
+mod export;
 mod faults;
 mod hostile;
 mod pace;

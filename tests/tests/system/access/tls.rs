@@ -37,6 +37,23 @@ fn shell(server: &Server, access: &[(&str, PathBuf)], text: &str) -> Output {
 }
 
 #[test]
+fn export_and_import_verify_server_and_authenticate() {
+    let _watchdog = Watchdog::minutes(5, "export_and_import_verify_server_and_authenticate");
+    let (server, folder) = start();
+    let run = |line: &str| {
+        let mut command = Command::new(binary::skink());
+        command.args(line.split(' ')).args(["--connect", &server.address().replace("127.0.0.1", "localhost")]);
+        String::from_utf8(command.current_dir(folder.path()).output().unwrap().stderr).unwrap()
+    };
+    std::fs::write(folder.path().join("keys.csv"), "key,value\nk,v\n").unwrap();
+    for name in ["import", "export"] {
+        assert!(run(&format!("{name} keys.csv --tls-ca certificate")).contains("needs a password"));
+        let summary = run(&format!("{name} keys.csv --tls-ca certificate --password-file passwords"));
+        assert_eq!(summary, format!("{name}ed 1 key\n"));
+    }
+}
+
+#[test]
 fn shell_verifies_server_and_authenticates() {
     let _watchdog = Watchdog::minutes(5, "shell_verifies_server_and_authenticates");
     let (server, folder) = start();

@@ -1,0 +1,90 @@
+//! Rows as JSON objects, one per line.
+
+use super::row::Row;
+use serde::Deserialize;
+use serde::de::{Deserializer, Visitor};
+use std::fmt;
+use std::io::{self, Write};
+
+/// JSON readers that use doubles round integers above this one, so those are written as strings.
+const MAX_EXACT_INTEGER: u64 = (1 << 53) - 1;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Object {
+    key: String,
+    value: String,
+    #[serde(default, deserialize_with = "expiry")]
+    expires_at_ms: String,
+    base64: Option<String>,
+    checksum: Option<String>,
+}
+
+fn expiry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    struct Expiry;
+
+    impl Visitor<'_> for Expiry {
+        type Value = String;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a positive number of milliseconds since 1970, or null")
+        }
+
+        fn visit_u64<E>(self, at_ms: u64) -> Result<String, E> {
+            Ok(at_ms.to_string())
+        }
+
+        fn visit_str<E>(self, at_ms: &str) -> Result<String, E> {
+            Ok(at_ms.into())
+        }
+
+        fn visit_unit<E>(self) -> Result<String, E> {
+            Ok(String::new())
+        }
+    }
+
+    deserializer.deserialize_any(Expiry)
+}
+
+/// Returns whether the line starts like a JSON object.
+pub fn is_object(line: &[u8]) -> bool {
+    line.trim_ascii_start().starts_with(b"{")
+}
+
+/// Parses a line. The error says what is wrong, and in which column.
+pub fn parse(line: &[u8]) -> Result<Row, String> {
+    // Serde would also accept an array of the fields.
+    if !is_object(line) {
+        return Err(r#"expected a JSON object, such as {"key":"k","value":"v"}"#.into());
+    }
+    let Object { key, value, expires_at_ms, base64, checksum } =
+        serde_json::from_slice(line.trim_ascii_end()).map_err(|error| describe(&error))?;
+    Ok(Row { key, value, expires_at_ms, base64: base64.unwrap_or_default(), checksum: checksum.unwrap_or_default() })
+}
+
+fn describe(error: &serde_json::Error) -> String {
+    if error.is_eof() {
+        return "the line ends inside a JSON object; the input is truncated, or the object spans several lines".into();
+    }
+    // The parser sees one line at a time, so its line number is meaningless.
+    let (text, column) = (error.to_string(), error.column());
+    let what = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
+    format!("column {column}: {what}")
+}
+
+/// Writes a row and its line ending.
+pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
+    output.write_all(br#"{"key":"#)?;
+    serde_json::to_writer(&mut *output, &row.key)?;
+    output.write_all(br#","value":"#)?;
+    serde_json::to_writer(&mut *output, &row.value)?;
+    match row.expires_at_ms.parse::<u64>() {
+        Ok(at_ms @ ..=MAX_EXACT_INTEGER) => write!(output, r#","expires_at_ms":{at_ms}"#)?,
+        Ok(at_ms) => write!(output, r#","expires_at_ms":"{at_ms}""#)?,
+        Err(_) => {}
+    }
+    if !row.base64.is_empty() {
+        write!(output, r#","base64":"{}""#, row.base64)?;
+    }
+    writeln!(output, r#","checksum":"{}"}}"#, row.checksum)
+}

@@ -1,0 +1,94 @@
+//! Reads lines of bounded length, and tracks their positions for error messages.
+
+use std::io::{self, BufRead, Read};
+use thiserror::Error;
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The most characters of an error message, which may quote the input.
+const MAX_MESSAGE_LEN: usize = 300;
+
+/// An error in reading a file.
+#[derive(Debug, Error)]
+pub enum ReadError {
+    /// The input cannot be read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The input is malformed, corrupt or truncated.
+    #[error("line {line} (byte {offset}): {what}")]
+    Invalid {
+        /// The line on which the row starts, counted from 1.
+        line: u64,
+        /// The byte offset at which the row starts.
+        offset: u64,
+        /// What is wrong.
+        what: String,
+    },
+}
+
+/// The lines of a file, grouped into rows. A CSV row can span several lines.
+pub struct Lines<R> {
+    input: R,
+    max_row_len: u64,
+    /// The current line, with its line ending.
+    line: Vec<u8>,
+    /// The numbers of lines and of bytes read.
+    read: (u64, u64),
+    /// The same numbers at the start of the current row.
+    row_start: (u64, u64),
+}
+
+impl<R: BufRead> Lines<R> {
+    pub fn new(input: R, max_row_len: u64) -> Lines<R> {
+        Lines { input, max_row_len, line: Vec::new(), read: (0, 0), row_start: (0, 0) }
+    }
+
+    /// Advances to the first line of the next row, skipping blank lines. Returns `false` at the end of the input.
+    pub fn start_row(&mut self) -> Result<bool, ReadError> {
+        loop {
+            self.row_start = self.read;
+            if !self.continue_row()? {
+                return Ok(false);
+            }
+            if self.read.0 == 1 && self.line.starts_with(BYTE_ORDER_MARK) {
+                self.line.drain(..BYTE_ORDER_MARK.len());
+            }
+            if !self.line.trim_ascii().is_empty() {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Advances to the next line of the same row. Returns `false` at the end of the input.
+    pub fn continue_row(&mut self) -> Result<bool, ReadError> {
+        self.line.clear();
+        let room = self.max_row_len.saturating_sub(self.read.1 - self.row_start.1);
+        let len = self.input.by_ref().take(room.saturating_add(1)).read_until(b'\n', &mut self.line)? as u64;
+        if len > room {
+            let max = self.max_row_len;
+            return Err(self.invalid(format!("the row exceeds {max} bytes; look for a missing quote or line break")));
+        }
+        self.read = (self.read.0 + u64::from(len > 0), self.read.1 + len);
+        Ok(len > 0)
+    }
+
+    /// Returns the current line, with its line ending.
+    pub fn line(&self) -> &[u8] {
+        &self.line
+    }
+
+    /// Returns the line on which the current row starts, counted from 1.
+    pub fn row_number(&self) -> u64 {
+        self.row_start.0 + 1
+    }
+
+    /// Returns the number of bytes read.
+    pub fn offset(&self) -> u64 {
+        self.read.1
+    }
+
+    /// Returns an error at the start of the current row.
+    pub fn invalid(&self, what: impl AsRef<str>) -> ReadError {
+        let what = what.as_ref().chars().take(MAX_MESSAGE_LEN).collect();
+        ReadError::Invalid { line: self.row_number(), offset: self.row_start.1, what }
+    }
+}

@@ -1,0 +1,141 @@
+//! Round trips, the documented formats, and damaged input.
+
+use super::{Format, ReadError, ReadOptions, Reader, Record, Writer};
+use proptest::prelude::{Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
+use std::io::{BufRead, BufReader};
+
+const FORMATS: [Format; 2] = [Format::Jsonl, Format::Csv];
+const OPTIONS: ReadOptions = ReadOptions { format: None, max_value_len: 100, ignores_checksums: false };
+
+fn record(key: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Record {
+    Record { key: key.into(), value: value.into(), expires_at_ms }
+}
+
+fn samples() -> Vec<Record> {
+    vec![
+        record(b"a", b"1", None),
+        record(b"b", b"say \"hi\",\r\nbye", Some(1_900_000_000_000)),
+        record(b"c", b"\0\xff", Some(i64::MAX as u64)),
+    ]
+}
+
+fn written(records: &[Record], format: Format) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, format).unwrap();
+    records.iter().for_each(|record| writer.add(record.clone()).unwrap());
+    writer.finish().unwrap();
+    bytes
+}
+
+fn read(input: impl BufRead, options: ReadOptions) -> Result<Vec<Record>, ReadError> {
+    let mut reader = Reader::new(input, options);
+    std::iter::from_fn(|| reader.read().transpose()).collect()
+}
+
+fn error(input: &[u8]) -> String {
+    read(input, OPTIONS).unwrap_err().to_string()
+}
+
+fn field() -> impl Strategy<Value = Vec<u8>> {
+    let awkward = prop::sample::select(b"a,\"\r\n\t\\ {".to_vec());
+    prop_oneof![prop::collection::vec(any::<u8>(), 0..8), prop::collection::vec(awkward, 0..8)]
+}
+
+proptest! {
+    #[test]
+    fn any_records_round_trip(
+        fields in prop::collection::vec((field(), field(), prop::option::of(1..=i64::MAX as u64)), 0..5),
+    ) {
+        let records: Vec<Record> = fields.iter().map(|(key, value, at_ms)| record(key, value, *at_ms)).collect();
+        for format in FORMATS {
+            prop_assert_eq!(&read(&written(&records, format)[..], OPTIONS).unwrap(), &records);
+        }
+    }
+}
+
+#[test]
+fn formats_are_stable() {
+    let json = r#"{"key":"a","value":"1","checksum":"8a9bf498"}
+{"key":"b","value":"say \"hi\",\r\nbye","expires_at_ms":1900000000000,"checksum":"a62c37d0"}
+{"key":"c","value":"AP8=","expires_at_ms":"9223372036854775807","base64":"value","checksum":"last:870c034a"}
+"#;
+    let csv = "key,value,expires_at_ms,base64,checksum\na,1,,,8a9bf498\n\
+               b,\"say \"\"hi\"\",\r\nbye\",1900000000000,,a62c37d0\nc,AP8=,9223372036854775807,value,last:870c034a\n";
+    assert_eq!(FORMATS.map(|format| String::from_utf8(written(&samples(), format)).unwrap()), [json, csv]);
+}
+
+#[test]
+fn every_truncation_is_rejected() {
+    for (records, format) in [samples(), Vec::new()].iter().flat_map(|it| FORMATS.map(|format| (it, format))) {
+        let bytes = written(records, format);
+        // Only the final line break is optional.
+        for len in 0..bytes.len() - 1 {
+            assert!(error(&bytes[..len]).starts_with("line "), "{format:?} cut at {len}");
+        }
+    }
+}
+
+#[test]
+fn no_flipped_bit_changes_the_records() {
+    for format in FORMATS {
+        let bytes = written(&samples(), format);
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(read(&damaged[..], OPTIONS).ok().is_none_or(|it| it == samples()), "{format:?}, bit {bit}");
+        }
+    }
+}
+
+#[test]
+fn edited_export_needs_ignore_checksums() {
+    let text = String::from_utf8(written(&samples(), Format::Jsonl)).unwrap();
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let cases =
+        [(vec![0, 2], "line 2 (byte 46): wrong checksum"), (vec![0, 1], "line 3 "), (vec![0, 1, 2, 0], "line 4 ")];
+    for (kept, expected) in cases {
+        let edited: String = kept.iter().map(|line| lines[*line]).collect();
+        assert!(error(edited.as_bytes()).starts_with(expected), "{}", error(edited.as_bytes()));
+        let records = read(edited.as_bytes(), ReadOptions { ignores_checksums: true, ..OPTIONS }).unwrap();
+        assert_eq!(records.len(), kept.len());
+    }
+}
+
+#[test]
+fn files_from_other_tools_are_read() {
+    let json =
+        "\u{feff}{\"value\": \"1\", \"key\": \"a\", \"expires_at_ms\": null}\r\n\r\n{\"key\":\"b\",\"value\":\"\"}";
+    for text in [json, "\u{feff}value,\"key\"\r\n1,a\r\n\r\n,b"] {
+        assert_eq!(read(text.as_bytes(), OPTIONS).unwrap(), [record(b"a", b"1", None), record(b"b", b"", None)]);
+    }
+}
+
+#[test]
+fn errors_give_position_and_reason() {
+    let long = format!("key,value\na,{}\n", "x".repeat(101));
+    let cases: [(&[u8], &str); 12] = [
+        (b"a,1\n", "line 1 (byte 0): expected a CSV header"),
+        (b"key,value,key\n", "line 1 (byte 0): expected a CSV header"),
+        (b"key,value\na,\"1\n2\"\nb\n", "line 4 (byte 18): expected 2 fields, but found 1"),
+        (b"key,value\na,\"1\nb,2\n", "line 2 (byte 10): a quoted field does not end"),
+        (b"key,value\na,\"1\"2\n", "line 2 (byte 10): field 2 has a stray quote"),
+        (b"key,value\na,\xff\n", "line 2 (byte 10): field 2 is not UTF-8"),
+        (b"key,value,base64\na,!,value\n", "line 2 (byte 17): the value is not valid Base64"),
+        (b"key,value,expires_at_ms\na,1,0\n", "line 2 (byte 24): `expires_at_ms` must be"),
+        (long.as_bytes(), "line 2 (byte 10): the value has 101 bytes"),
+        (br#"{"key":"a"}"#, "line 1 (byte 0): column 11: missing field `value`"),
+        (br#"{"key":"a","value":"1","ttl":5}"#, "line 1 (byte 0): column 28: unknown field `ttl`"),
+        (b"{\"key\":\"a\",\"value\":\"1\"}\n[\"b\",\"2\"]", "line 2 (byte 24): expected a JSON object"),
+    ];
+    for (input, expected) in cases {
+        assert!(error(input).starts_with(expected), "{}", error(input));
+    }
+}
+
+#[test]
+fn endless_row_is_rejected() {
+    for (start, byte) in [("{", b' '), ("key,value\na,\"", b'\n')] {
+        let endless = BufReader::new(std::io::Read::chain(start.as_bytes(), std::io::repeat(byte)));
+        assert!(read(endless, OPTIONS).unwrap_err().to_string().contains("the row exceeds"));
+    }
+}

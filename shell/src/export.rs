@@ -1,0 +1,120 @@
+//! `skink export`: writes all keys of one consistent cut as JSON lines or CSV, holding one page in memory at a time.
+
+mod output;
+
+use crate::cli::ExportArguments;
+use crate::client::{Access, AccessError, Client, ClientError, Reply, Timeouts};
+use crate::dump::{Format, Record, Writer};
+use crate::progress::{self, Unit};
+use indicatif::ProgressBar;
+use output::Output;
+use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+use thiserror::Error;
+
+/// The first page takes long on a large database, because the server loads and sorts every segment for it.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Why an export failed.
+#[derive(Debug, Error)]
+pub enum ExportError {
+    /// The password or certificates cannot be loaded.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// There is no connection to the server.
+    #[error(transparent)]
+    Connect(ClientError),
+    /// The connection failed later.
+    #[error("the export did not finish; run it again")]
+    Interrupted(#[source] ClientError),
+    /// The server answered with an error.
+    #[error("the export failed: {0}")]
+    Refused(String),
+    /// The server answered with something else than a page.
+    #[error("unexpected reply to EXPORT; check that --connect names a Skink server")]
+    Unexpected,
+    /// The output cannot be written.
+    #[error("cannot write to {name}")]
+    Output {
+        /// The file's path, or `stdout`.
+        name: String,
+        /// The OS error.
+        source: io::Error,
+    },
+}
+
+/// Runs the export, and reports the number of keys on stderr.
+///
+/// # Errors
+/// Fails if the server or the output does. An output file is then left as it was.
+pub fn run(arguments: &ExportArguments) -> Result<ExitCode, ExportError> {
+    match export(arguments) {
+        Err(ExportError::Output { source, .. }) if source.kind() == ErrorKind::BrokenPipe => {
+            Ok(ExitCode::from(128 + 13))
+        }
+        result => result.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
+    let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
+    let is_csv = path.and_then(Path::extension).is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
+    let format = arguments.format.unwrap_or(if is_csv { Format::Csv } else { Format::Jsonl });
+    let name = path.map_or_else(|| "stdout".into(), |path| path.display().to_string());
+    let unwritable = |source| ExportError::Output { name: name.clone(), source };
+
+    let timeouts = Timeouts { silence: REPLY_TIMEOUT, ..Timeouts::default() };
+    let access = Access::read(&arguments.access)?;
+    let mut client = Client::connect_as(&access, &arguments.connect, timeouts).map_err(ExportError::Connect)?;
+    let output = Output::open(path).map_err(unwritable)?;
+    let Reply::Integer(total) = request(&mut client, &[b"EXPORT", b"BEGIN"])? else {
+        return Err(ExportError::Unexpected);
+    };
+    let bar = match output.file().is_terminal() {
+        true => ProgressBar::hidden(),
+        false => progress::bar("exporting", Unit::Keys, total.try_into().ok()),
+    };
+    let mut writer = Writer::new(BufWriter::with_capacity(256 << 10, output.file()), format).map_err(unwritable)?;
+    let (mut count, mut after) = (0, None);
+    loop {
+        let page = read_page(&mut client, after.as_deref())?;
+        let Some(last) = page.last() else { break };
+        after = Some(last.key.clone());
+        count += page.len() as u64;
+        page.into_iter().try_for_each(|record| writer.add(record)).map_err(unwritable)?;
+        bar.set_position(count);
+    }
+    writer.finish().and_then(|()| output.commit()).map_err(unwritable)?;
+    drop(bar);
+    let _ = writeln!(io::stderr(), "exported {}", progress::keys(count));
+    Ok(())
+}
+
+/// Returns the next records after a key, or none at the end.
+fn read_page(client: &mut Client, after: Option<&[u8]>) -> Result<Vec<Record>, ExportError> {
+    let arguments: Vec<&[u8]> = [b"EXPORT".as_slice(), b"NEXT"].into_iter().chain(after).collect();
+    let Reply::Array(rows) = request(client, &arguments)? else { return Err(ExportError::Unexpected) };
+    rows.into_iter().map(|row| record_of(row).ok_or(ExportError::Unexpected)).collect()
+}
+
+fn record_of(row: Reply) -> Option<Record> {
+    let Reply::Array(fields) = row else { return None };
+    let Ok([Reply::Bulk(key), Reply::Bulk(value), _revision, expiry]) = <[Reply; 4]>::try_from(fields) else {
+        return None;
+    };
+    let expires_at_ms = match expiry {
+        Reply::Null => None,
+        Reply::Integer(at_ms @ 1..) => Some(at_ms.unsigned_abs()),
+        _ => return None,
+    };
+    Some(Record { key, value, expires_at_ms })
+}
+
+fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, ExportError> {
+    match client.request(arguments).map_err(ExportError::Interrupted)? {
+        Reply::Error(text) => Err(ExportError::Refused(text)),
+        reply => Ok(reply),
+    }
+}

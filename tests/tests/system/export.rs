@@ -1,0 +1,205 @@
+//! `skink export`, `skink import` and the `EXPORT` command.
+
+use skink_tests::cluster::wait_until;
+use skink_tests::{Server, Watchdog, binary};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+/// More keys than fit in a page of an export, a batch of an import, or a pipe.
+const MANY: usize = 20_000;
+
+/// The exit code and output of a run.
+struct Ended {
+    code: Option<i32>,
+    out: String,
+    err: String,
+}
+
+fn start(address: &str, arguments: &[&str]) -> Child {
+    let mut command = Command::new(binary::skink());
+    command.args(arguments).args(["--connect", address]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+fn run(server: &Server, arguments: &[&str], input: &str) -> Ended {
+    let mut child = start(server.address(), arguments);
+    let mut stdin = child.stdin.take().unwrap();
+    let output = std::thread::scope(|scope| {
+        scope.spawn(move || drop(stdin.write_all(input.as_bytes())));
+        child.wait_with_output().unwrap()
+    });
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    Ended { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+}
+
+fn succeed(server: &Server, arguments: &[&str], input: &str) -> Ended {
+    let ended = run(server, arguments, input);
+    assert_eq!(ended.code, Some(0), "{arguments:?}: {}", ended.err);
+    ended
+}
+
+fn fail(server: &Server, arguments: &[&str], input: &str) -> String {
+    let ended = run(server, arguments, input);
+    assert_eq!(ended.code, Some(1), "{arguments:?}: {}", ended.err);
+    ended.err
+}
+
+/// Sets `MANY` keys to `value`.
+fn fill(server: &Server, value: &str) {
+    let pairs: Vec<(String, &str)> = (0..MANY).map(|number| (format!("key:{number:05}"), value)).collect();
+    redis::cmd("MSET").arg(pairs).exec(&mut server.connect()).unwrap();
+}
+
+fn query<T: redis::FromRedisValue>(server: &Server, line: &str) -> T {
+    let mut command = redis::Cmd::new();
+    command.arg(line.split(' ').collect::<Vec<_>>()).query(&mut server.connect()).unwrap()
+}
+
+#[test]
+fn both_formats_round_trip_through_files_and_pipes() {
+    let _watchdog = Watchdog::minutes(5, "both_formats_round_trip_through_files_and_pipes");
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let folder = tempfile::tempdir().unwrap();
+    assert_eq!(succeed(&target, &["import"], &succeed(&source, &["export"], "").out).err, "imported 0 keys\n");
+    let (all_bytes, large): (Vec<u8>, _) = ((0..=255).collect(), vec![b'"'; 600 << 10]);
+    let pairs: [(&[u8], &[u8]); 4] =
+        [(b"", b""), (&all_bytes, &all_bytes), (b"a,\"b\"\r\n", "\u{e9}\n\n".as_bytes()), (b"large", &large)];
+    redis::cmd("MSET").arg(&pairs).exec(&mut source.connect()).unwrap();
+    query::<()>(&source, "SET lease v PXAT 9007199254740993");
+    query::<()>(&source, "SET expired v PX 1");
+    wait_until("the key to expire", || !query::<bool>(&source, "EXISTS expired"), String::new);
+
+    for (name, format, start) in [("keys.jsonl", "jsonl", "{"), ("keys.csv", "csv", "key,value,")] {
+        let path = folder.path().join(name);
+        let path = path.to_str().unwrap();
+        assert_eq!(succeed(&source, &["export", path], "").err, "exported 5 keys\n");
+        let text = std::fs::read_to_string(path).unwrap();
+        assert!(text.starts_with(start) && text == succeed(&source, &["export", "--format", format], "").out);
+        for (file, input) in [(path, ""), ("-", text.as_str())] {
+            query::<()>(&target, "FLUSHALL");
+            assert_eq!(succeed(&target, &["import", file], input).err, "imported 5 keys\n");
+            for (key, value) in pairs {
+                assert!(redis::cmd("GET").arg(key).query::<Vec<u8>>(&mut target.connect()).unwrap() == value);
+            }
+            assert_eq!(query::<u64>(&target, "PEXPIRETIME lease"), 9_007_199_254_740_993);
+        }
+    }
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+}
+
+#[test]
+fn export_ignores_later_writes() {
+    let _watchdog = Watchdog::minutes(5, "export_ignores_later_writes");
+    let server = Server::start(&[]);
+    fill(&server, "old");
+    let before = succeed(&server, &["export"], "").out;
+    assert_eq!(before.lines().count(), MANY);
+
+    // The export blocks on its full pipe while the state changes.
+    let mut export = start(server.address(), &["export"]);
+    let (mut output, mut text) = (BufReader::new(export.stdout.take().unwrap()), String::new());
+    output.read_line(&mut text).unwrap();
+    fill(&server, "new");
+    for line in ["DEL key:19999", "CHECKPOINT", "FLUSHALL", "SET zebra new", "CHECKPOINT", "CHECKPOINT"] {
+        query::<()>(&server, line);
+    }
+    output.read_to_string(&mut text).unwrap();
+    assert!(export.wait().unwrap().success() && text == before);
+}
+
+#[test]
+fn damaged_input_writes_nothing() {
+    let _watchdog = Watchdog::minutes(5, "damaged_input_writes_nothing");
+    let server = Server::start(&["--max-value-mb", "1"]);
+    fill(&server, "old");
+    let exports = ["jsonl", "csv"].map(|format| succeed(&server, &["export", "--format", format], "").out);
+    query::<()>(&server, "FLUSHALL");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let check = |input: &str, line: usize, reason: &str| {
+        std::fs::write(file.path(), input).unwrap();
+        for (file, input) in [(file.path().to_str().unwrap(), ""), ("-", input)] {
+            let error = fail(&server, &["import", "--existing", "replace", file], input);
+            assert!(error.contains(&format!("line {line} (byte ")) && error.contains(reason), "{error}");
+        }
+    };
+    for text in &exports {
+        let (last_line, last_start) = (text.lines().count(), text.trim_end().rfind('\n').unwrap() + 1);
+        check(&text[..last_start], last_line, "truncated");
+        check(&text.replace("key:19998", "key:19990"), last_line - 1, "wrong checksum");
+    }
+    check("", 1, "no rows");
+    check(&format!("key,value\na,1\nb,{}\n", "x".repeat((1 << 20) + 1)), 3, "at most 1048576");
+    assert_eq!(query::<usize>(&server, "DBSIZE"), 0);
+    assert_eq!(succeed(&server, &["import"], &exports[0]).err, "imported 20,000 keys\n");
+    assert_eq!(query::<usize>(&server, "DBSIZE"), MANY);
+}
+
+#[test]
+fn existing_keys_change_only_on_request() {
+    let _watchdog = Watchdog::minutes(5, "existing_keys_change_only_on_request");
+    let server = Server::start(&[]);
+    query::<()>(&server, "MSET b old c old");
+    query::<()>(&server, "EXPIRE b 10000");
+    let input = "key,value,expires_at_ms\na,new,\nc,new,1000\nb,new,\n";
+    let values = || query::<Vec<Option<String>>>(&server, "MGET a b c").into_iter().flatten().collect::<Vec<_>>();
+
+    assert!(fail(&server, &["import"], input).contains("line 4: the key \"b\" already exists"));
+    assert_eq!(values(), ["old", "old"]);
+    let summary = succeed(&server, &["import", "--existing", "keep"], input).err;
+    assert_eq!(summary, "imported 1 key; skipped 1 key that already existed; skipped 1 key that had expired\n");
+    assert_eq!(values(), ["new", "old", "old"]);
+    succeed(&server, &["import", "--existing", "replace"], input);
+    assert_eq!(values(), ["new", "new", "old"]);
+    assert_eq!(query::<i64>(&server, "TTL b"), -1);
+
+    assert!(fail(&server, &["import"], "key,value\nd,1\nd,2\n").contains("skipped 1 key, first on line 3"));
+    assert_eq!(query::<String>(&server, "GET d"), "1");
+}
+
+#[test]
+fn interrupted_export_keeps_the_earlier_file() {
+    let _watchdog = Watchdog::minutes(5, "interrupted_export_keeps_the_earlier_file");
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("keys.jsonl");
+    std::fs::write(&path, "earlier").unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    for is_killed in [false, true] {
+        let mut export = start(&listener.local_addr().unwrap().to_string(), &["export", path.to_str().unwrap()]);
+        // Answer HELLO, BEGIN and one NEXT, and wait for the next request.
+        let (mut stream, _) = listener.accept().unwrap();
+        for reply in ["%0\r\n", ":2\r\n", "*1\r\n*4\r\n$1\r\nk\r\n$1\r\nv\r\n:1\r\n_\r\n", ""] {
+            assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+            stream.write_all(reply.as_bytes()).unwrap();
+        }
+        if is_killed {
+            export.kill().unwrap();
+        }
+        drop(stream);
+        assert_eq!(export.wait().unwrap().code(), (!is_killed).then_some(1));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "earlier");
+        // Without O_TMPFILE, a killed export leaves a file that is named as partial.
+        let mut others =
+            std::fs::read_dir(folder.path()).unwrap().map(|it| it.unwrap().path()).filter(|it| *it != path);
+        assert!(others.all(|other| is_killed && other.extension().is_some_and(|it| it == "partial")));
+    }
+}
+
+#[test]
+fn exports_are_limited_and_released() {
+    let _watchdog = Watchdog::minutes(5, "exports_are_limited_and_released");
+    let server = Server::start(&[]);
+    let mut wires: Vec<_> = (0..4).map(|_| server.wire()).collect();
+    wires.iter_mut().for_each(|wire| assert_eq!(wire.say("EXPORT BEGIN"), ":0\\r\\n"));
+    assert!(fail(&server, &["export"], "").contains("too many exports"));
+    wires.pop();
+    wires[0].say("RESET");
+    wires[1].say("EXPORT NEXT");
+    for _ in 0..3 {
+        let mut wire = server.wire();
+        while wire.say("EXPORT BEGIN").starts_with("-TRYAGAIN") {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        wires.push(wire);
+    }
+}

@@ -1,8 +1,9 @@
 //! Command-line definition. The doc comments of the clap items are the `--help` text.
 
-use crate::client::{AccessArguments, DEFAULT_ADDRESS};
+use crate::client::ConnectArguments;
 use crate::dump::Format;
-use crate::settings::{AddressError, NewMember, Parallelizer, PeerAddress, Recovery, Settings};
+use crate::settings::{NewMember, Parallelizer, Recovery, Settings};
+use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
 use std::ffi::OsString;
@@ -69,12 +70,9 @@ pub struct ShellArguments {
     /// Do not read or write the history file.
     #[arg(long, env = "SKINK_NO_HISTORY", value_parser = clap::builder::FalseyValueParser::new())]
     pub no_history: bool,
-    /// Address of the server.
-    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
-    pub connect: String,
-    /// Password and TLS options.
+    /// The servers, and how to authenticate.
     #[command(flatten)]
-    pub access: AccessArguments,
+    pub connection: ConnectArguments,
     /// Run TEXT and exit with status 0, or with status 1 at the first error.
     #[arg(short = 'c', long = "command", value_name = "TEXT", allow_hyphen_values = true)]
     pub text: Option<OsString>,
@@ -83,12 +81,9 @@ pub struct ShellArguments {
 /// Arguments of `skink status`.
 #[derive(Debug, Args)]
 pub struct StatusArguments {
-    /// Addresses of the cluster's servers, tried in order.
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', default_value = DEFAULT_ADDRESS, value_parser = server_address)]
-    pub connect: Vec<String>,
-    /// Password and TLS options.
+    /// The servers, and how to authenticate.
     #[command(flatten)]
-    pub access: AccessArguments,
+    pub connection: ConnectArguments,
     /// Refresh the status until Ctrl-C.
     #[arg(long)]
     pub watch: bool,
@@ -176,12 +171,9 @@ pub struct ExportArguments {
     /// Format of the output [default: csv if FILE ends in .csv, otherwise jsonl]
     #[arg(long)]
     pub format: Option<Format>,
-    /// Address of the server.
-    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
-    pub connect: String,
-    /// Password and TLS options.
+    /// The servers, and how to authenticate.
     #[command(flatten)]
-    pub access: AccessArguments,
+    pub connection: ConnectArguments,
 }
 
 /// Arguments of `skink import`.
@@ -199,12 +191,9 @@ pub struct ImportArguments {
     /// Accept an export that was edited or filtered. Truncation and corruption may then go unnoticed
     #[arg(long)]
     pub ignore_checksums: bool,
-    /// Address of the server.
-    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
-    pub connect: String,
-    /// Password and TLS options.
+    /// The servers, and how to authenticate.
     #[command(flatten)]
-    pub access: AccessArguments,
+    pub connection: ConnectArguments,
 }
 
 /// What `skink import` does with a key that already exists.
@@ -224,12 +213,9 @@ pub struct ReplicaArguments {
     /// The membership operation.
     #[command(subcommand)]
     pub command: ReplicaCommand,
-    /// Address of any server in the cluster.
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = DEFAULT_ADDRESS)]
-    pub connect: String,
-    /// Password and TLS options.
+    /// The servers, and how to authenticate.
     #[command(flatten)]
-    pub access: AccessArguments,
+    pub connection: ConnectArguments,
 }
 
 /// The subcommands of `skink replica`.
@@ -283,20 +269,30 @@ pub struct DemoArguments {
     pub recovery: Option<Recovery>,
 }
 
-/// Checks the `HOST:PORT` syntax without resolving the host.
-fn server_address(text: &str) -> Result<String, AddressError> {
-    text.trim().parse().map(|address: PeerAddress| address.to_string())
+/// Removes URLs from a usage error, which would otherwise quote them with their passwords.
+pub fn without_urls(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        if matches!(error.get(kind), Some(ContextValue::String(text)) if text.contains("://") || text.contains('@')) {
+            error.insert(kind, ContextValue::String("<URL>".into()));
+        }
+    }
+    error
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Cli, Command, ReplicaCommand};
+    use crate::client::ConnectArguments;
     use crate::settings::LogLevel;
     use clap::error::ErrorKind;
     use clap::{CommandFactory, Parser};
 
     fn parsed(line: &str) -> Result<Command, clap::Error> {
         Cli::try_parse_from(line.split(' ')).map(|cli| cli.command)
+    }
+
+    fn addresses(arguments: &ConnectArguments) -> Vec<String> {
+        arguments.connector().unwrap().servers().iter().map(|(address, _)| address.clone()).collect()
     }
 
     #[test]
@@ -339,13 +335,13 @@ mod tests {
     fn status_accepts_multiple_addresses() {
         let Ok(Command::Status(status)) = parsed("skink status") else { panic!("not parsed") };
         assert_eq!(
-            (status.connect, status.watch, status.interval_ms),
+            (addresses(&status.connection), status.watch, status.interval_ms),
             (vec!["127.0.0.1:7379".to_string()], false, 1000)
         );
         let Ok(Command::Status(status)) = parsed("skink status --connect a:1,b:2 --watch --interval-ms 50") else {
             panic!("not parsed")
         };
-        assert_eq!((status.connect, status.watch), (vec!["a:1".to_string(), "b:2".to_string()], true));
+        assert_eq!((addresses(&status.connection), status.watch), (vec!["a:1".to_string(), "b:2".to_string()], true));
         for line in ["skink status --connect a:1,b", "skink status --connect a:1,", "skink status --interval-ms 49"] {
             assert_eq!(parsed(line).unwrap_err().exit_code(), 2, "{line}");
         }
@@ -375,7 +371,7 @@ mod tests {
         };
         let ReplicaCommand::Add { member, no_wait: false } = replica.command else { panic!("not an addition") };
         assert_eq!((member.replica.get(), member.address.to_string().as_str()), (4, "h:7380"));
-        assert_eq!(replica.connect, "i:1");
+        assert_eq!(addresses(&replica.connection), ["i:1"]);
         assert!(matches!(parsed("skink replica remove 4"), Ok(Command::Replica(_))));
         for line in ["replica add 4", "replica add 0=h:1", "replica add 4=h", "replica remove 16", "replica replace x"]
         {

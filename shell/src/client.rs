@@ -4,24 +4,30 @@
 //! it never reuses the connection. Error replies from the server are ordinary [`Reply`] values.
 
 mod access;
+mod connector;
 mod decode;
 mod error;
 mod reply;
+mod servers;
 mod stream;
 
 pub use access::{Access, AccessArguments, AccessError};
+pub use connector::{ConnectArguments, Connector};
 pub use decode::DecodeError;
 pub use error::ClientError;
 pub use reply::Reply;
+pub use servers::ServerList;
 
 use decode::{Decoder, ReplyLimits};
-use std::io::{BufReader, ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 use stream::Stream;
 
 /// The default listen address of a server.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:7379";
+/// The port of a URL that names none.
+const DEFAULT_PORT: u16 = 7379;
 
 /// Maximum number of push messages to skip before a reply; more count as a protocol error.
 const MAX_PUSHES: usize = 10_000;
@@ -78,7 +84,9 @@ impl Client {
         let stream = BufReader::with_capacity(64 << 10, stream);
         let mut client = Client { address: address.to_string(), timeouts, stream, broken: false };
         match client.request(&access.hello_request())? {
-            Reply::Error(text) if text.starts_with("NOAUTH ") && !access.has_password() => {
+            Reply::Error(text)
+                if !access.has_password() && (text.starts_with("NOAUTH ") || text.starts_with("WRONGPASS ")) =>
+            {
                 Err(ClientError::NeedsPassword { address: client.address })
             }
             Reply::Error(text) => Err(ClientError::Refused { address: client.address, text }),
@@ -120,6 +128,34 @@ impl Client {
         let reply = self.exchange()?;
         self.broken = false;
         Ok(reply)
+    }
+
+    /// Returns the server's `HOST:PORT`.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Changes the timeouts of later requests.
+    ///
+    /// # Errors
+    /// Fails if the socket rejects them.
+    pub fn set_timeouts(&mut self, timeouts: Timeouts) -> Result<(), ClientError> {
+        self.timeouts = timeouts;
+        let (socket, silence) = (self.stream.get_ref().socket(), Some(timeouts.silence));
+        socket.set_read_timeout(silence).and_then(|()| socket.set_write_timeout(silence)).map_err(|it| self.lost(it))
+    }
+
+    /// Returns whether the connection is known to have ended, without waiting. Call it only between requests.
+    pub fn is_closed(&mut self) -> bool {
+        if self.broken || self.stream.get_ref().socket().set_nonblocking(true).is_err() {
+            return true;
+        }
+        let is_open = match self.stream.fill_buf() {
+            Ok(unread) => !unread.is_empty(),
+            Err(error) => error.kind() == ErrorKind::WouldBlock,
+        };
+        self.broken = !is_open || self.stream.get_ref().socket().set_nonblocking(false).is_err();
+        self.broken
     }
 
     /// Returns a second handle to the socket. Shutting it down ends a request that is waiting in another thread.

@@ -3,7 +3,7 @@
 mod output;
 
 use crate::cli::ExportArguments;
-use crate::client::{Access, AccessError, Client, ClientError, Reply, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Reply, Timeouts};
 use crate::dump::{Format, Record, Writer};
 use crate::progress::{self, Unit};
 use indicatif::ProgressBar;
@@ -66,8 +66,7 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
     let unwritable = |source| ExportError::Output { name: name.clone(), source };
 
     let timeouts = Timeouts { silence: REPLY_TIMEOUT, ..Timeouts::default() };
-    let access = Access::read(&arguments.access)?;
-    let mut client = Client::connect_as(&access, &arguments.connect, timeouts).map_err(ExportError::Connect)?;
+    let mut client = arguments.connection.connector()?.connect(timeouts).map_err(ExportError::Connect)?;
     let output = Output::open(path).map_err(unwritable)?;
     let Reply::Integer(total) = request(&mut client, &[b"EXPORT", b"BEGIN"])? else {
         return Err(ExportError::Unexpected);

@@ -7,7 +7,7 @@ mod input;
 mod target;
 
 use crate::cli::{Existing, ImportArguments};
-use crate::client::{Access, AccessError, Client, ClientError, Timeouts};
+use crate::client::{AccessError, ClientError, Timeouts};
 use crate::dump::{ReadError, ReadOptions, Reader};
 use crate::progress::{self, Unit};
 use input::Input;
@@ -100,7 +100,7 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     let unreadable = |error: io::Error| rejected(Cause::Input(error.into()));
 
     let input = Input::open(path).map_err(unreadable)?;
-    let client = Client::connect_as(&Access::read(&arguments.access)?, &arguments.connect, Timeouts::default())?;
+    let client = arguments.connection.connector()?.connect(Timeouts::default())?;
     let mut target = Target::new(client).map_err(|error| rejected(error.into()))?;
     let options = ReadOptions {
         format: arguments.format,

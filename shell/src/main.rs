@@ -39,7 +39,7 @@ use cli::{Cli, Command};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let command = Cli::parse().command;
+    let command = Cli::try_parse().unwrap_or_else(|error| cli::without_urls(error).exit()).command;
     // By default SIGXFSZ kills a process whose file reaches the size limit. With a handler the write fails, and the
     // error names the limit.
     if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default()) {

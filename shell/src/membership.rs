@@ -9,7 +9,7 @@
 //! The command only observes while it waits, so interrupting it does not cancel the change.
 
 use crate::cli::{ReplicaArguments, ReplicaCommand};
-use crate::client::{Access, AccessError, Client, ClientError, Reply, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Connector, Reply, Timeouts};
 use crate::replicas::{self, ReplicaRow, ReplicasError};
 use crate::settings::NewMember;
 use skink_replication::paxos::ReplicaId;
@@ -47,6 +47,28 @@ pub enum ReplicaError {
     /// The replica was removed while the command waited for it.
     #[error("replica {0} was removed while waiting for it")]
     Gone(ReplicaId),
+    /// The output cannot be written.
+    #[error("cannot write the progress; a requested change was made and stays in effect: see skink status")]
+    Output(#[source] io::Error),
+}
+
+/// A connection to one of the cluster's servers.
+struct Cluster {
+    connector: Connector,
+    client: Client,
+}
+
+impl Cluster {
+    /// Fetches the status of all replicas, from the next server if the connection fails.
+    fn replicas(&mut self) -> Result<Vec<ReplicaRow>, ReplicasError> {
+        match replicas::ask(&mut self.client) {
+            Err(ReplicasError::Client(_)) if self.connector.servers().len() > 1 => {
+                self.client = self.connector.fail_over(self.client.address(), Timeouts::default())?;
+                replicas::ask(&mut self.client)
+            }
+            answer => answer,
+        }
+    }
 }
 
 /// Runs the subcommand and prints its progress on stdout.
@@ -54,44 +76,47 @@ pub enum ReplicaError {
 /// # Errors
 /// Fails if the connection fails or the server refuses the change.
 pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
-    let mut client = Client::connect_as(&Access::read(&arguments.access)?, &arguments.connect, Timeouts::default())?;
+    let connector = arguments.connection.connector()?;
+    let mut cluster = Cluster { client: connector.connect(Timeouts::default())?, connector };
     match &arguments.command {
         ReplicaCommand::Add { member, no_wait } => {
             let NewMember { replica, address } = member;
-            change(&mut client, &[b"REPLICA", b"ADD", replica.to_string().as_bytes(), address.to_string().as_bytes()])?;
-            let members = replicas::ask(&mut client)?.iter().filter(|row| row.is_member()).count();
-            say(&joined(*replica, members));
+            change(
+                &mut cluster.client,
+                &[b"REPLICA", b"ADD", replica.to_string().as_bytes(), address.to_string().as_bytes()],
+            )?;
+            let members = cluster.replicas()?.iter().filter(|row| row.is_member()).count();
+            say(&joined(*replica, members))?;
             if !no_wait {
-                wait_for(&mut client, *replica, "waiting for it to connect")?;
+                wait_for(&mut cluster, *replica, "waiting for it to connect")?;
             }
         }
         ReplicaCommand::Remove { replica } => {
-            change(&mut client, &[b"REPLICA", b"REMOVE", replica.to_string().as_bytes()])?;
+            change(&mut cluster.client, &[b"REPLICA", b"REMOVE", replica.to_string().as_bytes()])?;
             say(&format!(
                 "replica {replica} is no longer a member; stop it. It can be added again with an empty data directory"
-            ));
+            ))?;
         }
         ReplicaCommand::Replace { replica } => {
-            let row = find(&mut client, *replica)?.ok_or(ReplicaError::NoMember(*replica))?;
-            if row.has_saved_all() && keeps_serving(&mut client, *replica)? {
+            let row = find(&mut cluster, *replica)?.ok_or(ReplicaError::NoMember(*replica))?;
+            if row.has_saved_all() && keeps_serving(&mut cluster, *replica)? {
                 say(&format!(
                     "replica {replica} is serving: it needs no replacement, or has already been replaced. To give it a \
                      new disk, stop it first"
-                ));
+                ))?;
                 return Ok(ExitCode::SUCCESS);
             }
             if row.state == UNREACHABLE {
-                say(&format!("replica {replica} is down, and remains a member"));
+                say(&format!("replica {replica} is down, and remains a member"))?;
             }
-            wait_for(&mut client, *replica, &start_hint(*replica))?;
+            wait_for(&mut cluster, *replica, &start_hint(*replica))?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn say(text: &str) {
-    // A closed stdout has no reader to inform.
-    let _ = writeln!(io::stdout(), "{text}");
+fn say(text: &str) -> Result<(), ReplicaError> {
+    writeln!(io::stdout(), "{text}").map_err(ReplicaError::Output)
 }
 
 /// Explains how the quorum is affected until a newly added replica has joined. `members` includes that replica.
@@ -122,8 +147,8 @@ fn change(client: &mut Client, request: &[&[u8]]) -> Result<(), ReplicaError> {
     }
 }
 
-fn find(client: &mut Client, replica: ReplicaId) -> Result<Option<ReplicaRow>, ReplicaError> {
-    let rows = replicas::ask(client)?;
+fn find(cluster: &mut Cluster, replica: ReplicaId) -> Result<Option<ReplicaRow>, ReplicaError> {
+    let rows = cluster.replicas()?;
     // A server that is still a member reports at least itself as reachable.
     let sees_none = rows.iter().all(|row| !row.is_member() || row.state == UNREACHABLE);
     if let Some(removed) = rows.iter().rfind(|row| sees_none && !row.is_member()) {
@@ -147,10 +172,10 @@ fn progress(row: &ReplicaRow, hint: &str) -> String {
 
 /// Returns whether the replica keeps serving for a few more polls. Its peers take a moment to notice that it restarted
 /// with an empty disk.
-fn keeps_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, ReplicaError> {
+fn keeps_serving(cluster: &mut Cluster, replica: ReplicaId) -> Result<bool, ReplicaError> {
     for _ in 0..4 {
         std::thread::sleep(POLL_INTERVAL);
-        if !find(client, replica)?.ok_or(ReplicaError::Gone(replica))?.has_saved_all() {
+        if !find(cluster, replica)?.ok_or(ReplicaError::Gone(replica))?.has_saved_all() {
             return Ok(false);
         }
     }
@@ -158,13 +183,13 @@ fn keeps_serving(client: &mut Client, replica: ReplicaId) -> Result<bool, Replic
 }
 
 /// Prints the replica's progress until it is serving.
-fn wait_for(client: &mut Client, replica: ReplicaId, hint: &str) -> Result<(), ReplicaError> {
+fn wait_for(cluster: &mut Cluster, replica: ReplicaId, hint: &str) -> Result<(), ReplicaError> {
     let mut printed = String::new();
     loop {
-        let row = find(client, replica)?.ok_or(ReplicaError::Gone(replica))?;
+        let row = find(cluster, replica)?.ok_or(ReplicaError::Gone(replica))?;
         let progress = progress(&row, hint);
         if progress != printed {
-            say(&progress);
+            say(&progress)?;
             printed = progress;
         }
         if row.has_saved_all() {

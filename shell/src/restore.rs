@@ -11,7 +11,7 @@ use skink_engine::engine::{Interrupt, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_replication::restore::{self, ClockReset, DeadlineShift, Error, Report, Request, Scope};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -61,11 +61,14 @@ pub fn run(arguments: &RestoreArguments) -> Result<ExitCode, RestoreError> {
             _ => RestoreError::Refused { backup, data, source },
         }
     })?;
-    let _ = io::stdout().write_all(summary::text(arguments, &restored, started.elapsed()).as_bytes());
+    let code = report::output(&summary::text(arguments, &restored, started.elapsed()));
+    if code != ExitCode::SUCCESS {
+        report::warn(&format!("the restore to {} is complete; only its report is lost", arguments.data.display()));
+    }
     for warning in summary::warnings(arguments, &restored, environment.clock.now_ms()) {
         report::warn(&warning);
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(code)
 }
 
 /// The first signal makes the restore erase its partial copy and fail. A second one ends the process at once.

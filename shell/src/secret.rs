@@ -63,6 +63,11 @@ pub struct Secret {
 pub struct Line(Vec<u8>);
 
 impl Line {
+    /// Wraps a password that does not come from a file.
+    pub fn new(password: Vec<u8>) -> Line {
+        Line(password)
+    }
+
     /// Returns the password, for sending to the server.
     pub fn reveal(&self) -> &[u8] {
         &self.0

@@ -16,7 +16,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use address::{AddressError, PeerAddress};
+pub use address::PeerAddress;
 pub use check::{Checked, SettingsError};
 pub use members::NewMember;
 

@@ -7,6 +7,7 @@
 //! Non-interactive input stops at the first error, because later commands may depend on the one that failed.
 
 mod complete;
+mod connection;
 mod dot;
 mod encoding;
 mod help;
@@ -21,9 +22,10 @@ mod split;
 mod transaction;
 
 use crate::cli::ShellArguments;
-use crate::client::{Access, AccessArguments, AccessError, ClientError};
+use crate::client::{AccessArguments, AccessError, ClientError, Connector, ServerList};
 use crate::logging;
 use crate::settings::LogLevel;
+use connection::Connection;
 use render::Mode;
 use script::Source;
 use session::{Outcome, Session, Settings};
@@ -109,7 +111,7 @@ pub enum ShellError {
 /// Fails on an I/O error with the server, the terminal, or the input or output.
 pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let Some(data) = &arguments.data else {
-        return run_session(arguments, arguments.connect.clone(), Access::read(&arguments.access)?, "");
+        return run_session(arguments, arguments.connection.connector()?, "");
     };
     crate::ownership::check_user(data).map_err(ShellError::Directory)?;
     if !arguments.create && lacks_database(data) {
@@ -118,13 +120,15 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     // Every local user can reach the private server's port, so it needs a password.
     let password = password_file().map_err(ShellError::Password)?;
     let password_file = Some(password.path().to_path_buf());
-    let access = Access::read(&AccessArguments { password_file: password_file.clone(), tls_ca: None })?;
+    let access = AccessArguments { password_file: password_file.clone(), ..AccessArguments::default() };
     let config =
         ServerConfig { password_file, ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) };
     // Log only warnings and errors, to keep the session readable.
     logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), io::stderr);
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
-    let outcome = run_session(arguments, server.address().to_string(), access, "a private server on ");
+    let outcome = Connector::new(&ServerList::of(server.address().to_string()), &access)
+        .map_err(ShellError::Access)
+        .and_then(|connector| run_session(arguments, connector, "a private server on "));
     stop(server)?;
     outcome
 }
@@ -148,12 +152,7 @@ fn stop(server: RunningServer) -> Result<(), ShellError> {
     server.wait().map_err(ShellError::Fault)
 }
 
-fn run_session(
-    arguments: &ShellArguments,
-    address: String,
-    access: Access,
-    whose: &str,
-) -> Result<ExitCode, ShellError> {
+fn run_session(arguments: &ShellArguments, connector: Connector, whose: &str) -> Result<ExitCode, ShellError> {
     let mut out = io::stdout();
     let in_terminal = out.is_terminal();
     let interactive = arguments.text.is_none() && io::stdin().is_terminal();
@@ -163,7 +162,7 @@ fn run_session(
         in_terminal,
         fit_terminal: in_terminal && arguments.text.is_none(),
     };
-    let mut session = Session::open(address, access, settings)?;
+    let mut session = Session::new(Connection::open(connector)?, settings);
     let outcome = match &arguments.text {
         Some(text) => {
             let mut text = text.as_bytes();

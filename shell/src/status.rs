@@ -18,7 +18,7 @@ mod alarms;
 mod view;
 
 use crate::cli::StatusArguments;
-use crate::client::{Access, AccessError, Client, ClientError, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Connector, Timeouts};
 use crate::live::LiveArea;
 use crate::recovery::{self, Recovery};
 use crate::replicas::{self, ReplicaRow, ReplicasError};
@@ -131,8 +131,7 @@ impl Snapshot {
 /// # Errors
 /// Fails if the output cannot be written. Unhealthy or unreachable replicas are reported through the exit code.
 pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
-    let mut servers =
-        Servers { addresses: arguments.connect.clone(), access: Access::read(&arguments.access)?, connected: None };
+    let mut servers = Servers { connector: arguments.connection.connector()?, connected: None };
     let outcome = if arguments.watch {
         watch(&mut servers, Duration::from_millis(u64::from(arguments.interval_ms)))
     } else {
@@ -191,8 +190,7 @@ fn print(text: &str) -> Result<(), StatusError> {
 /// The servers to query, in order, until one reports a serving replica. A stalled or partitioned server knows nothing
 /// about its peers.
 struct Servers {
-    addresses: Vec<String>,
-    access: Access,
+    connector: Connector,
     /// The connection to the server that answered last.
     connected: Option<(String, Client)>,
 }
@@ -202,13 +200,13 @@ impl Servers {
         // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()
             && let Ok(report) = Report::ask(&mut client)
-            && (report.is_any_serving() || self.addresses.len() == 1)
+            && (report.is_any_serving() || self.connector.servers().len() == 1)
         {
             return Ok(self.complete_snapshot(address, client, report));
         }
         let (mut errors, mut answers) = (Vec::new(), Vec::new());
-        for address in &self.addresses {
-            let mut client = match Client::connect_as(&self.access, address, TIMEOUTS) {
+        for (address, access) in self.connector.servers() {
+            let mut client = match Client::connect_as(access, address, TIMEOUTS) {
                 Ok(client) => client,
                 Err(error) => {
                     errors.push(error.into());
@@ -237,8 +235,8 @@ impl Servers {
         let mut reported = vec![(address.clone(), own.ok().flatten())];
         // Each server reports only its own recovery.
         if !replicas.iter().all(ReplicaRow::is_serving) {
-            for other in self.addresses.iter().filter(|other| **other != address) {
-                let client = Client::connect_as(&self.access, other, PROGRESS_TIMEOUTS);
+            for (other, access) in self.connector.servers().iter().filter(|(other, _)| *other != address) {
+                let client = Client::connect_as(access, other, PROGRESS_TIMEOUTS);
                 let asked = client.and_then(|mut client| recovery::ask(&mut client));
                 reported.push((other.clone(), asked.ok().flatten()));
             }

@@ -1,5 +1,6 @@
 //! Client authentication and verification of the server's TLS certificate.
 
+use super::servers::Endpoint;
 use crate::secret::{self, SecretError};
 use clap::Args;
 use rustls::client::WebPkiServerVerifier;
@@ -9,13 +10,16 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::fmt::Display;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Password and TLS options shared by the client subcommands.
+/// User, password and TLS options shared by the client subcommands.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AccessArguments {
+    /// User to authenticate as [default: default]
+    #[arg(long, global = true, value_name = "NAME", env = "SKINK_USER")]
+    pub user: Option<String>,
     /// File whose first line is the client password.
     #[arg(long, global = true, value_name = "FILE", env = "SKINK_PASSWORD_FILE")]
     pub password_file: Option<PathBuf>,
@@ -38,31 +42,45 @@ pub enum AccessError {
         /// The reason.
         what: String,
     },
+    /// A `rediss://` URL was given without `--tls-ca`, and the system's certificates are unusable.
+    #[error("cannot load the system's root certificates ({0}); name the certificates to trust with --tls-ca")]
+    SystemRoots(String),
 }
 
-/// A client's password and TLS configuration.
+/// A client's user, password and TLS configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
+    user: Option<Vec<u8>>,
     password: Option<Arc<secret::Line>>,
     pub(super) encryption: Option<Arc<ClientConfig>>,
 }
 
 impl Access {
-    /// Loads the files named in `arguments`.
+    /// Loads the files named in `arguments`, for connections to `server`.
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid.
-    pub fn read(arguments: &AccessArguments) -> Result<Access, AccessError> {
-        let password = arguments.password_file.as_deref().map(secret::read_line).transpose()?;
-        let encryption = arguments.tls_ca.clone().map(trust).transpose()?;
-        Ok(Access { password: password.map(Arc::new), encryption: encryption.map(Arc::new) })
+    pub(super) fn read(arguments: &AccessArguments, server: &Endpoint) -> Result<Access, AccessError> {
+        let user = server.user.clone().or_else(|| arguments.user.clone().map(String::into_bytes));
+        let password = match &server.password {
+            Some(password) => Some(password.clone()),
+            None => arguments.password_file.as_deref().map(secret::read_line).transpose()?,
+        };
+        let needs_tls = server.needs_tls || arguments.tls_ca.is_some();
+        let encryption = needs_tls.then(|| trust(arguments)).transpose()?;
+        Ok(Access { user, password: password.map(Arc::new), encryption: encryption.map(Arc::new) })
     }
 
-    /// Returns the `HELLO` request that opens a connection.
+    pub(super) fn log_in(&mut self, user: &[u8], password: &[u8]) {
+        self.user = Some(user.to_vec());
+        self.password = Some(Arc::new(secret::Line::new(password.to_vec())));
+    }
+
+    /// Returns the `HELLO` request that opens a connection. A user without a password accepts the empty one.
     pub(super) fn hello_request(&self) -> Vec<&[u8]> {
-        match &self.password {
-            None => vec![b"HELLO", b"3"],
-            Some(password) => vec![b"HELLO", b"3", b"AUTH", b"default", password.reveal()],
+        match (self.user.as_deref(), self.password.as_deref().map(secret::Line::reveal)) {
+            (None, None) => vec![b"HELLO", b"3"],
+            (user, password) => vec![b"HELLO", b"3", b"AUTH", user.unwrap_or(b"default"), password.unwrap_or_default()],
         }
     }
 
@@ -71,17 +89,19 @@ impl Access {
     }
 }
 
-/// Builds a TLS configuration that trusts the certificates in `path`.
-fn trust(path: PathBuf) -> Result<ClientConfig, AccessError> {
-    let wrong = |what: &dyn Display| AccessError::Certificates { path: path.clone(), what: what.to_string() };
-    let read = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect::<Result<Vec<_>, pem::Error>>);
-    let named = read.map_err(|error| wrong(&error))?;
-    if named.is_empty() {
-        return Err(wrong(&"the file contains no certificate"));
-    }
+/// Builds a TLS configuration that trusts the certificates of `--tls-ca`, or else the system's.
+fn trust(arguments: &AccessArguments) -> Result<ClientConfig, AccessError> {
+    let wrong = |what: &dyn Display| match &arguments.tls_ca {
+        Some(path) => AccessError::Certificates { path: path.clone(), what: what.to_string() },
+        None => AccessError::SystemRoots(what.to_string()),
+    };
+    let named = arguments.tls_ca.as_deref().map(read_certificates).transpose()?.unwrap_or_default();
     let mut authorities = RootCertStore::empty();
     for certificate in &named {
         authorities.add(certificate.clone()).map_err(|error| wrong(&error))?;
+    }
+    if named.is_empty() {
+        authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     let provider = skink_server::cryptography();
     let authorities = WebPkiServerVerifier::builder_with_provider(Arc::new(authorities), Arc::clone(&provider)).build();
@@ -89,6 +109,15 @@ fn trust(path: PathBuf) -> Result<ClientConfig, AccessError> {
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| wrong(&error))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(trusted)).with_no_client_auth())
+}
+
+/// Reads a PEM file with at least one certificate.
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, AccessError> {
+    let wrong = |what: String| AccessError::Certificates { path: path.to_path_buf(), what };
+    match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, pem::Error>>) {
+        Ok(certificates) if certificates.is_empty() => Err(wrong("the file contains no certificate".into())),
+        read => read.map_err(|error| wrong(error.to_string())),
+    }
 }
 
 /// Accepts the listed certificates themselves, and any certificate that they signed. The exact match is needed because
@@ -146,7 +175,7 @@ pub(super) fn name_of(address: &str) -> io::Result<ServerName<'static>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Access, AccessArguments, name_of};
+    use super::{Access, AccessArguments, Endpoint, name_of};
 
     #[test]
     fn server_name_is_host_or_ip() {
@@ -162,10 +191,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("passwords");
         std::fs::write(&path, "\n the first password \nthe second password\n").unwrap();
-        let access = Access::read(&AccessArguments { password_file: Some(path.clone()), tls_ca: None }).unwrap();
+        let read = |arguments| Access::read(&arguments, &Endpoint::default());
+        let access = read(AccessArguments { password_file: Some(path.clone()), ..Default::default() }).unwrap();
         assert_eq!(access.hello_request().last(), Some(&b"the first password".as_slice()));
         assert!(!format!("{access:?}").contains("the first"));
-        let error = Access::read(&AccessArguments { password_file: None, tls_ca: Some(path) }).unwrap_err();
+        let error = read(AccessArguments { tls_ca: Some(path), ..Default::default() }).unwrap_err();
         assert!(error.to_string().contains("contains no certificate"), "{error}");
     }
 }

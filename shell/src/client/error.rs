@@ -81,6 +81,13 @@ pub enum ClientError {
         /// The decoding error.
         source: DecodeError,
     },
+    /// Each of several servers failed.
+    #[error("cannot connect to any server{}", indented(.0))]
+    NoServer(Vec<ClientError>),
+}
+
+fn indented(errors: &[ClientError]) -> String {
+    errors.iter().flat_map(|error| ["\n  ".to_string(), error.to_string()]).collect()
 }
 
 /// Returns the `--listen` flag for `address`, or an empty string for the default address.

@@ -37,15 +37,15 @@ pub fn run(
 ) -> Result<Outcome, ShellError> {
     let mode = TypeAheadMode::enter();
     let interrupt = Interrupt::install()?;
-    session.cancel_on(interrupt.clone());
+    session.connection().cancel_on(interrupt.clone());
     let version = env!("CARGO_PKG_VERSION");
-    writeln!(out, "skink {version}, connected to {whose}{}; type .help for help", session.address())
+    writeln!(out, "skink {version}, connected to {whose}{}; type .help for help", session.connection().address())
         .map_err(ShellError::Output)?;
     let mut history = FileHistory::with_config(&config()?);
     let file = if keeps_history { HistoryFile::load(&mut history) } else { HistoryFile::default() };
     let mut terminal = Terminal { editor: editor(history)?, file, unread: None };
     loop {
-        let entry = match terminal.read_entry(session.is_in_transaction())? {
+        let entry = match terminal.read_entry(session.connection().is_in_transaction())? {
             Input::Text(entry) => entry,
             Input::Interrupted => continue,
             Input::End => return Ok(Outcome::Done),

@@ -1,21 +1,19 @@
-//! A shell session with one server: runs input units and prints their results and errors.
+//! A shell session: runs input units and prints their results and errors.
 
+use super::connection::{Connection, Resend};
 use super::dot::{self, DotCommand};
-use super::interrupt::Interrupt;
 use super::render::{Mode, View, reply_json, reply_of_command, views, write_view};
 use super::script::{self, Source};
 use super::split::Unit;
-use super::transaction::{self, Admission, Transaction};
-use super::{ShellError, help, mistakes};
-use crate::client::{Access, Client, ClientError, Reply, Timeouts};
+use super::{ShellError, help, mistakes, transaction};
+use crate::client::Reply;
 use crate::sanitize::sanitize;
 use bytes::Bytes;
-use skink_server::redis::table;
+use skink_server::redis::{self, Flags, table};
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
 use skink_server::statement::{Limits, Statement, StatementError, parse_script};
 use std::fs::File;
 use std::io::{self, Write};
-use std::net::Shutdown;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -65,50 +63,29 @@ pub enum Outcome {
     Quit,
 }
 
-/// A session with one server, which reconnects after a connection failure.
+/// A connection, and the settings for showing its replies.
 #[derive(Debug)]
 pub struct Session {
-    address: String,
-    access: Access,
-    /// `None` after a connection failure, until the next request reconnects.
-    client: Option<Client>,
-    transaction: Transaction,
+    connection: Connection,
     settings: Settings,
-    /// Cancels requests in an interactive session.
-    interrupt: Option<Interrupt>,
     /// Number of `.read` commands in progress.
     read_depth: usize,
 }
 
 impl Session {
-    /// Connects to the server at `address`.
-    ///
-    /// # Errors
-    /// Fails if the connection cannot be established.
-    pub fn open(address: String, access: Access, settings: Settings) -> Result<Session, ClientError> {
-        let client = Client::connect_as(&access, &address, Timeouts::default())?;
-        let transaction = Transaction::default();
-        Ok(Session { address, access, client: Some(client), transaction, settings, interrupt: None, read_depth: 0 })
+    /// Starts a session on `connection`.
+    pub fn new(connection: Connection, settings: Settings) -> Session {
+        Session { connection, settings, read_depth: 0 }
     }
 
-    /// Makes requests end with [`ShellError::Cancelled`] when `interrupt` is raised.
-    pub fn cancel_on(&mut self, interrupt: Interrupt) {
-        self.interrupt = Some(interrupt);
-    }
-
-    /// Returns whether a `MULTI` is waiting for its `EXEC`.
-    pub fn is_in_transaction(&self) -> bool {
-        self.transaction.is_open()
-    }
-
-    /// Returns the server's address.
-    pub fn address(&self) -> &str {
-        &self.address
+    /// Returns the session's connection.
+    pub fn connection(&mut self) -> &mut Connection {
+        &mut self.connection
     }
 
     /// Ends the input, failing if a transaction is still open.
     pub fn end(&self) -> Outcome {
-        match self.transaction.is_open() {
+        match self.connection.is_in_transaction() {
             true => failed("ERR MULTI without EXEC; the transaction was not executed"),
             false => Outcome::Done,
         }
@@ -153,19 +130,21 @@ impl Session {
     /// Fails if the connection does.
     pub fn refuse(&mut self, reason: &str, origin: Origin) -> Result<Outcome, ShellError> {
         let outcome = origin.failed(reason);
-        if self.transaction.is_open() {
+        if self.connection.is_in_transaction() {
             // The server aborts the transaction because of the missing argument.
-            self.request(&[b"GET"])?;
+            self.connection.request(&[b"GET"], Resend::Never)?;
         }
         Ok(outcome)
     }
 
     fn statement(&mut self, text: &[u8], origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
-        let reply = self.request(&[b"STATEMENT", b"ROWS", text])?;
         // The server's parse is authoritative. The shell parses too, to interpret the reply and to show the position of
         // a syntax error, which does not fit in a one-line RESP error.
         let parsed =
             parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() });
+        let only_reads = parsed.as_ref().is_ok_and(|statements| statements.iter().all(is_read));
+        let resend = if only_reads { Resend::Harmless } else { Resend::Never };
+        let reply = self.connection.request(&[b"STATEMENT", b"ROWS", text], resend)?;
         if let Reply::Error(error) = &reply {
             return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
         }
@@ -189,7 +168,8 @@ impl Session {
         out: &mut dyn Write,
     ) -> Result<Outcome, ShellError> {
         let arguments: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
-        let reply = self.request(&arguments)?;
+        let only_reads = redis::find(words).is_ok_and(|command| command.flags.has(Flags::READ_ONLY));
+        let reply = self.connection.request(&arguments, if only_reads { Resend::Harmless } else { Resend::Never })?;
         let written = match &reply {
             Reply::Error(error) => {
                 return Ok(origin.failed(statement_syntax_error(line, origin.line).as_ref().unwrap_or(error)));
@@ -238,53 +218,6 @@ impl Session {
         outcome
     }
 
-    /// Sends a request, unless it belongs to a transaction that was lost with its connection.
-    fn request(&mut self, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
-        let name = arguments.first().copied().unwrap_or_default();
-        match self.transaction.admit(name) {
-            Admission::Send => {}
-            Admission::Done => return Ok(Reply::Status("OK".into())),
-            Admission::Refused(why) => return Ok(Reply::Error(why.into())),
-        }
-        let reply = self.send(arguments).inspect_err(|_| self.transaction.on_disconnect(name))?;
-        self.transaction.answered(name, &reply);
-        if name.eq_ignore_ascii_case(b"RESET") {
-            // RESET clears authentication, so reconnect to authenticate again.
-            self.client = None;
-        }
-        Ok(reply)
-    }
-
-    /// Sends a request, reconnecting first if necessary.
-    fn send(&mut self, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
-        let mut client = match self.client.take() {
-            Some(client) => client,
-            None => self.reconnect()?,
-        };
-        let (reply, client) = match &self.interrupt {
-            None => (client.request(arguments), client),
-            Some(interrupt) => {
-                let socket = client.clone_socket()?;
-                let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.to_vec()).collect();
-                let request =
-                    move || (client.request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()), client);
-                interrupt.wait_for(request).inspect_err(|_| drop(socket.shutdown(Shutdown::Both)))?
-            }
-        };
-        let reply = reply?;
-        self.client = Some(client);
-        Ok(reply)
-    }
-
-    fn reconnect(&self) -> Result<Client, ShellError> {
-        let (access, address) = (self.access.clone(), self.address.clone());
-        let connect = move || Client::connect_as(&access, &address, Timeouts::default());
-        Ok(match &self.interrupt {
-            None => connect()?,
-            Some(interrupt) => interrupt.wait_for(connect)??,
-        })
-    }
-
     /// Returns the terminal's width, if results should be fitted to it.
     fn width(&self) -> Option<usize> {
         if !self.settings.fit_terminal {
@@ -293,6 +226,13 @@ impl Session {
         let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
         // A terminal of unknown width reports 0.
         (size.ws_col > 0).then_some(usize::from(size.ws_col))
+    }
+}
+
+fn is_read(statement: &Statement) -> bool {
+    match statement {
+        Statement::Command { command, .. } => command.is_read_only(),
+        other => matches!(other, Statement::Show(_) | Statement::Explain(_)),
     }
 }
 

@@ -33,6 +33,11 @@ impl Transaction {
         self.is_open
     }
 
+    /// Returns whether the connection has a `MULTI` or `WATCH`, which another connection would lack.
+    pub fn is_active(self) -> bool {
+        self.is_open || self.is_watching
+    }
+
     /// Decides how to handle the command `name`.
     pub fn admit(&mut self, name: &[u8]) -> Admission {
         if !self.is_lost {

@@ -1,5 +1,6 @@
 //! `skink shell` with input from `-c` or a pipe, and with a private server or a remote one.
 
+mod connect;
 mod input;
 mod output;
 mod terminal;
@@ -208,7 +209,7 @@ fn explains_connection_and_startup_failures() {
     assert_eq!(done(&["--data", &data, "-c", "SET k v"]), "OK\n");
     let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     said_of(&["--connect", &nowhere], &format!("no server is listening on {nowhere}; start one with: skink serve"));
-    said_of(&["--connect", "localhost"], "cannot resolve localhost");
+    said_of(&["--connect", "nowhere.invalid:1"], "cannot resolve nowhere.invalid:1");
     assert_eq!(said(&["--data", &data, "--connect", &nowhere]).code, Some(2));
 }
 

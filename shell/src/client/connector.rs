@@ -1,0 +1,95 @@
+//! Connects to the first server of a list that answers.
+
+use super::{Access, AccessArguments, AccessError, Client, ClientError, DEFAULT_ADDRESS, ServerList, Timeouts};
+use clap::Args;
+
+/// The options with which the client subcommands reach a server.
+#[derive(Debug, Clone, Args)]
+pub struct ConnectArguments {
+    /// Servers to try in order, separated by commas: HOST:PORT, or a URL such as `redis://USER:PASSWORD@HOST:PORT`
+    /// (`rediss://` for TLS)
+    #[arg(long, global = true, value_name = "SERVERS", default_value = DEFAULT_ADDRESS, hide_env_values = true)]
+    pub connect: ServerList,
+    /// User, password and TLS options.
+    #[command(flatten)]
+    pub access: AccessArguments,
+}
+
+impl ConnectArguments {
+    /// Loads the files that the options name.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid.
+    pub fn connector(&self) -> Result<Connector, AccessError> {
+        Connector::new(&self.connect, &self.access)
+    }
+}
+
+/// Servers, each with its `HOST:PORT` and credentials.
+#[derive(Debug, Clone)]
+pub struct Connector(Vec<(String, Access)>);
+
+impl Connector {
+    /// Combines `servers` with the options. The user and password of a URL take precedence.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid, or a `rediss://` URL has no certificates to trust.
+    pub fn new(servers: &ServerList, arguments: &AccessArguments) -> Result<Connector, AccessError> {
+        let each = servers.0.iter().map(|server| Ok((server.address.clone(), Access::read(arguments, server)?)));
+        each.collect::<Result<_, _>>().map(Connector)
+    }
+
+    /// Returns the `HOST:PORT` and credentials of each server, in order.
+    pub fn servers(&self) -> &[(String, Access)] {
+        &self.0
+    }
+
+    /// Makes all later connections authenticate as `user`.
+    pub fn log_in(&mut self, user: &[u8], password: &[u8]) {
+        self.0.iter_mut().for_each(|(_, access)| access.log_in(user, password));
+    }
+
+    /// Connects to the first server that accepts this client.
+    ///
+    /// # Errors
+    /// Fails with the error of each server if none does.
+    pub fn connect(&self, timeouts: Timeouts) -> Result<Client, ClientError> {
+        self.connect_from(0, timeouts)
+    }
+
+    /// Like [`Connector::connect`], but starts with the server at `address`.
+    ///
+    /// # Errors
+    /// Fails with the error of each server if none accepts this client.
+    pub fn reconnect(&self, address: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
+        self.connect_from(self.position(address), timeouts)
+    }
+
+    /// Like [`Connector::connect`], but starts after the server at `failed`, which is tried last.
+    ///
+    /// # Errors
+    /// Fails with the error of each server if none accepts this client.
+    pub fn fail_over(&self, failed: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
+        self.connect_from(self.position(failed) + 1, timeouts)
+    }
+
+    fn position(&self, address: &str) -> usize {
+        self.0.iter().position(|(other, _)| other == address).unwrap_or(0)
+    }
+
+    fn connect_from(&self, first: usize, timeouts: Timeouts) -> Result<Client, ClientError> {
+        if let [(address, access)] = self.0.as_slice() {
+            return Client::connect_as(access, address, timeouts);
+        }
+        // The kernel accepts connections for a server that hangs. Do not wait for it as long as for a request.
+        let impatient = Timeouts { silence: timeouts.silence.min(timeouts.connect), ..timeouts };
+        let mut errors = Vec::new();
+        for (address, access) in self.0.iter().cycle().skip(first).take(self.0.len()) {
+            match Client::connect_as(access, address, impatient) {
+                Ok(mut client) => return client.set_timeouts(timeouts).map(|()| client),
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(ClientError::NoServer(errors))
+    }
+}

@@ -1,0 +1,168 @@
+//! The value of `--connect`: addresses and `redis://` or `rediss://` URLs, separated by commas.
+//!
+//! A mistyped URL can put its password anywhere, so errors never quote the text.
+
+use super::DEFAULT_PORT;
+use crate::secret::Line;
+use percent_encoding::percent_decode_str;
+use std::net::Ipv6Addr;
+use std::str::FromStr;
+use thiserror::Error;
+
+/// The servers of one cluster, in the order in which they are tried. Never empty.
+#[derive(Debug, Clone)]
+pub struct ServerList(pub(super) Vec<Endpoint>);
+
+/// One server, and what its URL says about access to it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Endpoint {
+    /// `HOST:PORT`.
+    pub(super) address: String,
+    pub(super) needs_tls: bool,
+    pub(super) user: Option<Vec<u8>>,
+    pub(super) password: Option<Line>,
+}
+
+/// Why the text is not a list of servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum ServerListError {
+    /// An address outside a URL lacks its port.
+    #[error("an address has no port; write HOST:PORT or redis://HOST")]
+    NoPort,
+    /// A port is out of range, or not a number.
+    #[error("a port is not a number from 1 to 65535")]
+    Port,
+    /// A host is missing or malformed.
+    #[error("a host is missing or invalid; write a name, an IPv4 address, or an IPv6 address in brackets")]
+    Host,
+    /// The text looks like a URL of another kind.
+    #[error("a URL must start with redis:// or rediss://")]
+    Scheme,
+    /// The URL selects a database other than 0.
+    #[error("Skink has only database 0; remove the URL's path")]
+    Database,
+    /// The URL has a query or a fragment.
+    #[error("options after ? or # in a URL are not supported")]
+    Options,
+}
+
+impl FromStr for ServerList {
+    type Err = ServerListError;
+
+    fn from_str(text: &str) -> Result<ServerList, ServerListError> {
+        // A URL extends to the next one, so its password may hold commas and it may name several hosts.
+        let mut groups: Vec<String> = Vec::new();
+        for piece in text.split(',') {
+            match groups.last_mut() {
+                Some(group) if split_scheme(piece.trim()).is_none() => group.extend([",", piece]),
+                _ => groups.push(piece.to_string()),
+            }
+        }
+        let mut endpoints = Vec::new();
+        for group in groups.iter().map(|group| group.trim()) {
+            let (access, hosts, default_port) = match split_scheme(group) {
+                Some((needs_tls, rest)) => {
+                    let (credentials, hosts) = rest.rsplit_once('@').unwrap_or(("", rest));
+                    let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+                    let (user, password) = (decoded(user), decoded(password).map(Line::new));
+                    (Endpoint { needs_tls, user, password, ..Endpoint::default() }, hosts, Some(DEFAULT_PORT))
+                }
+                None if group.contains("://") || group.contains('@') => return Err(ServerListError::Scheme),
+                None => (Endpoint::default(), group, None),
+            };
+            for host in hosts.split(',') {
+                endpoints.push(Endpoint { address: address(host.trim(), default_port)?, ..access.clone() });
+            }
+        }
+        Ok(ServerList(endpoints))
+    }
+}
+
+/// Returns whether a URL asks for TLS, and the text after its scheme.
+fn split_scheme(text: &str) -> Option<(bool, &str)> {
+    let (scheme, rest) = text.split_once("://")?;
+    let needs_tls = scheme.eq_ignore_ascii_case("rediss");
+    (needs_tls || scheme.eq_ignore_ascii_case("redis")).then_some((needs_tls, rest))
+}
+
+fn decoded(text: &str) -> Option<Vec<u8>> {
+    (!text.is_empty()).then(|| percent_decode_str(text).collect())
+}
+
+/// Checks `HOST[:PORT][/DATABASE]` without resolving the host, and returns `HOST:PORT`.
+fn address(text: &str, default_port: Option<u16>) -> Result<String, ServerListError> {
+    if text.contains(['?', '#']) {
+        return Err(ServerListError::Options);
+    }
+    let (text, database) = text.split_once('/').unwrap_or((text, ""));
+    if !matches!(database, "" | "0") {
+        return Err(ServerListError::Database);
+    }
+    let with_port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
+    let host = with_port.map_or(text, |(host, _)| host);
+    let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(ip) => ip.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()),
+        None => !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+    };
+    if !is_valid {
+        return Err(ServerListError::Host);
+    }
+    let port = match with_port {
+        Some((_, port)) => port.parse().ok().filter(|port| *port != 0).ok_or(ServerListError::Port)?,
+        None => default_port.ok_or(ServerListError::NoPort)?,
+    };
+    Ok(format!("{host}:{port}"))
+}
+
+impl ServerList {
+    /// Returns the list of one server at `HOST:PORT`.
+    pub fn of(address: String) -> ServerList {
+        ServerList(vec![Endpoint { address, ..Endpoint::default() }])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Endpoint, ServerList, ServerListError};
+
+    fn parsed(text: &str) -> Result<Vec<String>, ServerListError> {
+        let shown = |it: Endpoint| {
+            let password = it.password.map(|password| password.reveal().to_vec());
+            let [user, password] = [it.user, password].map(|part| part.unwrap_or_default().escape_ascii().to_string());
+            format!("{}|{}|{user}|{password}", it.address, it.needs_tls)
+        };
+        Ok(text.parse::<ServerList>()?.0.into_iter().map(shown).collect())
+    }
+
+    #[test]
+    fn parses_addresses_and_urls() {
+        assert_eq!(parsed("a:1, [::1]:2").unwrap(), ["a:1|false||", "[::1]:2|false||"]);
+        assert_eq!(parsed("REDIS://[::1]/").unwrap(), ["[::1]:7379|false||"]);
+        assert_eq!(
+            parsed("rediss://ann:p%40%ff@a:1,b/0").unwrap(),
+            ["a:1|true|ann|p@\\xff", "b:7379|true|ann|p@\\xff"]
+        );
+        assert_eq!(parsed("redis://:a,/@:#@a,rediss://u@b").unwrap(), ["a:7379|false||a,/@:#", "b:7379|true|u|"]);
+        assert!(!format!("{:?}", "redis://:secret@a".parse::<ServerList>()).contains("secret"));
+    }
+
+    #[test]
+    fn rejects_malformed_lists() {
+        use ServerListError::{Database, Host, NoPort, Options, Port, Scheme};
+        for (text, error) in [
+            ("a:1,b", NoPort),
+            ("a:1,", Host),
+            ("", Host),
+            ("::1", Host),
+            ("redis://u:p@", Host),
+            ("a:0", Port),
+            ("redis://user:secret", Port),
+            ("http://a", Scheme),
+            ("u:p@a:1", Scheme),
+            ("redis://a/1", Database),
+            ("redis://a?db=1", Options),
+        ] {
+            assert_eq!(parsed(text), Err(error), "{text}");
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The shell's connection, which fails over to the next server when it breaks.
+//!
+//! A request is sent a second time only if that is harmless: it is a read, or the server refused it with `CLUSTERDOWN`.
+//! Nothing is resent while a `MULTI` or `WATCH` is open, because those end with their connection.
+
+use super::ShellError;
+use super::interrupt::Interrupt;
+use super::transaction::{Admission, Transaction};
+use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
+use crate::report;
+use std::net::Shutdown;
+
+/// Whether a request may be sent again after its connection failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resend {
+    /// The request changes nothing.
+    Harmless,
+    /// The request may have taken effect.
+    Never,
+}
+
+/// A connection to one of several servers, and the state that the server keeps for it.
+#[derive(Debug)]
+pub struct Connection {
+    /// The servers, with the credentials of the command line.
+    configured: Connector,
+    /// The same servers, with the credentials of the last successful `AUTH`.
+    connector: Connector,
+    /// The server that was connected last.
+    address: String,
+    /// `None` after a failure, until the next request reconnects.
+    client: Option<Client>,
+    transaction: Transaction,
+    /// Cancels requests in an interactive session.
+    interrupt: Option<Interrupt>,
+}
+
+impl Connection {
+    /// Connects to the first server that answers.
+    ///
+    /// # Errors
+    /// Fails if none does.
+    pub fn open(connector: Connector) -> Result<Connection, ClientError> {
+        let client = connector.connect(Timeouts::default())?;
+        Ok(Connection {
+            configured: connector.clone(),
+            connector,
+            address: client.address().to_string(),
+            client: Some(client),
+            transaction: Transaction::default(),
+            interrupt: None,
+        })
+    }
+
+    /// Makes requests end with [`ShellError::Cancelled`] when `interrupt` is raised.
+    pub fn cancel_on(&mut self, interrupt: Interrupt) {
+        self.interrupt = Some(interrupt);
+    }
+
+    /// Returns whether a `MULTI` is waiting for its `EXEC`.
+    pub fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open()
+    }
+
+    /// Returns the `HOST:PORT` of the server that was connected last.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Sends a request, unless it belongs to a transaction that was lost with its connection.
+    ///
+    /// # Errors
+    /// Fails if no server can be reached, if the outcome of the request is unknown, or after Ctrl-C.
+    pub fn request(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
+        // A request that is never sent to a dead connection has no unknown outcome.
+        if self.client.take_if(|client| client.is_closed()).is_some() {
+            self.transaction.on_disconnect(b"");
+        }
+        let name = arguments.first().copied().unwrap_or_default();
+        match self.transaction.admit(name) {
+            Admission::Send => {}
+            Admission::Done => return Ok(Reply::Status("OK".into())),
+            Admission::Refused(why) => return Ok(Reply::Error(why.into())),
+        }
+        let reply = self.send_to_any(arguments, resend).inspect_err(|_| self.transaction.on_disconnect(name))?;
+        self.transaction.answered(name, &reply);
+        if name.eq_ignore_ascii_case(b"RESET") {
+            // RESET clears authentication, so reconnect to authenticate again.
+            (self.client, self.connector) = (None, self.configured.clone());
+        } else if let Some((user, password)) = credentials(arguments, &reply) {
+            self.connector.log_in(user, password);
+        }
+        Ok(reply)
+    }
+
+    fn send_to_any(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
+        let mut others = if self.transaction.is_active() { 0 } else { self.connector.servers().len() - 1 };
+        let mut has_failed = false;
+        loop {
+            let client = match self.client.take() {
+                Some(client) => client,
+                None => self.reconnect(has_failed)?,
+            };
+            match self.send(client, arguments) {
+                Ok(Reply::Error(text)) if others > 0 && text.starts_with("CLUSTERDOWN ") => self.client = None,
+                Err(ShellError::Client(_)) if others > 0 && resend == Resend::Harmless => {}
+                result => return result,
+            }
+            (others, has_failed) = (others - 1, true);
+        }
+    }
+
+    /// Sends a request, and keeps the client if it is answered.
+    fn send(&mut self, mut client: Client, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
+        let (reply, client) = match &self.interrupt {
+            None => (client.request(arguments), client),
+            Some(interrupt) => {
+                let socket = client.clone_socket()?;
+                let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.to_vec()).collect();
+                let request =
+                    move || (client.request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()), client);
+                interrupt.wait_for(request).inspect_err(|_| drop(socket.shutdown(Shutdown::Both)))?
+            }
+        };
+        let reply = reply?;
+        self.client = Some(client);
+        Ok(reply)
+    }
+
+    /// Connects to the same server again, or tries it last if it `has_failed` during this request.
+    fn reconnect(&mut self, has_failed: bool) -> Result<Client, ShellError> {
+        let (connector, address) = (self.connector.clone(), self.address.clone());
+        let connect = move || match has_failed {
+            true => connector.fail_over(&address, Timeouts::default()),
+            false => connector.reconnect(&address, Timeouts::default()),
+        };
+        let client = match &self.interrupt {
+            None => connect()?,
+            Some(interrupt) => interrupt.wait_for(connect)??,
+        };
+        if client.address() != self.address {
+            report::warn(&format!("{} is unavailable; connected to {}", self.address, client.address()));
+            self.address = client.address().to_string();
+        }
+        Ok(client)
+    }
+}
+
+/// Returns the user and password of an `AUTH` or `HELLO` that succeeded.
+fn credentials<'a>(arguments: &[&'a [u8]], reply: &Reply) -> Option<(&'a [u8], &'a [u8])> {
+    let is = |word: &[u8], keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes());
+    match (arguments, reply) {
+        (_, Reply::Error(_)) => None,
+        (_, Reply::Status(status)) if status == "QUEUED" => None,
+        (&[name, password], _) if is(name, "AUTH") => Some((b"default", password)),
+        (&[name, user, password], _) if is(name, "AUTH") => Some((user, password)),
+        (&[name, _, auth, user, password, ..] | &[name, _, _, _, auth, user, password], _)
+            if is(name, "HELLO") && is(auth, "AUTH") =>
+        {
+            Some((user, password))
+        }
+        _ => None,
+    }
+}
